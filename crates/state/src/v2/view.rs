@@ -26,6 +26,10 @@ impl Weight for Stored {
     fn weight(&self) -> u64 {
         u64::from(self.expiration_ns.is_some())
     }
+
+    fn is_large(&self) -> bool {
+        self.value.as_ref().is_some_and(|value| value.len() > 512)
+    }
 }
 
 impl Stored {

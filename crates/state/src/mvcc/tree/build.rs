@@ -86,7 +86,7 @@ impl<V: Clone + Weight> Builder<V> {
             level = parents(level);
         }
         let root = level.pop().expect("a level has at least one node");
-        Tree { root: root.child }
+        Tree::over(root.child)
     }
 
     fn last_key(&self) -> Option<&[u8]> {
@@ -111,7 +111,7 @@ impl<V: Clone + Weight> Builder<V> {
         let separator = std::mem::replace(&mut self.separator, next_separator);
         self.leaves.push(Sibling {
             separator,
-            child: Child::leaf(Leaf { keys, values }),
+            child: Child::leaf(Leaf::new(keys, values)),
         });
         self.bytes.clear();
         self.ends.clear();

@@ -168,6 +168,7 @@ fn node_bytes<V: Clone + Weight>(node: &Node<V>) -> u64 {
             (COUNTS
                 + size_of::<Leaf<V>>()
                 + leaf.keys.memory_size()
+                + leaf.amendments.memory_size()
                 + leaf.values.capacity() * size_of::<V>()) as u64
         }
         Node::Inner(inner) => {

@@ -1,6 +1,7 @@
 //! Iterates over a range of the tree, forward.
 
 use super::Weight;
+use super::amendments::{Amendments, Seen};
 use super::keys::View;
 use super::node::{Inner, Leaf, Node};
 
@@ -20,11 +21,13 @@ pub enum End<'a> {
 /// does not assemble it.
 pub struct Cursor<'t, V> {
     root: &'t Node<V>,
+    seen: Seen,
     end: End<'t>,
     /// Inner nodes above the leaf, each with the index of the cursor's child.
     path: Vec<(&'t Inner<V>, usize)>,
     keys: View<'t>,
     values: &'t [V],
+    amendments: Option<&'t Amendments<V>>,
     /// Index of the next entry in the leaf, and of the first entry beyond the range.
     at: usize,
     stop: usize,
@@ -33,13 +36,15 @@ pub struct Cursor<'t, V> {
 }
 
 impl<'t, V: Clone + Weight> Cursor<'t, V> {
-    pub(super) fn new(root: &'t Node<V>, from: &[u8], end: End<'t>) -> Self {
+    pub(super) fn new(root: &'t Node<V>, seen: Seen, from: &[u8], end: End<'t>) -> Self {
         let mut cursor = Cursor {
             root,
+            seen,
             end,
             path: Vec::with_capacity(8),
             keys: View::default(),
             values: &[],
+            amendments: None,
             at: 0,
             stop: 0,
             key: Vec::new(),
@@ -85,8 +90,10 @@ impl<'t, V: Clone + Weight> Cursor<'t, V> {
                 return None;
             }
         }
+        let at = self.at;
         self.at += 1;
-        Some(&self.values[self.at - 1])
+        let amended = self.amendments.and_then(|all| all.get(at, self.seen));
+        Some(amended.unwrap_or(&self.values[at]))
     }
 
     /// The key of the entry that [`Cursor::next_value`] has just returned. Undefined after `None`
@@ -131,6 +138,7 @@ impl<'t, V: Clone + Weight> Cursor<'t, V> {
     fn enter(&mut self, leaf: &'t Leaf<V>) {
         self.keys = leaf.keys.view();
         self.values = &leaf.values;
+        self.amendments = Some(&leaf.amendments);
         self.at = 0;
         self.stop = match self.end {
             End::Key(end) => self.keys.lower_bound(end),

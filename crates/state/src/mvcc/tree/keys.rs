@@ -216,8 +216,8 @@ impl<'a> View<'a> {
         let below = self
             .heads
             .iter()
-            .map(|head| usize::from(number(*head) < wanted))
-            .sum();
+            .map(|head| u32::from(number(*head) < wanted))
+            .sum::<u32>() as usize;
         let same = self.heads[below..]
             .iter()
             .take_while(|head| number(**head) == wanted)

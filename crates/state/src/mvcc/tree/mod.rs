@@ -17,8 +17,10 @@
 //! An inner node has 2 to 16 children (at least 4 below the root), a leaf up to 64 entries (fewer
 //! if the keys are long, or the values say so).
 //!
-//! Three decisions keep copies cheap and memory small:
+//! Four decisions keep copies rare and cheap, and memory small:
 //!
+//! - A new value of an existing key usually copies nothing: it is added to the shared leaf, where
+//!   older clones ignore it (`amendments.rs`).
 //! - The keys of a node are in one immutable packed block. All copies of the node share it until a
 //!   key is inserted or removed, so changing a value copies no key (`keys.rs` draws the block).
 //! - Values are in one vector, without a pointer for each entry.
@@ -31,6 +33,7 @@
 //! The tree knows nothing of revisions and uses no clock. Its only failure is a broken invariant.
 //! Start with [`Tree::alter`] and [`Tree::range`].
 
+mod amendments;
 mod build;
 mod check;
 mod cursor;
@@ -39,9 +42,10 @@ mod node;
 #[cfg(test)]
 mod tests;
 
+use amendments::Seen;
 pub use build::Builder;
 pub use cursor::{Cursor, End};
-use node::{Child, Inner, Node, Shape};
+use node::{Child, Edit, Inner, Node, Shape};
 
 /// Longest key in bytes. It keeps the 32-bit offsets in a node valid, and is far above any
 /// request's limit.
@@ -54,6 +58,11 @@ pub trait Weight {
 
     /// Must depend on the value alone, since it is added to the sums when the value is stored.
     fn weight(&self) -> u64;
+
+    /// Whether the value holds so much memory that its leaf must not keep it once it is replaced.
+    fn is_large(&self) -> bool {
+        false
+    }
 }
 
 /// The closure of [`Tree::alter`] returns what to do with the entry.
@@ -70,6 +79,10 @@ pub enum Change<V> {
 /// The map. The module's documentation explains how clones share memory.
 pub struct Tree<V> {
     root: Child<V>,
+    seen: Seen,
+    /// A clone copies a leaf for each change. The numbers of its own amendments would be confused
+    /// with those of the original.
+    is_clone: bool,
 }
 
 impl<V> Clone for Tree<V> {
@@ -77,6 +90,8 @@ impl<V> Clone for Tree<V> {
     fn clone(&self) -> Self {
         Tree {
             root: self.root.clone(),
+            seen: self.seen,
+            is_clone: true,
         }
     }
 }
@@ -91,8 +106,16 @@ impl<V: Clone + Weight> Tree<V> {
     /// An empty tree.
     #[must_use]
     pub fn new() -> Self {
+        Tree::over(Child::leaf(node::Leaf::empty()))
+    }
+
+    /// A tree of new nodes.
+    fn over(root: Child<V>) -> Self {
+        const { assert!(V::LEAF_MAX <= amendments::ENTRIES_MAX) };
         Tree {
-            root: Child::leaf(node::Leaf::empty()),
+            root,
+            seen: Seen::default(),
+            is_clone: false,
         }
     }
 
@@ -132,14 +155,14 @@ impl<V: Clone + Weight> Tree<V> {
     pub fn get(&self, key: &[u8]) -> Option<&V> {
         let leaf = self.root.node.leaf_for(key);
         let at = leaf.keys.view().search(key).ok()?;
-        Some(&leaf.values[at])
+        Some(leaf.value(at, self.seen))
     }
 
-    /// Reads, changes, stores or removes the entry of `key` in one descent.
+    /// Reads, changes, stores or removes the entry of `key`.
     ///
     /// The closure gets the value, which it may edit in place, or `None`. It returns the change to
-    /// make. The entry's weight is computed again afterwards. Nodes on the path may be copied even
-    /// if nothing changes; if that is the usual case, call [`Tree::get`] first.
+    /// make. The entry's weight is computed again afterwards. An existing value is stored again
+    /// even if it has not changed; if that is the usual case, call [`Tree::get`] first.
     ///
     /// # Panics
     /// If `key` is longer than [`KEY_SIZE_MAX`]. The caller must have rejected such a key.
@@ -149,7 +172,35 @@ impl<V: Clone + Weight> Tree<V> {
             "key of {} bytes, at most {KEY_SIZE_MAX} fit",
             key.len()
         );
-        let effect = self.root.node.alter(key, change);
+        let leaf = self.root.node.leaf_for(key);
+        let at = match leaf.keys.view().search(key) {
+            Ok(at) => at,
+            Err(at) => {
+                if let Change::Put(value) = change(None) {
+                    self.edit(key, Edit::Insert(at, value));
+                }
+                return;
+            }
+        };
+        let old = leaf.value(at, self.seen);
+        let mut value = old.clone();
+        match change(Some(&mut value)) {
+            Change::Keep => {}
+            Change::Put(new) => value = new,
+            Change::Remove => return self.edit(key, Edit::Remove(at)),
+        }
+        // Another weight changes the sums in all nodes above the leaf.
+        let is_local = value.weight() == old.weight();
+        if is_local && !old.is_large() && !self.is_clone && leaf.amendments.has_room() {
+            leaf.amendments.add(at, value, &mut self.seen);
+        } else {
+            self.edit(key, Edit::Replace(at, value));
+        }
+    }
+
+    /// Changes the leaf of `key`. Copies the nodes on its path that a clone shares.
+    fn edit(&mut self, key: &[u8], edit: Edit<V>) {
+        let effect = self.root.node.edit(key, edit, self.seen);
         self.root.add(effect.delta);
         match effect.shape {
             Shape::Same => {}
@@ -187,7 +238,7 @@ impl<V: Clone + Weight> Tree<V> {
     /// A cursor over the entries from `from` (inclusive) to `end` (exclusive).
     #[must_use]
     pub fn range<'t>(&'t self, from: &[u8], end: End<'t>) -> Cursor<'t, V> {
-        Cursor::new(&self.root.node, from, end)
+        Cursor::new(&self.root.node, self.seen, from, end)
     }
 
     /// Sum of the weights of the entries from `from` (inclusive) to `end` (exclusive). O(log n).

@@ -14,8 +14,9 @@
 
 use std::sync::Arc;
 
+use super::Weight;
+use super::amendments::{Amendments, Seen};
 use super::keys::{Keys, Parts};
-use super::{Change, Weight};
 
 pub(super) const LEAF_MAX: usize = 64;
 /// Limit on the keys of a leaf, each counted in full, see [`Keys::full_size`].
@@ -44,10 +45,18 @@ pub(super) struct Child<V> {
     pub weight: u64,
 }
 
-#[derive(Clone)]
 pub(super) struct Leaf<V> {
     pub keys: Keys,
+    /// Some may be replaced by amendments of the same weight: read them with [`Leaf::value`].
     pub values: Vec<V>,
+    pub amendments: Amendments<V>,
+}
+
+/// A change of a leaf, with the position of the entry.
+pub(super) enum Edit<V> {
+    Insert(usize, V),
+    Replace(usize, V),
+    Remove(usize),
 }
 
 /// `separators[i]` is above every key of `children[i]`, and at or below every key of `children[i +
@@ -145,14 +154,16 @@ impl<V: Clone + Weight> Node<V> {
         }
     }
 
-    pub fn alter(
-        &mut self,
-        key: &[u8],
-        change: impl FnOnce(Option<&mut V>) -> Change<V>,
-    ) -> Effect<V> {
-        match self {
-            Node::Leaf(leaf) => Leaf::alter(leaf, key, change),
-            Node::Inner(inner) => Arc::make_mut(inner).alter(key, change),
+    pub fn edit(&mut self, key: &[u8], edit: Edit<V>, seen: Seen) -> Effect<V> {
+        match (self, edit) {
+            (Node::Inner(inner), edit) => Arc::make_mut(inner).edit(key, edit, seen),
+            (Node::Leaf(leaf), Edit::Insert(at, value)) => {
+                Leaf::own(leaf, VALUES_SPARE, seen).insert(at, key, value)
+            }
+            (Node::Leaf(leaf), Edit::Replace(at, value)) => {
+                Leaf::own(leaf, 0, seen).replace(at, value)
+            }
+            (Node::Leaf(leaf), Edit::Remove(at)) => Leaf::own(leaf, 0, seen).remove(at),
         }
     }
 }
@@ -191,98 +202,78 @@ impl<V: Clone + Weight> Child<V> {
 }
 
 impl<V: Clone + Weight> Leaf<V> {
-    pub fn empty() -> Self {
+    pub fn new(keys: Keys, values: Vec<V>) -> Self {
         Leaf {
-            keys: Keys::empty(),
-            values: Vec::new(),
+            keys,
+            values,
+            amendments: Amendments::default(),
         }
     }
 
-    fn alter(
-        this: &mut Arc<Self>,
-        key: &[u8],
-        change: impl FnOnce(Option<&mut V>) -> Change<V>,
-    ) -> Effect<V> {
-        match this.keys.view().search(key) {
-            Ok(at) => Arc::make_mut(this).alter_found(at, change),
-            Err(at) => match change(None) {
-                Change::Keep | Change::Remove => Effect {
-                    delta: Delta::default(),
-                    shape: Shape::Same,
-                },
-                Change::Put(value) => Self::insert(this, at, key, value),
-            },
+    pub fn empty() -> Self {
+        Leaf::new(Keys::empty(), Vec::new())
+    }
+
+    #[inline]
+    pub fn value(&self, at: usize, seen: Seen) -> &V {
+        self.amendments.get(at, seen).unwrap_or(&self.values[at])
+    }
+
+    /// Appends the values, amended, to `to`.
+    fn copy_values(&self, seen: Seen, to: &mut Vec<V>) {
+        let first = to.len();
+        to.extend_from_slice(&self.values);
+        for (at, value) in self.amendments.visible(seen) {
+            to[first + at] = value.clone();
         }
     }
 
-    fn alter_found(
-        &mut self,
-        at: usize,
-        change: impl FnOnce(Option<&mut V>) -> Change<V>,
-    ) -> Effect<V> {
-        let slot = &mut self.values[at];
-        let before = signed(slot.weight());
-        match change(Some(slot)) {
-            Change::Keep => {}
-            Change::Put(value) => *slot = value,
-            Change::Remove => {
-                self.keys = self.keys.without(at);
-                self.values.remove(at);
-                if self.values.capacity() - self.values.len() > 2 * VALUES_SPARE {
-                    self.values.shrink_to_fit();
-                }
-                return Effect {
-                    delta: Delta {
-                        len: -1,
-                        weight: -before,
-                    },
-                    shape: Shape::Resized,
-                };
-            }
+    /// Returns the leaf unshared and without amendments. A copy has room for `spare` more values.
+    fn own(this: &mut Arc<Self>, spare: usize, seen: Seen) -> &mut Self {
+        if Arc::get_mut(this).is_none_or(|leaf| !leaf.amendments.is_empty()) {
+            let mut values = Vec::with_capacity(this.values.len() + spare);
+            this.copy_values(seen, &mut values);
+            *this = Arc::new(Leaf::new(this.keys.clone(), values));
         }
-        let delta = Delta {
-            len: 0,
-            weight: signed(slot.weight()) - before,
-        };
+        Arc::get_mut(this).expect("the leaf was copied if it was shared")
+    }
+
+    fn replace(&mut self, at: usize, value: V) -> Effect<V> {
+        let weight = signed(value.weight()) - signed(self.values[at].weight());
+        self.values[at] = value;
         Effect {
-            delta,
+            delta: Delta { len: 0, weight },
             shape: Shape::Same,
         }
     }
 
-    fn insert(this: &mut Arc<Self>, at: usize, key: &[u8], value: V) -> Effect<V> {
-        let delta = Delta {
-            len: 1,
-            weight: signed(value.weight()),
-        };
-        let keys = this.keys.with(at, key);
-        match Arc::get_mut(this) {
-            Some(leaf) => {
-                leaf.keys = keys;
-                if leaf.values.len() == leaf.values.capacity() {
-                    leaf.values.reserve_exact(VALUES_SPARE);
-                }
-                leaf.values.insert(at, value);
-            }
-            None => {
-                let mut values = Vec::with_capacity(this.values.len() + VALUES_SPARE);
-                values.extend_from_slice(&this.values[..at]);
-                values.push(value);
-                values.extend_from_slice(&this.values[at..]);
-                *this = Arc::new(Leaf { keys, values });
-            }
+    fn remove(&mut self, at: usize) -> Effect<V> {
+        self.keys = self.keys.without(at);
+        let weight = -signed(self.values.remove(at).weight());
+        if self.values.capacity() - self.values.len() > 2 * VALUES_SPARE {
+            self.values.shrink_to_fit();
         }
-        if !this.too_large() {
-            return Effect {
-                delta,
-                shape: Shape::Same,
-            };
-        }
-        let appended = at + 1 == this.values.len();
-        let leaf = Arc::get_mut(this).expect("the leaf was copied a moment ago");
         Effect {
-            delta,
-            shape: Shape::Split(leaf.split(appended)),
+            delta: Delta { len: -1, weight },
+            shape: Shape::Resized,
+        }
+    }
+
+    fn insert(&mut self, at: usize, key: &[u8], value: V) -> Effect<V> {
+        let weight = signed(value.weight());
+        self.keys = self.keys.with(at, key);
+        if self.values.len() == self.values.capacity() {
+            self.values.reserve_exact(VALUES_SPARE);
+        }
+        self.values.insert(at, value);
+        let shape = if self.too_large() {
+            Shape::Split(self.split(at + 1 == self.values.len()))
+        } else {
+            Shape::Same
+        };
+        Effect {
+            delta: Delta { len: 1, weight },
+            shape,
         }
     }
 
@@ -363,20 +354,14 @@ impl<V: Clone + Weight> Leaf<V> {
         self.values.shrink_to_fit();
         let (left, right) = self.keys.cut(cut);
         self.keys = left;
-        Leaf {
-            keys: right,
-            values,
-        }
+        Leaf::new(right, values)
     }
 
-    fn joined(&self, right: &Self) -> Self {
+    fn joined(&self, right: &Self, seen: Seen) -> Self {
         let mut values = Vec::with_capacity(self.values.len() + right.values.len());
-        values.extend_from_slice(&self.values);
-        values.extend_from_slice(&right.values);
-        Leaf {
-            keys: self.keys.joined(None, &right.keys),
-            values,
-        }
+        self.copy_values(seen, &mut values);
+        right.copy_values(seen, &mut values);
+        Leaf::new(self.keys.joined(None, &right.keys), values)
     }
 }
 
@@ -399,10 +384,10 @@ impl<V: Clone + Weight> Inner<V> {
         }
     }
 
-    fn alter(&mut self, key: &[u8], change: impl FnOnce(Option<&mut V>) -> Change<V>) -> Effect<V> {
+    fn edit(&mut self, key: &[u8], edit: Edit<V>, seen: Seen) -> Effect<V> {
         let at = self.child_for(key);
         let child = &mut self.children[at];
-        let Effect { delta, shape } = child.node.alter(key, change);
+        let Effect { delta, shape } = child.node.edit(key, edit, seen);
         child.add(delta);
         let last = match shape {
             Shape::Same => {
@@ -418,7 +403,7 @@ impl<V: Clone + Weight> Inner<V> {
                 last
             }
         };
-        self.mend(at.saturating_sub(1), last);
+        self.mend(at.saturating_sub(1), last, seen);
         let shape = if self.children.len() > INNER_MAX {
             Shape::Split(vec![self.split()])
         } else {
@@ -440,10 +425,10 @@ impl<V: Clone + Weight> Inner<V> {
 
     /// Joins or rebalances neighbours from child `first` to child `last` if one of them is too
     /// small.
-    fn mend(&mut self, first: usize, mut last: usize) {
+    fn mend(&mut self, first: usize, mut last: usize, seen: Seen) {
         let mut at = first;
         while at < last && at + 1 < self.children.len() {
-            if self.mend_pair(at) {
+            if self.mend_pair(at, seen) {
                 last -= 1;
             } else {
                 at += 1;
@@ -452,13 +437,14 @@ impl<V: Clone + Weight> Inner<V> {
     }
 
     /// Joins or rebalances the children at `at` and `at + 1`. Returns true if they were joined.
-    fn mend_pair(&mut self, at: usize) -> bool {
+    fn mend_pair(&mut self, at: usize, seen: Seen) -> bool {
         let (joined, sibling) = match (&self.children[at].node, &self.children[at + 1].node) {
             (Node::Leaf(left), Node::Leaf(right)) if left.should_join(right) => {
-                (Child::leaf(left.joined(right)), None)
+                (Child::leaf(left.joined(right, seen)), None)
             }
             (Node::Inner(left), Node::Inner(right)) if left.too_small() || right.too_small() => {
-                let mut joined = left.joined(&self.separators.view().part(at).to_vec(), right);
+                let mut joined =
+                    left.joined(&self.separators.view().part(at).to_vec(), right, seen);
                 let sibling = (joined.children.len() > INNER_MAX).then(|| joined.split());
                 (Child::inner(joined), sibling)
             }
@@ -488,7 +474,7 @@ impl<V: Clone + Weight> Inner<V> {
 
     /// Joins two inner nodes. Leaves that become neighbours under one parent by this are joined too
     /// if the rule requires it.
-    fn joined(&self, separator: &[u8], right: &Self) -> Self {
+    fn joined(&self, separator: &[u8], right: &Self, seen: Seen) -> Self {
         let mut children = Vec::with_capacity(self.children.len() + right.children.len());
         children.extend_from_slice(&self.children);
         children.extend_from_slice(&right.children);
@@ -497,7 +483,7 @@ impl<V: Clone + Weight> Inner<V> {
             children,
         };
         let seam = self.children.len() - 1;
-        joined.mend(seam, seam + 1);
+        joined.mend(seam, seam + 1, seen);
         joined
     }
 

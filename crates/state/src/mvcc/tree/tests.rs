@@ -1,6 +1,8 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::sync::Arc;
 
+use super::amendments::SLOTS;
 use super::keys::Parts;
 use super::node::{INNER_MAX, LEAF_BYTES_MAX, LEAF_MAX, separator_of};
 use super::{Change, End, Tree, Weight};
@@ -193,6 +195,67 @@ fn a_tree_answers_as_a_sorted_map_does_and_snapshots_never_change() {
         run_against_model(seed, wild_keys, 20_000);
         run_against_model(seed, long_keys, 3_000);
     }
+}
+
+#[test]
+fn a_tree_and_its_clones_change_without_seeing_each_other() {
+    let mut random = Random(7);
+    let mut trees = vec![(Tree::new(), Model::new())];
+    for step in 0..30_000 {
+        // The original makes most changes, and most of them are amendments.
+        let any = random.below(trees.len() as u64) as usize;
+        let (tree, model) = &mut trees[if step % 4 == 0 { any } else { 0 }];
+        let key = random.below(300).to_be_bytes().to_vec();
+        let removes_of_ten = if step % 5_000 < 4_000 { 1 } else { 8 };
+        if random.below(10) < removes_of_ten {
+            assert_eq!(tree.remove(&key), model.remove(&key));
+        } else {
+            let value = Value(random.next() | 1);
+            assert_eq!(tree.insert(&key, value), model.insert(key, value));
+        }
+        if step % 101 == 0 {
+            let clone = (tree.clone(), model.clone());
+            trees.push(clone);
+        }
+    }
+    for (tree, model) in &trees {
+        assert_same(tree, model);
+    }
+}
+
+#[test]
+fn new_values_copy_a_shared_leaf_only_when_its_slots_are_used() {
+    let mut tree = Tree::from_sorted([(b"a", Value(1)), (b"b", Value(1))]);
+    let clone = tree.clone();
+    let is_shared =
+        |tree: &Tree<Value>| std::ptr::eq(tree.get(b"b").unwrap(), clone.get(b"b").unwrap());
+    for _ in 0..SLOTS {
+        tree.insert(b"a", Value(3));
+        assert!(is_shared(&tree));
+    }
+    tree.insert(b"a", Value(5));
+    assert!(!is_shared(&tree));
+    assert_eq!(tree.get(b"a"), Some(&Value(5)));
+    assert_eq!(clone.get(b"a"), Some(&Value(1)));
+}
+
+impl Weight for Arc<[u8]> {
+    fn weight(&self) -> u64 {
+        1
+    }
+    fn is_large(&self) -> bool {
+        self.len() > 1
+    }
+}
+
+#[test]
+fn a_large_value_is_freed_when_it_is_replaced() {
+    let (small, large): (Arc<[u8]>, Arc<[u8]>) = (Arc::from([0]), Arc::from([0, 0]));
+    let mut tree = Tree::new();
+    for value in [&small, &large, &small] {
+        tree.insert(b"a", value.clone());
+    }
+    assert_eq!(Arc::strong_count(&large), 1);
 }
 
 #[test]
