@@ -21,10 +21,10 @@
 //! A clone takes O(1) and never changes: each slot is set once, and a clone cannot reach slots set
 //! after it was made.
 
+use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 
 use super::history::Stamp;
-use super::tree::{Tree, Weight};
 
 /// An old version of a key, with links to earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,8 +116,8 @@ pub(crate) const NONE: u64 = 0;
 /// The queue of old versions.
 #[derive(Clone)]
 pub(crate) struct Queue {
-    /// Full blocks, by their number (8 bytes, big endian).
-    full: Tree<Full>,
+    /// Full blocks, from the group that contains the place `first` on.
+    full: Arc<VecDeque<Arc<Group>>>,
     /// The versions of the block that contains the place `next`.
     open: Arc<[OnceLock<Packed>]>,
     first: u64,
@@ -127,14 +127,11 @@ pub(crate) struct Queue {
 /// Versions per block.
 const BLOCK: u64 = 512;
 
-#[derive(Clone)]
-struct Full(Arc<[Packed]>);
+/// Blocks per group. Adding or removing a block copies its group and the list of groups.
+const GROUP: u64 = 128;
 
-impl Weight for Full {
-    fn weight(&self) -> u64 {
-        0
-    }
-}
+/// Neighbouring blocks. `None`: removed, or not full yet.
+type Group = [Option<Arc<[Packed]>>; GROUP as usize];
 
 fn new_block() -> Arc<[OnceLock<Packed>]> {
     (0..BLOCK).map(|_| OnceLock::new()).collect()
@@ -144,7 +141,7 @@ impl Default for Queue {
     fn default() -> Queue {
         // Start at 1: place 0 means "none".
         Queue {
-            full: Tree::new(),
+            full: Arc::default(),
             open: new_block(),
             first: 1,
             next: 1,
@@ -172,7 +169,7 @@ impl Queue {
         self.next += 1;
         if self.next.is_multiple_of(BLOCK) {
             let block = self.linked();
-            self.full.insert(&block_key(at), Full(block));
+            self.set_block(at, Some(block));
             self.open = new_block();
         }
         at
@@ -213,10 +210,28 @@ impl Queue {
     /// Removes the oldest version.
     pub(crate) fn pop(&mut self) {
         assert!(self.first < self.next, "the queue is empty");
-        self.first += 1;
-        if self.first.is_multiple_of(BLOCK) {
-            self.full.remove(&block_key(self.first - 1));
+        let second = self.first + 1;
+        if second.is_multiple_of(BLOCK * GROUP) {
+            Arc::make_mut(&mut self.full).pop_front();
+        } else if second.is_multiple_of(BLOCK) {
+            self.set_block(self.first, None);
         }
+        self.first = second;
+    }
+
+    /// Index of the group that contains `place`, and of the block in that group.
+    fn block_of(&self, place: u64) -> (usize, usize) {
+        let group = place / (BLOCK * GROUP) - self.first / (BLOCK * GROUP);
+        (group as usize, (place / BLOCK % GROUP) as usize)
+    }
+
+    fn set_block(&mut self, place: u64, block: Option<Arc<[Packed]>>) {
+        let (group, at) = self.block_of(place);
+        let groups = Arc::make_mut(&mut self.full);
+        if group == groups.len() {
+            groups.push_back(Arc::new([const { None }; _]));
+        }
+        Arc::make_mut(&mut groups[group])[at] = block;
     }
 
     /// Starting at the version at `place` and going back, finds the newest one at or below revision
@@ -241,9 +256,9 @@ impl Queue {
                 .get()
                 .expect("every place below the next is set")
         } else {
-            let Full(block) = self
-                .full
-                .get(&block_key(place))
+            let (group, at) = self.block_of(place);
+            let block = self.full[group][at]
+                .as_ref()
                 .expect("full blocks stay until all of them is taken");
             &block[slot(place)]
         };
@@ -287,10 +302,6 @@ fn slot(place: u64) -> usize {
     (place % BLOCK) as usize
 }
 
-fn block_key(place: u64) -> [u8; 8] {
-    (place / BLOCK).to_be_bytes()
-}
-
 #[cfg(test)]
 mod tests {
     use storage::segments::Revision;
@@ -306,6 +317,29 @@ mod tests {
         let mut queue = Queue::default();
         let newest = (1..count).fold(NONE, |older, main| queue.push(put(main), main + 1, older));
         (queue, newest)
+    }
+
+    fn blocks(queue: &Queue) -> usize {
+        queue
+            .full
+            .iter()
+            .flat_map(|group| &**group)
+            .flatten()
+            .count()
+    }
+
+    #[test]
+    fn versions_are_found_while_groups_come_and_go() {
+        let count = (2 * GROUP * BLOCK + 700) as i64;
+        let (mut queue, newest) = chain(count);
+        let clone = queue.clone();
+        for main in 1..count {
+            assert_eq!(queue.newest_to(newest, main), Some(put(main)));
+            queue.pop();
+            assert_eq!(queue.newest_to(newest, main), None);
+        }
+        assert_eq!((queue.full.len(), blocks(&queue)), (1, 0));
+        assert_eq!(clone.newest_to(newest, 1), Some(put(1)));
     }
 
     /// Steps from the version at `newest` back to that of revision `at`.
@@ -389,11 +423,7 @@ mod tests {
             Some(7),
             "a clone does not change"
         );
-        assert!(
-            queue.full.len() <= 2,
-            "{} blocks are left",
-            queue.full.len()
-        );
+        assert!(blocks(&queue) <= 2, "{} blocks are left", blocks(&queue));
     }
 
     #[test]
