@@ -237,11 +237,12 @@ impl Reader<'_> {
     }
 
     /// Calls `visit` with each key and its version at `at`, in key order, until `visit` returns
-    /// `false`.
+    /// `false`. Keys of a range are empty unless `with_keys`: assembling them takes most of the time.
     pub(crate) fn walk(
         &self,
         keys: Keys<'_>,
         at: i64,
+        with_keys: bool,
         mut visit: impl FnMut(&[u8], &Stamp) -> bool,
     ) {
         match keys {
@@ -258,7 +259,7 @@ impl Reader<'_> {
                 let mut cursor = self.index.range(from, end);
                 while let Some(history) = cursor.next_value() {
                     if let Some(stamp) = history.live_at(self.old_versions, at)
-                        && !visit(cursor.key(), &stamp)
+                        && !visit(if with_keys { cursor.key() } else { &[] }, &stamp)
                     {
                         return;
                     }
@@ -307,7 +308,7 @@ impl Reader<'_> {
         };
         let wants_key = request.keys_only;
         let mut picks = Vec::new();
-        self.walk(keys, at, |key, stamp| {
+        self.walk(keys, at, wants_key, |key, stamp| {
             if passes(stamp, request) {
                 let key = if wants_key { key.to_vec() } else { Vec::new() };
                 picks.push(Pick { stamp: *stamp, key });

@@ -298,7 +298,7 @@ fn get(reader: &Reader<'_>, key: &[u8]) -> Result<Option<KeyValue>, Fault> {
 
 fn all(reader: &Reader<'_>, keys: Keys<'_>) -> Result<Vec<KeyValue>, Fault> {
     let mut stamps = Vec::new();
-    reader.walk(keys, reader.revision, |_, stamp| {
+    reader.walk(keys, reader.revision, false, |_, stamp| {
         stamps.push(*stamp);
         true
     });
@@ -337,6 +337,7 @@ fn holds(reader: &Reader<'_>, compare: &pb::Compare) -> Result<bool, Fault> {
     reader.walk(
         Keys::new(&compare.key, &compare.range_end),
         reader.revision,
+        false,
         |_, stamp| {
             found = true;
             if reads {
