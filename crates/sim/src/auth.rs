@@ -126,7 +126,7 @@ impl Member {
         for (bucket, key, value) in rows {
             importer.row(bucket, &key, value).expect("a sound row");
         }
-        let (state, job) = importer.finish().expect("sound rows");
+        let (state, mut job) = importer.finish().expect("sound rows");
         member.state = state;
         let done = job.run(&mut catalog).expect("the disk is sound");
         member.state.checkpointed(done);

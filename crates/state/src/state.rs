@@ -237,9 +237,9 @@ impl State {
     /// one at a time: pass the result to [`State::checkpointed`] before the next call.
     #[must_use]
     pub fn checkpoint(&mut self) -> CheckpointJob {
-        let mut changes = self.tables.take_changes();
-        changes.extend(self.v2.take_changes());
+        let changes = self.tables.take_changes();
         CheckpointJob::new(self.store.segments.flush(), self.applied, changes)
+            .with_late_ops(self.v2.take_changes())
     }
 
     /// Ends a checkpoint, which is durable now. The raft log may then be cut up to its index.

@@ -88,7 +88,7 @@ fn what_goes_out_comes_in_again() {
             .row(bucket, &key, Bytes::from(value))
             .expect("our own rows");
     }
-    let (mut copy, job) = importer.finish().expect("our own rows");
+    let (mut copy, mut job) = importer.finish().expect("our own rows");
     let (mut catalog, _) = Catalog::open(disk.clone(), "copy").expect("a sound disk");
     copy.checkpointed(job.run(&mut catalog).expect("a sound disk"));
 

@@ -25,6 +25,8 @@ use crate::segments::{FlushJob, Flushed};
 pub struct CheckpointJob {
     flush: FlushJob,
     commit: Commit,
+    /// Makes more changes of the tables when the job runs.
+    late_ops: Option<Box<dyn FnOnce() -> Vec<Op> + Send>>,
 }
 
 /// A checkpoint that is durable.
@@ -48,7 +50,20 @@ impl CheckpointJob {
                 ops,
                 segments,
             },
+            late_ops: None,
         }
+    }
+
+    /// Adds changes of the tables that take long to encode. The thread that runs the job calls
+    /// `make`, so the owner of the state does not wait for it.
+    #[must_use]
+    pub fn with_late_ops(
+        mut self,
+        make: impl FnOnce() -> Vec<Op> + Send + 'static,
+    ) -> CheckpointJob {
+        assert!(self.late_ops.is_none(), "the job has late changes already");
+        self.late_ops = Some(Box::new(make));
+        self
     }
 
     /// The same, for a store that replaces another (a snapshot from a peer): the tables hold `ops`
@@ -96,7 +111,10 @@ impl CheckpointJob {
     /// Of kind [`crate::fault::FaultKind::NoSpace`] if the disk is full: the previous checkpoint
     /// stands and no acknowledged write is lost, since the raft log has it. Keep the job and run it
     /// again when there is room. Any other [`Fault`] is final: the member stops.
-    pub fn run(&self, catalog: &mut Catalog) -> Result<CheckpointDone, Fault> {
+    pub fn run(&mut self, catalog: &mut Catalog) -> Result<CheckpointDone, Fault> {
+        if let Some(make) = self.late_ops.take() {
+            self.commit.ops.extend(make());
+        }
         let flushed = self.flush.run()?;
         planted!(IndexApartFromData => catalog.commit(&Commit {
             applied: catalog.applied(),

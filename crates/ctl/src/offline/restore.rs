@@ -182,7 +182,7 @@ fn fill_store(store: &Path, founding: &Founding, reader: &Reader) -> Result<(), 
         let key = membership::id_to_hex(member.id);
         importer.row("members", key.as_bytes(), member.to_json().into())?;
     }
-    let (_, job) = importer.finish()?;
+    let (_, mut job) = importer.finish()?;
     job.run(&mut catalog)?;
     Ok(())
 }

@@ -49,7 +49,7 @@ impl StoreWorker {
     /// Runs the job.
     pub fn run(&mut self, job: StoreJob) -> Result<StoreDone, StoreError> {
         match job {
-            StoreJob::Checkpoint(checkpoint) => match checkpoint.run(&mut self.catalog) {
+            StoreJob::Checkpoint(mut checkpoint) => match checkpoint.run(&mut self.catalog) {
                 Ok(done) => Ok(StoreDone::Checkpoint(done)),
                 Err(fault) if fault.kind() == FaultKind::NoSpace => Err(StoreError::NoSpace(
                     Box::new(StoreJob::Checkpoint(checkpoint)),
@@ -57,7 +57,7 @@ impl StoreWorker {
                 )),
                 Err(fault) => Err(StoreError::Fault(fault)),
             },
-            StoreJob::Replace(received) => match received.job.run(&mut self.catalog) {
+            StoreJob::Replace(mut received) => match received.job.run(&mut self.catalog) {
                 Ok(done) => Ok(StoreDone::Replaced(received, done)),
                 Err(fault) if fault.kind() == FaultKind::NoSpace => Err(StoreError::NoSpace(
                     Box::new(StoreJob::Replace(received)),

@@ -1,7 +1,6 @@
 //! The tree as rows of the catalog's table `v2`, for checkpoints, restarts, and snapshots between
 //! members. `docs/formats/catalog.md` describes them.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -67,8 +66,8 @@ struct TotalsRow {
 /// Changes since the last checkpoint.
 #[derive(Default)]
 pub(super) struct Unsaved {
-    /// Keys in the tree.
-    slots: BTreeSet<Vec<u8>>,
+    /// Keys in the tree, in the order of their changes. A key may be here once for each change.
+    slots: Vec<Vec<u8>>,
     /// Indexes of the first and the last event on disk.
     events: (u64, u64),
     /// The store's index at the last checkpoint.
@@ -90,7 +89,7 @@ impl Unsaved {
     pub fn node(&mut self, slot: Vec<u8>, old: Option<&Stored>) {
         let is_noted = old.is_some_and(|old| old.modified > self.saved);
         if !is_noted {
-            self.slots.insert(slot);
+            self.slots.push(slot);
         }
     }
 
@@ -98,29 +97,25 @@ impl Unsaved {
     pub fn totals(&mut self) {
         self.is_any = true;
     }
-}
 
-impl Store {
-    /// The changes of the table since the last call, sorted by key.
-    pub(crate) fn take_changes(&mut self) -> Vec<Op> {
-        let view = &self.view;
-        let unsaved = &mut self.unsaved;
-        if !std::mem::take(&mut unsaved.is_any) {
-            assert!(unsaved.slots.is_empty(), "a changed node changes the index");
+    /// The changes of the table that lead to `view`, sorted by key.
+    fn into_changes(mut self, view: &View) -> Vec<Op> {
+        if !self.is_any {
+            assert!(self.slots.is_empty(), "a changed node changes the index");
             return Vec::new();
         }
         let mut changes = Vec::new();
-        let (first, last) = unsaved.events;
-        let (kept, newest) = view.history.ends();
+        let (first, last) = self.events;
+        let (kept, _) = view.history.ends();
         let dropped = (first..kept.min(last + 1)).filter(|index| *index > 0);
         changes.extend(dropped.map(|index| (Table::V2, event_key(index), None)));
         for event in view.history.events_from(last + 1) {
             let row = event_row(&event).encode_to_vec();
             changes.push((Table::V2, event_key(event.node.modified), Some(row)));
         }
-        unsaved.events = (kept, newest);
-        unsaved.saved = view.index;
-        for slot in std::mem::take(&mut unsaved.slots) {
+        self.slots.sort_unstable();
+        self.slots.dedup();
+        for slot in self.slots {
             let row = view
                 .nodes
                 .get(&slot)
@@ -129,6 +124,16 @@ impl Store {
         }
         changes.push((Table::V2, TOTALS.to_vec(), Some(totals_row(view))));
         changes
+    }
+}
+
+impl Store {
+    /// Takes the changes of the table since the last call. O(1): the returned function encodes
+    /// them, which takes about a microsecond for each.
+    pub(crate) fn take_changes(&mut self) -> impl FnOnce() -> Vec<Op> + Send + use<> {
+        let view = self.view();
+        let unsaved = std::mem::replace(&mut self.unsaved, Unsaved::after(&view));
+        move || unsaved.into_changes(&view)
     }
 
     /// Rebuilds the tree from its rows, which must be sorted by key.

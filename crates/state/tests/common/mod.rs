@@ -125,7 +125,7 @@ impl Member {
     }
 
     pub fn checkpoint(&mut self) {
-        let job = self.state.checkpoint();
+        let mut job = self.state.checkpoint();
         let done = job.run(&mut self.catalog).expect("the disk is sound");
         self.state.checkpointed(done);
     }

@@ -91,7 +91,7 @@ struct Store {
 }
 
 type Wrap = fn(MemDisk) -> Arc<dyn Disk>;
-type Run = fn(&CheckpointJob, &mut Catalog) -> Result<CheckpointDone, Fault>;
+type Run = fn(&mut CheckpointJob, &mut Catalog) -> Result<CheckpointDone, Fault>;
 
 impl Store {
     fn open(disk: Arc<dyn Disk>) -> Result<Store, String> {
@@ -172,8 +172,8 @@ impl Store {
             b"compacted".to_vec(),
             Some(self.compacted.to_le_bytes().to_vec()),
         )];
-        let job = CheckpointJob::new(self.segments.flush(), (self.applied, 1), ops);
-        let done = run(&job, &mut self.catalog)?;
+        let mut job = CheckpointJob::new(self.segments.flush(), (self.applied, 1), ops);
+        let done = run(&mut job, &mut self.catalog)?;
         assert_eq!(done.applied, (self.applied, 1));
         self.segments.flushed(done.flushed);
         self.segments.check();
@@ -345,7 +345,7 @@ fn a_full_disk_postpones_a_checkpoint_and_loses_nothing() {
     }
     store.applied += BATCH;
     let used: u64 = 700;
-    let job = CheckpointJob::new(store.segments.flush(), (store.applied, 1), Vec::new());
+    let mut job = CheckpointJob::new(store.segments.flush(), (store.applied, 1), Vec::new());
     let mut done = None;
     // Raises the capacity step by step: the job fails at every place where the disk can be full,
     // and must then succeed as if nothing had happened.
@@ -374,7 +374,7 @@ fn after_a_failed_sync_nothing_is_written_any_more() {
     let disk = MemDisk::new();
     let mut store = Store::open(Arc::new(disk.clone())).unwrap();
     store.segments.append(rev(1), deletes(1), kv(1));
-    let job = CheckpointJob::new(store.segments.flush(), (1, 1), Vec::new());
+    let mut job = CheckpointJob::new(store.segments.flush(), (1, 1), Vec::new());
     disk.faults(|faults| faults.failing_syncs = 1);
     let fault = job.run(&mut store.catalog).err().unwrap();
     assert_eq!(fault.kind(), crate::fault::FaultKind::SyncFailed);
