@@ -1,6 +1,5 @@
 //! Proposals of clients, of this member's own duties, and those that other members forward.
 
-use bytes::Bytes;
 use prost::Message as _;
 use proto::error::{self, RpcError};
 use proto::{etcdserverpb, raftpb};
@@ -163,7 +162,7 @@ impl Replica {
 pub(super) fn request_id(entry: &raftpb::Entry) -> Option<u64> {
     let data = entry.data.as_ref()?;
     match entry.r#type() {
-        raftpb::EntryType::EntryNormal => header_id(data.clone()),
+        raftpb::EntryType::EntryNormal => header_id(data),
         raftpb::EntryType::EntryConfChange => raftpb::ConfChange::decode(data.clone()).ok()?.id,
         raftpb::EntryType::EntryConfChangeV2 => None,
     }
@@ -175,26 +174,26 @@ pub(super) fn revoked_lease(entry: &raftpb::Entry) -> Option<i64> {
     if entry.r#type() != raftpb::EntryType::EntryNormal {
         return None;
     }
-    let revoke = field(entry.data.clone()?, LEASE_REVOKE)?;
+    let revoke = field(entry.data.as_ref()?, LEASE_REVOKE)?;
     let revoke = etcdserverpb::LeaseRevokeRequest::decode(revoke).ok()?;
     Some(revoke.id)
 }
 
 /// `InternalRaftRequest.header.ID`.
-fn header_id(data: Bytes) -> Option<u64> {
+fn header_id(data: &[u8]) -> Option<u64> {
     const HEADER: u32 = 100;
     let header = etcdserverpb::RequestHeader::decode(field(data, HEADER)?).ok()?;
     Some(header.id)
 }
 
 /// The first field with this number that holds a message.
-fn field(mut data: Bytes, wanted: u32) -> Option<Bytes> {
+fn field(mut data: &[u8], wanted: u32) -> Option<&[u8]> {
     use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
     while !data.is_empty() {
         let (tag, wire_type) = decode_key(&mut data).ok()?;
         if tag == wanted && wire_type == WireType::LengthDelimited {
             let length = usize::try_from(decode_varint(&mut data).ok()?).ok()?;
-            return (length <= data.len()).then(|| data.split_to(length));
+            return data.get(..length);
         }
         skip_field(wire_type, tag, &mut data, DecodeContext::default()).ok()?;
     }
@@ -242,7 +241,7 @@ mod tests {
     #[test]
     fn bytes_that_are_no_request_have_no_id() {
         for bytes in [&b"\xff\xff\xff"[..], b"\xa2\x06\x7f", b""] {
-            assert_eq!(header_id(Bytes::from_static(bytes)), None);
+            assert_eq!(header_id(bytes), None);
         }
     }
 }
