@@ -68,6 +68,9 @@ use snapshots::SnapshotDoor;
 pub const INBOX_MAX: usize = 32_768;
 /// Batches that may wait for a hub.
 const HUB_QUEUE_MAX: usize = 1_024;
+/// Time for which batches gather at a hub without streams. It only has to free them, and waking it
+/// for each one would delay the answers.
+const HUB_DOZE: Duration = Duration::from_millis(5);
 /// Most inputs taken at once. Bounds the wait of the first one for the end of the step.
 const DRAIN_MAX: usize = 4_096;
 /// Pause before a retry after the disk was full.
@@ -604,15 +607,21 @@ fn run_hub(
     report: impl Fn(watch::Stats),
 ) {
     let mut effects = Vec::new();
-    let mut wants_turn = false;
+    let (mut wants_turn, mut was_fed) = (false, false);
     loop {
         if !wants_turn {
-            report(hub.stats());
-            let deadline = hub.next_deadline();
-            inbox.wait(deadline.map(|at| clock + Duration::from_micros(at.monotonic_us)));
+            let stats = hub.stats();
+            report(stats);
+            if was_fed && stats.streams == 0 {
+                inbox.doze(Instant::now() + HUB_DOZE);
+            } else {
+                let deadline = hub.next_deadline();
+                inbox.wait(deadline.map(|at| clock + Duration::from_micros(at.monotonic_us)));
+            }
         }
         let mut inputs = Vec::new();
         inbox.take(DRAIN_MAX, &mut inputs);
+        was_fed = !inputs.is_empty();
         if inputs.is_empty() {
             inputs.push(watch::Input::Tick);
         }

@@ -22,7 +22,14 @@ pub struct Inbox<T> {
 struct State<T> {
     items: VecDeque<T>,
     is_closed: bool,
-    owner_waits: bool,
+    /// The least urgency that wakes the owner. `None`: it does not sleep.
+    wakes_for: Option<Urgency>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Urgency {
+    Low,
+    Usual,
 }
 
 /// Number of times that the owner yields to other threads before it sleeps.
@@ -45,7 +52,7 @@ impl<T> Inbox<T> {
             state: Mutex::new(State {
                 items: VecDeque::new(),
                 is_closed: false,
-                owner_waits: false,
+                wakes_for: None,
             }),
             arrived: Condvar::new(),
             bound,
@@ -57,25 +64,42 @@ impl<T> Inbox<T> {
     /// # Errors
     /// The queue is full, or the owner is gone. The item is dropped.
     pub fn offer(&self, item: T) -> Result<(), Refused> {
+        self.offer_with(item, Urgency::Usual)
+    }
+
+    /// Like [`Inbox::offer`], but does not end an [`Inbox::doze`].
+    ///
+    /// # Errors
+    /// As [`Inbox::offer`].
+    pub fn offer_quietly(&self, item: T) -> Result<(), Refused> {
+        self.offer_with(item, Urgency::Low)
+    }
+
+    fn offer_with(&self, item: T, urgency: Urgency) -> Result<(), Refused> {
         let state = self.lock();
         if state.items.len() >= self.bound && !state.is_closed {
             return Err(Refused::Full);
         }
-        self.add(state, item)
+        self.add(state, item, urgency)
     }
 
     /// Adds an item even if the queue is full. For completions, whose number is bounded by the
     /// running jobs. If the owner is gone, the item is dropped.
     pub fn push(&self, item: T) {
-        let _ = self.add(self.lock(), item);
+        let _ = self.add(self.lock(), item, Urgency::Usual);
     }
 
-    fn add(&self, mut state: MutexGuard<'_, State<T>>, item: T) -> Result<(), Refused> {
+    fn add(
+        &self,
+        mut state: MutexGuard<'_, State<T>>,
+        item: T,
+        urgency: Urgency,
+    ) -> Result<(), Refused> {
         if state.is_closed {
             return Err(Refused::Closed);
         }
         state.items.push_back(item);
-        let wake = std::mem::take(&mut state.owner_waits);
+        let wake = state.wakes_for.take_if(|least| urgency >= *least).is_some();
         drop(state);
         if wake {
             self.arrived.notify_one();
@@ -95,22 +119,32 @@ impl<T> Inbox<T> {
             }
             std::thread::yield_now();
         }
+        self.sleep(until, Urgency::Low);
+    }
+
+    /// Like [`Inbox::wait`], but items that are offered quietly meanwhile wait until `until`.
+    pub fn doze(&self, until: Instant) {
+        reserves::give();
+        self.sleep(Some(until), Urgency::Usual);
+    }
+
+    fn sleep(&self, until: Option<Instant>, wakes_for: Urgency) {
         let mut state = self.lock();
         while state.items.is_empty() && !state.is_closed {
-            state.owner_waits = true;
+            state.wakes_for = Some(wakes_for);
             state = match until {
                 None => self.arrived.wait(state).expect(NO_PANIC),
                 Some(until) => {
                     let left = until.saturating_duration_since(Instant::now());
                     if left.is_zero() {
-                        state.owner_waits = false;
+                        state.wakes_for = None;
                         return;
                     }
                     self.arrived.wait_timeout(state, left).expect(NO_PANIC).0
                 }
             };
         }
-        state.owner_waits = false;
+        state.wakes_for = None;
     }
 
     /// Moves up to `most` items to the end of `taken`, in the order of their arrival.
@@ -215,13 +249,38 @@ mod tests {
     }
 
     #[test]
+    fn a_quiet_offer_ends_a_wait_but_not_a_doze() {
+        for dozes in [false, true] {
+            let inbox = Inbox::new(2);
+            let until = Instant::now() + Duration::from_secs(60);
+            let is_asleep = || inbox.lock().wakes_for.is_some();
+            std::thread::scope(|scope| {
+                scope.spawn(|| {
+                    if dozes {
+                        inbox.doze(until)
+                    } else {
+                        inbox.wait(Some(until))
+                    }
+                });
+                while !is_asleep() {
+                    std::thread::yield_now();
+                }
+                inbox.offer_quietly(1).expect("room");
+                assert_eq!(is_asleep(), dozes);
+                inbox.offer(2).expect("room");
+            });
+            assert!(Instant::now() < until, "an offer wakes the owner");
+        }
+    }
+
+    #[test]
     fn closing_wakes_the_owner() {
         let inbox = Arc::new(Inbox::<u8>::new(1));
         let owner = {
             let inbox = inbox.clone();
             std::thread::spawn(move || inbox.wait(None))
         };
-        while !inbox.lock().owner_waits {
+        while inbox.lock().wakes_for.is_none() {
             std::thread::yield_now();
         }
         inbox.close();

@@ -318,7 +318,7 @@ impl Applier {
                 }
                 Effect::Answer(answers) => self.to.answer(answers),
                 Effect::Feed(hub, input) => {
-                    if self.to.hubs[hub].offer(input) == Err(Refused::Full) {
+                    if self.to.hubs[hub].offer_quietly(input) == Err(Refused::Full) {
                         self.scheduler.hub_was_full(hub);
                     }
                 }
