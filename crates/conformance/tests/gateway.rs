@@ -216,6 +216,11 @@ struct Lines(BufReader<TcpStream>);
 
 impl Lines {
     fn ask(server: &Server, path: &str, body: &str) -> Lines {
+        Lines::ask_and_send(server, path, body, "")
+    }
+
+    /// Sends `more` behind the request.
+    fn ask_and_send(server: &Server, path: &str, body: &str, more: &str) -> Lines {
         let mut stream = TcpStream::connect(server.socket()).expect("a connection");
         let patience = Some(Duration::from_secs(10));
         stream.set_read_timeout(patience).expect("a time limit");
@@ -223,7 +228,7 @@ impl Lines {
         let head = format!(
             "POST {path} HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n"
         );
-        let sent = stream.write_all((head + body).as_bytes());
+        let sent = stream.write_all((head + body + more).as_bytes());
         sent.expect("a request is sent");
         Lines(BufReader::new(stream))
     }
@@ -266,7 +271,8 @@ fn a_watch_answers_line_by_line_as_in_etcd() {
 }
 
 /// Two clients queue for a lock or a leadership, the second goes away, and a third gets its turn.
-fn queue(server: &Server, path: &str) -> Vec<Value> {
+/// Each sends `more` behind its request.
+fn queue(server: &Server, path: &str, more: &str) -> Vec<Value> {
     for lease in 1..=3 {
         post(
             server,
@@ -275,7 +281,7 @@ fn queue(server: &Server, path: &str) -> Vec<Value> {
     }
     let ask = |lease| {
         let body = format!(r#"{{"name":"cQ==","lease":"{lease}","value":"MQ=="}}"#);
-        Lines::ask(server, path, &body)
+        Lines::ask_and_send(server, path, &body, more)
     };
     let everybody = || {
         values(&post(
@@ -314,10 +320,14 @@ fn who_waits_for_a_lock_gets_it_in_turn_or_leaves_no_trace() {
     let Some((ours, theirs)) = both("gateway, locks") else {
         return;
     };
-    for path in ["/v3/lock/lock", "/v3/election/campaign"] {
+    for (path, more) in [
+        ("/v3/lock/lock", ""),
+        ("/v3/election/campaign", ""),
+        ("/v3/lock/lock", "\r\n"),
+    ] {
         assert_eq!(
-            queue(&ours, path),
-            queue(&theirs, path),
+            queue(&ours, path, more),
+            queue(&theirs, path, more),
             "left: ours; {path}"
         );
         for server in [&ours, &theirs] {

@@ -25,6 +25,7 @@ use tokio::time::{Instant, sleep};
 use super::grpc::body::Body;
 use super::http2::linger;
 use super::incoming::Incoming;
+use super::leaving::Watched;
 use super::listen::Stream;
 use super::opening::Opening;
 use super::small::{self, SmallAnswer, SmallRequest};
@@ -84,7 +85,7 @@ pub async fn serve<H: Handler>(
         // As Go writes them: people and scripts look for `X-Etcd-Index`.
         .title_case_headers(true)
         .max_buf_size(BUFFER_MAX)
-        .serve_connection(TokioIo::new(stream), service);
+        .serve_connection(TokioIo::new(stream.wrap(Watched::new)), service);
     let done = tokio::select! {
         biased;
         done = &mut connection => Some(done),

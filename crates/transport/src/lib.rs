@@ -15,6 +15,7 @@ pub mod grpc;
 mod http1;
 mod http2;
 mod incoming;
+mod leaving;
 pub mod listen;
 #[cfg(test)]
 #[path = "tests/mutations.rs"]

@@ -53,6 +53,16 @@ impl<S: AsyncRead + Unpin> Opening<S> {
 }
 
 impl<S> Opening<S> {
+    /// Puts a layer between this and the connection.
+    pub fn wrap<T>(self, layer: impl FnOnce(S) -> T) -> Opening<T> {
+        Opening {
+            stream: layer(self.stream),
+            begin: self.begin,
+            passed: self.passed,
+            next: self.next,
+        }
+    }
+
     /// Lets `bytes`, which were read last, be read again.
     pub fn put_back(&mut self, bytes: Vec<u8>) {
         assert!(self.begin.is_empty(), "earlier bytes would be lost");
