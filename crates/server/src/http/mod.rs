@@ -105,17 +105,23 @@ async fn respond(
             {
                 Box::pin(debug::answer(session, caller, &request, body)).await
             }
-            _ => route(session, &request, caller.protocols).await,
+            _ => route(session, &request, &path, caller.protocols).await,
         }
     };
     access::add_cors(settings, request.headers(), response.headers_mut());
     response
 }
 
-async fn route(session: &Session, request: &Request<()>, protocols: Protocols) -> Response<Body> {
+/// Answers the fixed paths. `path` is decoded.
+async fn route(
+    session: &Session,
+    request: &Request<()>,
+    path: &[u8],
+    protocols: Protocols,
+) -> Response<Body> {
     let member = &session.member;
     let query = Query::of(request);
-    match request.uri().path() {
+    match str::from_utf8(path).unwrap_or_default() {
         // For any method, as in etcd.
         "/metrics" => with_type(
             "text/plain; version=0.0.4; charset=utf-8",
