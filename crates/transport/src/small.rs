@@ -7,7 +7,6 @@
 use std::cell::RefCell;
 use std::fmt::Write as _;
 use std::future::Future;
-use std::io::Write as _;
 use std::pin::Pin;
 use std::time::SystemTime;
 
@@ -115,6 +114,7 @@ impl SmallResponse {
         SmallResponse(text)
     }
 
+    #[inline]
     pub fn header(&mut self, name: &str, value: &str) {
         for part in ["\r\n", name, ": ", value] {
             self.0.extend_from_slice(part.as_bytes());
@@ -122,14 +122,12 @@ impl SmallResponse {
     }
 
     pub fn number(&mut self, name: &str, value: u64) {
-        self.header(name, "");
-        write!(self.0, "{value}").expect("writing to memory cannot fail");
+        self.header(name, itoa::Buffer::new().format(value));
     }
 
     /// Adds the last headers and the body.
     pub fn finish(mut self, body: &[u8]) -> Vec<u8> {
-        self.0.extend_from_slice(LENGTH_HEADER);
-        write!(self.0, "{}", body.len()).expect("writing to memory cannot fail");
+        self.number("Content-Length", body.len() as u64);
         self.0.extend_from_slice(b"\r\nDate: ");
         push_date(&mut self.0);
         self.0.extend_from_slice(b"\r\n\r\n");

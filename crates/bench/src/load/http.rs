@@ -55,6 +55,7 @@ pub struct Client {
     /// Time of the request that waits for its answer.
     sent: Option<Nanos>,
     path: Vec<u8>,
+    form: Vec<u8>,
     body: String,
 }
 
@@ -65,6 +66,7 @@ impl Client {
             op,
             sent: None,
             path: ROOT.to_vec(),
+            form: FIELD.into(),
             body: String::new(),
         }
     }
@@ -93,11 +95,10 @@ impl Client {
             return conn.get(&self.path);
         }
         let value = shared.values.pick(&mut shared.random);
-        self.body.clear();
-        self.body.push_str(FIELD);
-        let plain = |byte: &u8| char::from(PLAIN[usize::from(byte % 64)]);
-        self.body.extend(value.iter().map(plain));
-        conn.put(&self.path, self.body.as_bytes());
+        self.form.truncate(FIELD.len());
+        let plain = |byte: &u8| PLAIN[usize::from(byte % 64)];
+        self.form.extend(value.iter().map(plain));
+        conn.put(&self.path, &self.form);
     }
 
     fn send_json(&mut self, conn: &mut Conn, shared: &mut Shared) {

@@ -177,7 +177,7 @@ impl Answer<'_> {
 /// The line at `at`, without its end. Moves `at` behind it.
 fn line<'a>(bytes: &'a [u8], at: &mut usize) -> Option<&'a [u8]> {
     let rest = &bytes[*at..];
-    let end = rest.iter().position(|b| *b == b'\n')?;
+    let end = memchr::memchr(b'\n', rest)?;
     *at += end + 1;
     Some(rest[..end].strip_suffix(b"\r").unwrap_or(&rest[..end]))
 }

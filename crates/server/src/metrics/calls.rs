@@ -9,7 +9,7 @@ use proto::error::Code;
 use proto::methods::{self, Kind};
 use transport::counters::{Counter, Histogram};
 
-use super::{Metrics, REQUEST_TYPES};
+use super::{Metrics, REQUEST_TYPES, V2Metrics};
 
 /// Bounds for the duration of calls, in seconds. Source: the defaults of Prometheus' Go client.
 const HANDLING_BOUNDS: [f64; 11] = [
@@ -72,6 +72,7 @@ pub struct CallMetrics {
     /// Time until a request was answered, for each of [`REQUEST_TYPES`]: first of failed ones, then
     /// of successful ones.
     pub requests: Box<[[Histogram; 2]]>,
+    pub v2: V2Metrics,
 }
 
 impl Default for CallMetrics {
@@ -88,6 +89,7 @@ impl Default for CallMetrics {
                 .iter()
                 .map(|_| [milliseconds(), milliseconds()])
                 .collect(),
+            v2: V2Metrics::default(),
         }
     }
 }
@@ -100,6 +102,7 @@ impl CallMetrics {
         self.received_bytes.add(other.received_bytes.get());
         self.sent_bytes.add(other.sent_bytes.get());
         self.clients.merge(&other.clients);
+        self.v2.merge(&other.v2);
         self.ranges.add(other.ranges.get());
         for (to, from) in self.range_durations.iter().zip(&other.range_durations) {
             to.merge(from);

@@ -98,7 +98,6 @@ pub struct Metrics {
     pub hash: Histogram,
     pub hash_rev: Histogram,
 
-    pub v2: V2Metrics,
     pub watch_sending: WatchSending,
     /// Values of each hub.
     watch: Mutex<BTreeMap<usize, Stats>>,
@@ -144,7 +143,6 @@ impl Default for Metrics {
             backend_snapshot: Histogram::new(0.01, 17),
             hash: Histogram::new(0.01, 15),
             hash_rev: Histogram::new(0.01, 15),
-            v2: V2Metrics::default(),
             watch_sending: WatchSending {
                 control: milliseconds(),
                 progress: milliseconds(),

@@ -50,6 +50,22 @@ impl Default for V2Metrics {
 }
 
 impl V2Metrics {
+    /// Adds the counts of another thread.
+    pub(super) fn merge(&self, other: &Self) {
+        for (to, from) in self.methods.iter().zip(&other.methods) {
+            to.received.add(from.received.get());
+            to.succeeded.merge(&from.succeeded);
+        }
+        for (kind, count) in other.all_failed() {
+            *self.failures().entry(kind).or_default() += count;
+        }
+        for (to, from) in self.reads.iter().zip(&other.reads) {
+            to.succeeded.add(from.succeeded.get());
+            to.failed.add(from.failed.get());
+        }
+        self.watch_requests.add(other.watch_requests.get());
+    }
+
     fn method(&self, name: &str) -> &MethodMetrics {
         let at = METHODS.iter().position(|known| *known == name);
         &self.methods[at.expect("requests have one of the methods")]

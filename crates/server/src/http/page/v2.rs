@@ -7,21 +7,21 @@ pub(super) const TABLE: &[Row] = &[
     counter("etcd_debugging_store_expires_total", "Total number of expired keys.", |now| now.view.v2().counters().expirations),
     row("etcd_debugging_store_reads_failed_total", "counter", "Failed read actions by (get/getRecursive), local to this member.", |lines, now| reads(lines, now, false)),
     row("etcd_debugging_store_reads_total", "counter", "Total number of reads action by (get/getRecursive), local to this member.", |lines, now| reads(lines, now, true)),
-    counter("etcd_debugging_store_watch_requests_total", "Total number of incoming watch requests (new or reestablished).", |now| now.metrics.v2.watch_requests.get()),
+    counter("etcd_debugging_store_watch_requests_total", "Total number of incoming watch requests (new or reestablished).", |now| now.calls.v2.watch_requests.get()),
     gauge("etcd_debugging_store_watchers", "Count of currently active watchers.", |now| now.member.v2_watchers().count()),
     row("etcd_debugging_store_writes_failed_total", "counter", "Failed write actions (e.g. set/compareAndDelete), seen by this member.", |lines, now| writes(lines, now, false)),
     row("etcd_debugging_store_writes_total", "counter", "Total number of writes (e.g. set/compareAndDelete) seen by this member.", |lines, now| writes(lines, now, true)),
 
     row("etcd_http_failed_total", "counter", "Counter of handle failures of requests (non-watches), by method (GET/PUT etc.) and code (400, 500 etc.).",
-        |lines, now| for ((method, code), count) in now.metrics.v2.all_failed() {
+        |lines, now| for ((method, code), count) in now.calls.v2.all_failed() {
             lines.put(&[("code", &code.to_string()), ("method", method)], count);
         }),
     row("etcd_http_received_total", "counter", "Counter of requests received into the system (successfully parsed and authd).",
-        |lines, now| for (method, metrics) in now.metrics.v2.used() {
+        |lines, now| for (method, metrics) in now.calls.v2.used() {
             lines.put(&[("method", method)], metrics.received.get());
         }),
     row("etcd_http_successful_duration_seconds", "histogram", "Bucketed histogram of processing time (s) of successfully handled requests (non-watches), by method (GET/PUT etc.).",
-        |lines, now| for (method, metrics) in now.metrics.v2.used() {
+        |lines, now| for (method, metrics) in now.calls.v2.used() {
             lines.buckets(&[("method", method)], &metrics.succeeded);
         }),
 ];
@@ -29,7 +29,7 @@ pub(super) const TABLE: &[Row] = &[
 /// One line for each action that has a count. `all` also counts those that succeeded.
 fn reads(lines: &mut Lines, now: &Now, all: bool) {
     let through_log = now.view.v2().counters().gets;
-    let [one, recursive] = &now.metrics.v2.reads;
+    let [one, recursive] = &now.calls.v2.reads;
     let local = |reads: &crate::metrics::Reads| (reads.succeeded.get(), reads.failed.get());
     let (succeeded, failed) = local(one);
     let one = (

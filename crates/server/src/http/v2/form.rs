@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use http::{HeaderMap, header};
+use memchr::{memchr, memchr_iter, memchr2};
 use transport::go_errors::quote;
 
 /// Only these are kept, so a body of a million fields costs no more than its bytes.
@@ -39,8 +40,11 @@ impl Form {
     /// Go's text for the first field that is malformed.
     pub fn add(&mut self, text: &[u8]) -> Result<(), String> {
         let mut wrong = Ok(());
-        for field in text.split(|byte| *byte == b'&') {
-            if field.contains(&b';') {
+        let mut start = 0;
+        for end in memchr_iter(b'&', text).chain([text.len()]) {
+            let field = &text[start..end];
+            start = end + 1;
+            if memchr(b';', field).is_some() {
                 wrong = Err("invalid semicolon separator in query".to_owned());
                 continue;
             }
@@ -71,14 +75,14 @@ impl Form {
 
     /// The value of a parameter, if it was given.
     pub fn get(&self, name: &'static str) -> Option<&[u8]> {
-        assert!(NAMES.contains(&name), "{name} is not kept");
+        debug_assert!(NAMES.contains(&name), "{name} is not kept");
         let found = self.0.iter().find(|(known, _)| *known == name);
         found.map(|(_, value)| value.as_slice())
     }
 
     /// Takes a value out. A parameter that was not given is empty.
     pub fn take(&mut self, name: &'static str) -> Vec<u8> {
-        assert!(NAMES.contains(&name), "{name} is not kept");
+        debug_assert!(NAMES.contains(&name), "{name} is not kept");
         let at = self.0.iter().position(|(known, _)| *known == name);
         at.map_or_else(Vec::new, |at| self.0.swap_remove(at).1)
     }
@@ -115,7 +119,7 @@ fn parse_number(text: &[u8]) -> Option<u64> {
 /// # Errors
 /// Go's text for a `%` without two hexadecimal digits.
 pub fn unescape(text: &[u8], is_form: bool) -> Result<Vec<u8>, String> {
-    if !text.iter().any(|byte| matches!(byte, b'%' | b'+')) {
+    if memchr2(b'%', b'+', text).is_none() {
         return Ok(text.to_vec());
     }
     let digit = |byte: Option<&u8>| byte.and_then(|byte| char::from(*byte).to_digit(16));

@@ -68,7 +68,7 @@ async fn respond(asked: &mut Asked<'_>) -> Result<Response<Body>, Refusal> {
 
 /// Carries out a request that does not wait, and counts it.
 pub async fn run(session: &Session, request: pb::Request) -> Result<Arc<Event>, Refusal> {
-    let metrics = &session.member.metrics.v2;
+    let metrics = &session.metrics.v2;
     let label = match request.method() {
         "GET" if request.quorum() => "QGET",
         method => METHODS

@@ -39,7 +39,7 @@ pub async fn answer(asked: &Asked<'_>) -> Option<Response<Body>> {
 fn store(member: &Member) -> Vec<u8> {
     let view = member.view.load();
     let mut counters = *view.v2().counters();
-    let metrics = &member.metrics.v2;
+    let metrics = member.metrics.calls().v2;
     counters.gets.succeeded += metrics.reads_succeeded();
     counters.gets.failed += metrics.reads_failed();
     let mut body = Vec::new();

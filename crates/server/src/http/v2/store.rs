@@ -108,7 +108,7 @@ async fn read(session: &Session, request: &pb::Request) -> Result<Event, Refusal
     let is_quorum = request.quorum() && request.method() == "GET";
     let view = session.view(!is_quorum).await?;
     let event = view.v2().get(request.path(), request.recursive());
-    let metrics = &session.member.metrics.v2;
+    let metrics = &session.metrics.v2;
     metrics.read(request.recursive(), event.is_ok());
     event.map_err(Refusal::Rejected)
 }

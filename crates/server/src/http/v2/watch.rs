@@ -24,7 +24,7 @@ use crate::member::{Member, V2Outlet};
 
 pub fn answer(asked: &Asked, request: &pb::Request) -> Result<Response<Body>, Refusal> {
     let member = asked.member();
-    member.metrics.v2.watch_requests.inc();
+    asked.session.metrics.v2.watch_requests.inc();
     let wanted = Wanted {
         path: request.path(),
         is_recursive: request.recursive(),
