@@ -20,6 +20,7 @@ pub mod datadir;
 pub mod disk;
 pub mod fault;
 pub mod human;
+mod paced;
 #[cfg(any(test, planted))]
 pub mod planted;
 pub mod segments;

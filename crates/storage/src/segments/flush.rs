@@ -16,10 +16,10 @@ use bytes::Bytes;
 
 use super::block::Segment;
 use super::format::{self, FooterWriter, HEADER_BYTES, KeyMeta, SegmentId};
-use super::paced::PacedFile;
 use super::{SegmentEnd, Segments};
 use crate::disk::{Disk, File, Open};
 use crate::fault::{Fault, FaultKind};
+use crate::paced::PacedFile;
 use prost::Message;
 
 /// A flush, ready to run. Immutable; [`FlushJob::run`] may be called on any thread.

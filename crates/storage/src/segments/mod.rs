@@ -21,7 +21,6 @@ mod cache;
 mod flush;
 mod format;
 mod open;
-mod paced;
 mod rewrite;
 #[cfg(test)]
 mod tests;

@@ -19,10 +19,10 @@ use std::sync::{Arc, OnceLock};
 use super::block::{Block, BlockBuilder, Piece, Segment};
 use super::flush::{create, decode_meta, poisoned};
 use super::format::{self, FooterWriter, HEADER_BYTES, RECORD_HEADER_BYTES, SegmentId};
-use super::paced::PacedFile;
 use super::{Ledger, Record, Segments};
 use crate::disk::Disk;
 use crate::fault::{Fault, FaultKind};
+use crate::paced::PacedFile;
 
 /// This many small neighbouring segments are merged even if nothing in them is dead. Also the most
 /// segments in one job.

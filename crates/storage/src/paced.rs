@@ -14,7 +14,7 @@ use crate::fault::Fault;
 const SLICE_BYTES: u64 = 1 << 20;
 
 /// A file that is synced after every slice.
-pub(super) struct PacedFile<'a> {
+pub(crate) struct PacedFile<'a> {
     file: Arc<dyn File>,
     path: &'a Path,
     unsynced_bytes: u64,
