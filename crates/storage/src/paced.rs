@@ -30,17 +30,20 @@ impl<'a> PacedFile<'a> {
         }
     }
 
-    /// Writes `data`, and syncs when the slice is full.
+    /// Writes `data`, and syncs whenever a slice is full.
     ///
     /// # Errors
     /// The write failed, or the sync failed; a failed sync is final.
-    pub fn write_at(&mut self, offset: u64, data: &[u8]) -> Result<(), Fault> {
-        self.file
-            .write_at(offset, data)
-            .map_err(|error| Fault::write_failed(self.path.display(), &error))?;
-        self.unsynced_bytes += data.len() as u64;
-        if self.unsynced_bytes >= SLICE_BYTES {
-            self.sync()?;
+    pub fn write_at(&mut self, mut offset: u64, data: &[u8]) -> Result<(), Fault> {
+        for part in data.chunks(SLICE_BYTES as usize) {
+            self.file
+                .write_at(offset, part)
+                .map_err(|error| Fault::write_failed(self.path.display(), &error))?;
+            offset += part.len() as u64;
+            self.unsynced_bytes += part.len() as u64;
+            if self.unsynced_bytes >= SLICE_BYTES {
+                self.sync()?;
+            }
         }
         Ok(())
     }

@@ -28,6 +28,7 @@ use std::sync::Arc;
 
 use crate::disk::{Disk, File, Open};
 use crate::fault::{Fault, FaultKind};
+use crate::paced::PacedFile;
 use crate::segments::SegmentEnd;
 use format::{Frame, FrameWriter, Mark};
 
@@ -310,8 +311,8 @@ impl Catalog {
         Ok(log.mark.as_ref().map(|mark| recovered(mark, &log.tables)))
     }
 
-    /// Makes a commit durable with one write and one sync. The segments it names must have been
-    /// synced before.
+    /// Makes a commit durable with one write and one sync for each MiB. The segments it names must
+    /// have been synced before.
     ///
     /// If garbage outweighs content afterwards, also writes the next generation.
     ///
@@ -388,15 +389,14 @@ impl Catalog {
         let path = log_path(&self.dir, self.generation);
         let mark = Mark::of(commit);
         let (bytes, writer) = self.writer.frame(&Frame::commit(commit, mark.clone()));
-        if let Err(error) = self.file.write_at(self.end, &bytes) {
+        let mut file = PacedFile::new(self.file.clone(), &path);
+        if let Err(fault) = file.write_at(self.end, &bytes) {
             // Best effort. If it fails, the next commit overwrites the leftover, or the next open
             // cuts it as a torn commit.
             let _ = self.file.set_len(self.end);
-            return Err(Fault::write_failed(path.display(), &error));
+            return Err(fault);
         }
-        self.file
-            .sync()
-            .map_err(|error| Fault::sync_failed(path.display(), &error))?;
+        file.finish()?;
         self.writer = writer;
         self.end += bytes.len() as u64;
         if commit.clear {
@@ -499,9 +499,10 @@ fn fill_generation(
     let file = disk.open(path, Open::Create).map_err(failed)?;
     file.set_len(0).map_err(failed)?;
     let (header, mut writer) = FrameWriter::begin(generation);
-    file.write_at(0, &header).map_err(failed)?;
+    let mut file = PacedFile::new(file, path);
+    file.write_at(0, &header)?;
     let mut end = header.len() as u64;
-    let mut put = |frame: &Frame| {
+    let mut put = |frame: &Frame| -> Result<(), Fault> {
         let (bytes, next) = writer.frame(frame);
         file.write_at(end, &bytes)?;
         writer = next;
@@ -514,16 +515,15 @@ fn fill_generation(
             frame.push(table, key, Some(value));
             frame_bytes += (key.len() + value.len()) as u64 + PAIR_BYTES;
             if frame_bytes >= BASE_FRAME_BYTES {
-                put(&std::mem::take(&mut frame)).map_err(failed)?;
+                put(&std::mem::take(&mut frame))?;
                 frame_bytes = 0;
             }
         }
     }
     if let Some(mark) = mark {
         frame.mark = Some(mark.clone());
-        put(&frame).map_err(failed)?;
+        put(&frame)?;
     }
-    file.sync()
-        .map_err(|error| Fault::sync_failed(path.display(), &error))?;
+    let file = file.finish()?;
     Ok(Made { file, writer, end })
 }
