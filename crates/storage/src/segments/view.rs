@@ -58,6 +58,8 @@ pub struct SegmentsView {
 const GAP_BYTES: u64 = 4 << 10;
 /// Largest combined read, unless a single record is larger.
 const RUN_BYTES: u64 = 256 << 10;
+/// Records that are located before the first of them is read.
+const LOCATED_MAX: usize = 1_024;
 
 impl SegmentsView {
     /// The record with this revision, or `None` if there is none (never written, or dropped after a
@@ -102,7 +104,7 @@ impl SegmentsView {
             Place::Nowhere => None,
             Place::Open(record) => Some(record.kv.len()),
             Place::In(found) => {
-                let (start, end) = found.block.span(found.at);
+                let (start, end) = found.span;
                 Some(end - start - RECORD_HEADER_BYTES)
             }
         }
@@ -126,43 +128,15 @@ impl SegmentsView {
         revisions: &[Revision],
         mut each: impl FnMut(usize, Option<Record>) -> ControlFlow<()>,
     ) -> Result<(), Fault> {
-        let mut at = 0;
-        let mut next = None;
-        // Neighbours are often in one block. Then neither the block nor the cache is asked for again.
-        let mut held: Option<(&Arc<Segment>, &Arc<Block>, Piece)> = None;
-        while at < revisions.len() {
-            let near = held.as_ref().filter(|_| next.is_none());
-            let near = near.and_then(|(segment, block, piece)| {
-                let place = block.quick_find(revisions[at])?;
-                Some(segment.record(block, place, piece))
-            });
-            let record = if let Some(record) = near {
-                Some(record?)
-            } else {
-                match next.take().unwrap_or_else(|| self.locate(revisions[at])) {
-                    Place::Nowhere => None,
-                    Place::Open(record) => Some(record.clone()),
-                    Place::In(found) => {
-                        let Some(data) = found.block.in_memory() else {
-                            let run;
-                            (run, next) = self.cold_run(found, &revisions[at + 1..]);
-                            if read_run(&run, at, &mut each)?.is_break() {
-                                return Ok(());
-                            }
-                            at += run.len();
-                            continue;
-                        };
-                        let piece = Piece::held(data);
-                        let record = found.segment.record(found.block, found.at, &piece)?;
-                        held = Some((found.segment, found.block, piece));
-                        Some(record)
-                    }
-                }
-            };
-            if each(at, record).is_break() {
-                return Ok(());
+        if let [revision] = revisions {
+            let _ = each(0, self.read(*revision)?);
+            return Ok(());
+        }
+        for (number, revisions) in revisions.chunks(LOCATED_MAX).enumerate() {
+            let places = self.locate_all(revisions);
+            if read_places(&places, number * LOCATED_MAX, &mut each)?.is_break() {
+                break;
             }
-            at += 1;
         }
         Ok(())
     }
@@ -235,39 +209,88 @@ impl SegmentsView {
         let Some((block, at)) = segment.find(revision) else {
             return Place::Nowhere;
         };
-        Place::In(Found {
-            segment,
-            block: &segment.blocks[block],
-            at,
-        })
+        Place::In(Found::new(segment, &segment.blocks[block], at))
     }
 
-    /// The longest run that one read of one file can return: `first` and some of the following
-    /// `revisions`. Also returns what ended the run.
-    fn cold_run<'a>(
-        &'a self,
-        first: Found<'a>,
-        revisions: &[Revision],
-    ) -> (Vec<Found<'a>>, Option<Place<'a>>) {
-        let start = first.start();
-        let mut run = vec![first];
+    /// Locates records without reading them. This counts no references, so the processor can wait
+    /// for the memory of several records at once.
+    fn locate_all(&self, revisions: &[Revision]) -> Vec<Place<'_>> {
+        let mut places = Vec::with_capacity(revisions.len());
         for &revision in revisions {
-            let place = self.locate(revision);
-            let end = run[run.len() - 1].end();
-            match place {
-                Place::In(found)
-                    if Arc::ptr_eq(found.segment, run[0].segment)
-                        && (end..=end + GAP_BYTES).contains(&found.start())
-                        && found.end() - start <= RUN_BYTES
-                        && found.block.in_memory().is_none() =>
-                {
-                    run.push(found);
-                }
-                other => return (run, Some(other)),
-            }
+            // Neighbours are often in one block.
+            let near = match places.last() {
+                Some(&Place::In(last)) => last
+                    .block
+                    .quick_find(revision)
+                    .map(|at| Found::new(last.segment, last.block, at)),
+                _ => None,
+            };
+            places.push(near.map_or_else(|| self.locate(revision), Place::In));
         }
-        (run, None)
+        places
     }
+}
+
+/// Reads located records. `first` is the position of the first one in the caller's list.
+fn read_places(
+    places: &[Place<'_>],
+    first: usize,
+    each: &mut impl FnMut(usize, Option<Record>) -> ControlFlow<()>,
+) -> Result<ControlFlow<()>, Fault> {
+    // The last block, if it is in memory. The cache is not asked for it again.
+    let mut held: Option<(&Arc<Block>, Piece)> = None;
+    let mut at = 0;
+    while let Some(place) = places.get(at) {
+        let record = match *place {
+            Place::Nowhere => None,
+            Place::Open(record) => Some(record.clone()),
+            Place::In(found) => {
+                if held
+                    .as_ref()
+                    .is_none_or(|(block, _)| !Arc::ptr_eq(block, found.block))
+                {
+                    held = found
+                        .block
+                        .in_memory()
+                        .map(|data| (found.block, Piece::held(data)));
+                }
+                let Some((_, piece)) = &held else {
+                    let run = cold_run(found, &places[at + 1..]);
+                    if read_run(&run, first + at, each)?.is_break() {
+                        return Ok(ControlFlow::Break(()));
+                    }
+                    at += run.len();
+                    continue;
+                };
+                Some(found.segment.record(found.block, found.at, piece)?)
+            }
+        };
+        if each(first + at, record).is_break() {
+            return Ok(ControlFlow::Break(()));
+        }
+        at += 1;
+    }
+    Ok(ControlFlow::Continue(()))
+}
+
+/// The longest run that one read of one file can return: `first` and some of the `following`.
+fn cold_run<'a>(first: Found<'a>, following: &[Place<'a>]) -> Vec<Found<'a>> {
+    let mut run = vec![first];
+    for place in following {
+        let end = run[run.len() - 1].end();
+        match *place {
+            Place::In(found)
+                if Arc::ptr_eq(found.segment, first.segment)
+                    && (end..=end + GAP_BYTES).contains(&found.start())
+                    && found.end() - first.start() <= RUN_BYTES
+                    && found.block.in_memory().is_none() =>
+            {
+                run.push(found);
+            }
+            _ => break,
+        }
+    }
+    run
 }
 
 /// Location of a revision.
@@ -278,19 +301,32 @@ enum Place<'a> {
 }
 
 /// A record of a closed block.
+#[derive(Clone, Copy)]
 struct Found<'a> {
     segment: &'a Arc<Segment>,
     block: &'a Arc<Block>,
     at: usize,
+    /// As [`Block::span`].
+    span: (usize, usize),
 }
 
-impl Found<'_> {
+impl<'a> Found<'a> {
+    fn new(segment: &'a Arc<Segment>, block: &'a Arc<Block>, at: usize) -> Self {
+        let span = block.span(at);
+        Found {
+            segment,
+            block,
+            at,
+            span,
+        }
+    }
+
     fn start(&self) -> u64 {
-        self.block.offset + self.block.span(self.at).0 as u64
+        self.block.offset + self.span.0 as u64
     }
 
     fn end(&self) -> u64 {
-        self.block.offset + self.block.span(self.at).1 as u64
+        self.block.offset + self.span.1 as u64
     }
 
     /// Notes a read of this record, if it was from the file.
@@ -316,7 +352,7 @@ fn read_run(
         .read_range(start, length, first.block.revision(first.at).0)?;
     for (step, found) in run.iter().enumerate() {
         let bytes = bytes.slice((found.start() - start) as usize..(found.end() - start) as usize);
-        let piece = Piece::read(bytes, found.block.span(found.at).0);
+        let piece = Piece::read(bytes, found.span.0);
         let record = found.segment.record(found.block, found.at, &piece)?;
         found.taken(&piece);
         if each(at + step, Some(record)).is_break() {
