@@ -235,8 +235,7 @@ impl Replica {
         }
     }
 
-    /// Whether no log write and no apply job is pending. Waiting for more inputs would then make no
-    /// batch larger.
+    /// Whether no log write and no apply job is pending.
     pub fn is_idle(&self) -> bool {
         self.persist_jobs.is_empty() && self.apply_jobs == 0 && self.apply_backlog.is_empty()
     }

@@ -399,8 +399,12 @@ struct CoreHandle {
 }
 
 impl Core for CoreHandle {
-    fn offer(&self, input: Input) -> Result<(), &'static RpcError> {
-        self.replica.offer(input)
+    fn gather(&self, input: Input) -> Result<(), &'static RpcError> {
+        self.replica.gather(input)
+    }
+
+    fn flush(&self) {
+        self.replica.flush();
     }
 
     fn deliver(&self, messages: Vec<Input>) -> usize {

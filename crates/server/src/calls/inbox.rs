@@ -32,9 +32,6 @@ enum Urgency {
     Usual,
 }
 
-/// Number of times that the owner yields to other threads before it sleeps.
-const YIELDS: usize = 1;
-
 /// Reason why an item was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refused {
@@ -107,28 +104,34 @@ impl<T> Inbox<T> {
         Ok(())
     }
 
+    /// Ends an [`Inbox::doze`] if items wait.
+    pub fn wake(&self) {
+        let mut state = self.lock();
+        if !state.items.is_empty() && state.wakes_for.take().is_some() {
+            drop(state);
+            self.arrived.notify_one();
+        }
+    }
+
+    /// Whether items wait while the owner dozes.
+    pub fn has_unnoticed(&self) -> bool {
+        let state = self.lock();
+        !state.items.is_empty() && state.wakes_for.is_some()
+    }
+
     /// Waits for an item, until the time `until`, or until the inbox is closed. Only the owner may
     /// call this.
     pub fn wait(&self, until: Option<Instant>) {
-        reserves::give();
-        // On a busy machine another thread is about to add items. Letting it run is cheaper than
-        // sleeping, and collects more items. On an idle machine this returns at once.
-        for _ in 0..YIELDS {
-            if !self.is_empty() {
-                return;
-            }
-            std::thread::yield_now();
-        }
         self.sleep(until, Urgency::Low);
     }
 
     /// Like [`Inbox::wait`], but items that are offered quietly meanwhile wait until `until`.
     pub fn doze(&self, until: Instant) {
-        reserves::give();
         self.sleep(Some(until), Urgency::Usual);
     }
 
     fn sleep(&self, until: Option<Instant>, wakes_for: Urgency) {
+        reserves::give();
         let mut state = self.lock();
         while state.items.is_empty() && !state.is_closed {
             state.wakes_for = Some(wakes_for);
@@ -266,7 +269,7 @@ mod tests {
                     std::thread::yield_now();
                 }
                 inbox.offer_quietly(1).expect("room");
-                assert_eq!(is_asleep(), dozes);
+                assert_eq!(inbox.has_unnoticed(), dozes);
                 inbox.offer(2).expect("room");
             });
             assert!(Instant::now() < until, "an offer wakes the owner");

@@ -12,7 +12,7 @@ use bytes::BytesMut;
 use futures_util::Stream;
 use proto::error::{self, RpcError};
 use proto::etcdserverpb as pb;
-use replica::{Input, Reply, Request};
+use replica::{Reply, Request};
 use tokio::task::JoinHandle;
 
 use super::access;
@@ -73,9 +73,7 @@ impl Renewal {
         if !member.raft.get().is_leader {
             return Ok(Renewal::forwarded(member, id));
         }
-        let call = session.calls.open();
-        member.send(Input::Client(call.ticket(), Request::LeaseRenew { id }))?;
-        Ok(Renewal::Here(call))
+        Ok(Renewal::Here(session.send(Request::LeaseRenew { id })?))
     }
 
     fn forwarded(member: &Arc<Member>, id: i64) -> Self {

@@ -10,6 +10,7 @@ use proto::etcdserverpb::InternalRaftRequest;
 use replica::{Input, Reply, Request};
 use state::auth::Caller;
 use state::{Applied, ReadView};
+use tokio::sync::Notify;
 
 use super::leadership::Leadership;
 use super::refused::Refusals;
@@ -49,6 +50,8 @@ pub struct Session {
     pub writes: Rc<Turns>,
     /// Turns of ranges over many keys.
     pub long_ranges: Rc<Turns>,
+    /// Notified when requests wait for [`Member::flush`].
+    gathered: Rc<Notify>,
 }
 
 impl Session {
@@ -71,6 +74,7 @@ impl Session {
             users: Rc::default(),
             writes: Turns::new(writes_cost_max, WAITING_MAX),
             long_ranges: Turns::new(1, WAITING_MAX),
+            gathered: Rc::default(),
         }
     }
 
@@ -79,11 +83,22 @@ impl Session {
     /// require a leader when it is lost, and lets streams check their watchers when permissions
     /// change or the member goes out of service.
     pub async fn run(self, answers: Arc<calls::Mailbox>, deliveries: Arc<watching::Mailbox>) {
-        let answer = async {
+        // Each write wakes these two, so they are tasks of their own. They end with the thread.
+        let calls = self.calls.clone();
+        tokio::task::spawn_local(async move {
             loop {
-                self.calls.deliver(answers.take().await);
+                calls.deliver(answers.take().await);
             }
-        };
+        });
+        let (member, gathered) = (self.member.clone(), self.gathered.clone());
+        tokio::task::spawn_local(async move {
+            loop {
+                // Tasks run in the order in which they were woken, so all connections that have
+                // data now come first.
+                gathered.notified().await;
+                member.flush();
+            }
+        });
         let deliver = async {
             loop {
                 self.watches.deliver(deliveries.take().await);
@@ -119,7 +134,7 @@ impl Session {
             }
         };
         tokio::join!(
-            answer, deliver, credit, leadership, review, quarantine, closing, users, audit
+            deliver, credit, leadership, review, quarantine, closing, users, audit
         );
     }
 
@@ -130,9 +145,15 @@ impl Session {
 
     /// Like [`Session::ask`], for callers that inspect the error.
     pub async fn question(&self, request: Request) -> calls::Answer {
+        self.send(request)?.await
+    }
+
+    /// Sends a request to the replica, together with the others that this thread has read by now.
+    pub fn send(&self, request: Request) -> Result<calls::Call, &'static RpcError> {
         let call = self.calls.open();
-        self.member.send(Input::Client(call.ticket(), request))?;
-        call.await
+        self.member.gather(Input::Client(call.ticket(), request))?;
+        self.gathered.notify_one();
+        Ok(call)
     }
 
     /// Puts a request of nobody in particular through the log; see [`Session::propose_for`].

@@ -147,11 +147,14 @@ impl Default for Settings {
 /// Passes inputs to the replica and apply threads. [`crate::threads`] implements it. No method
 /// blocks.
 pub trait Core: Send + Sync {
-    /// Passes a client's request to the replica.
+    /// Queues a client's request for the replica. It may wait for the next [`Core::flush`].
     ///
     /// # Errors
     /// Too many inputs wait, or the member has stopped.
-    fn offer(&self, input: Input) -> Result<(), &'static RpcError>;
+    fn gather(&self, input: Input) -> Result<(), &'static RpcError>;
+
+    /// Lets the replica handle the gathered requests.
+    fn flush(&self);
 
     /// Passes messages of a peer to the replica, in order. Returns how many were dropped because
     /// too many inputs wait.
@@ -332,7 +335,17 @@ impl Member {
 
     /// Passes a client's request to the replica. Fails if too many inputs wait.
     pub fn send(&self, input: Input) -> Result<(), &'static RpcError> {
-        self.core.offer(input)
+        self.gather(input).inspect(|()| self.flush())
+    }
+
+    /// Like [`Member::send`], for a caller that may have more. It must then call [`Member::flush`].
+    pub fn gather(&self, input: Input) -> Result<(), &'static RpcError> {
+        self.core.gather(input)
+    }
+
+    /// Lets the replica handle the gathered requests, in one step.
+    pub fn flush(&self) {
+        self.core.flush();
     }
 
     /// Passes messages of a peer to the replica, in order. Returns how many were dropped because

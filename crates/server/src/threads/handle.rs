@@ -3,13 +3,13 @@
 //! The replica has its own thread, which runs a step whenever inputs wait. But waking a
 //! sleeping thread can cost as much as a sync of the log, and a lone put would pay for it at
 //! each thread on its way. So if no input waits, the caller of a [`ReplicaHandle`] runs the
-//! step itself. A connection thread proposes this way. The log thread does so after its sync: if a
-//! quorum now has the entry, that step commits it, applies it and answers the client. Under load
-//! other inputs usually wait, and the replica's thread handles them in large batches.
+//! step itself. The log thread does so after its sync: if a quorum now has the entry, that step
+//! commits it, applies it and answers the client. A connection thread first gathers the requests of
+//! all its connections in the inbox, and then runs one step for them if the replica's thread sleeps.
 //!
-//! This keeps the order: a caller runs a step only while it holds the lock *and* no input waits.
-//! The replica's thread takes inputs only while it holds the lock. So no input overtakes another.
-//! Effects are carried out under the lock, too, in the order of their steps.
+//! This keeps the order: inputs leave the inbox only under the lock, and an input skips the inbox
+//! only if that is empty. So no input overtakes another. Effects are carried out under the lock,
+//! too, in the order of their steps.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
@@ -57,24 +57,33 @@ impl Default for ReplicaHandle {
 }
 
 impl ReplicaHandle {
-    /// Passes on a client's request. Runs the step here if the member has no other work.
+    /// Queues a client's request. It waits for [`ReplicaHandle::flush`], at most for a tick.
     ///
     /// # Errors
     /// Too many inputs wait, or the member has stopped.
-    pub fn offer(&self, input: Input) -> Result<(), &'static RpcError> {
-        let Some([input]) = self.run_here([input], |driver| driver.replica.is_idle()) else {
-            return Ok(());
-        };
-        self.inbox.offer(input).map_err(|why| match why {
+    pub fn gather(&self, input: Input) -> Result<(), &'static RpcError> {
+        self.inbox.offer_quietly(input).map_err(|why| match why {
             Refused::Full => &error::TOO_MANY_REQUESTS,
             Refused::Closed => &error::STOPPED,
         })
     }
 
+    /// Runs a step for the gathered requests. Leaves it to the replica's thread if another step
+    /// runs, or if that thread is awake: its ticks must not queue for the lock behind many callers.
+    pub fn flush(&self) {
+        if self.inbox.has_unnoticed()
+            && let Some(mut driver) = self.try_lock()
+            && let Some(driver) = driver.as_mut().filter(|driver| !driver.alarm.is_stopping())
+        {
+            self.drain(driver, &mut Vec::new());
+        }
+        self.inbox.wake();
+    }
+
     /// Passes on the completion of a job. Runs the step here if nothing waits. Never rejects it,
     /// because the number of jobs is bounded.
     pub(super) fn report(&self, input: Input) {
-        if let Some([input]) = self.run_here([input], |_| true) {
+        if let Some([input]) = self.run_here([input]) {
             self.inbox.push(input);
         }
     }
@@ -87,7 +96,7 @@ impl ReplicaHandle {
     /// Passes on messages from a peer. Runs the step here if nothing waits. Returns how many
     /// messages were dropped because too many inputs wait.
     pub fn deliver(&self, inputs: Vec<Input>) -> usize {
-        let Some(inputs) = self.run_here(inputs, |_| true) else {
+        let Some(inputs) = self.run_here(inputs) else {
             return 0;
         };
         let mut dropped = 0;
@@ -102,20 +111,14 @@ impl ReplicaHandle {
         dropped
     }
 
-    /// Runs a step on this thread. Returns the inputs without using them if others wait, if another
-    /// thread runs a step, or if `may` returns false.
-    fn run_here<I: IntoIterator<Item = Input>>(
-        &self,
-        inputs: I,
-        may: impl FnOnce(&ReplicaDriver) -> bool,
-    ) -> Option<I> {
-        let mut driver = match self.driver.try_lock() {
-            Ok(driver) => driver,
-            Err(TryLockError::WouldBlock) => return Some(inputs),
-            Err(TryLockError::Poisoned(_)) => panic!("a thread panicked in the middle of a step"),
+    /// Runs a step on this thread. Returns the inputs without using them if others wait, or if
+    /// another thread runs a step.
+    fn run_here<I: IntoIterator<Item = Input>>(&self, inputs: I) -> Option<I> {
+        let Some(mut driver) = self.try_lock() else {
+            return Some(inputs);
         };
         match driver.as_mut() {
-            Some(driver) if self.inbox.is_empty() && !driver.alarm.is_stopping() && may(driver) => {
+            Some(driver) if self.inbox.is_empty() && !driver.alarm.is_stopping() => {
                 driver.turn(inputs);
                 None
             }
@@ -140,7 +143,7 @@ impl ReplicaHandle {
             // thread may bring the time forward, but only for leases that have more than a tick
             // left.
             let until = wake.map_or(next_tick, |wake| wake.min(next_tick));
-            self.inbox.wait(Some(until));
+            self.inbox.doze(until);
             if Instant::now() >= next_tick {
                 let wanted = self.lease_checkpoints();
                 if wanted != std::mem::replace(&mut lease_checkpoints, wanted) {
@@ -207,13 +210,26 @@ impl ReplicaHandle {
     /// an input.
     fn turn(&self, inputs: &mut Vec<Input>) -> Option<Instant> {
         let mut driver = self.lock();
+        let driver = driver.as_mut()?;
+        self.drain(driver, inputs);
+        let wakes_at_us = driver.replica.wakes_at_us()?;
+        driver.clock.checked_add(Duration::from_micros(wakes_at_us))
+    }
+
+    /// Runs a step with `inputs` and those that wait.
+    fn drain(&self, driver: &mut ReplicaDriver, inputs: &mut Vec<Input>) {
         self.inbox.take(DRAIN_MAX, inputs);
         let taken = inputs.iter().map(weight_of).sum();
         self.peer_bytes.fetch_sub(taken, Ordering::Relaxed);
-        let driver = driver.as_mut()?;
         driver.turn(inputs.drain(..));
-        let wakes_at_us = driver.replica.wakes_at_us()?;
-        driver.clock.checked_add(Duration::from_micros(wakes_at_us))
+    }
+
+    fn try_lock(&self) -> Option<MutexGuard<'_, Option<ReplicaDriver>>> {
+        match self.driver.try_lock() {
+            Ok(driver) => Some(driver),
+            Err(TryLockError::WouldBlock) => None,
+            Err(TryLockError::Poisoned(_)) => panic!("a thread panicked in the middle of a step"),
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<ReplicaDriver>> {
