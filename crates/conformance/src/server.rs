@@ -223,6 +223,21 @@ impl Server {
         line.split_whitespace().nth(1)?.parse().ok()
     }
 
+    /// Waits until a new server changes nothing by itself, and brings its v2 store to index 10.
+    /// Servers differ in the number of changes that they make at their start.
+    pub fn settle_v2(&self) {
+        let until = Instant::now() + Duration::from_secs(20);
+        let send = |method, path| http(self.socket(), method, path, "").expect("an answer");
+        // The last change that a member makes by itself is the cluster's version.
+        while send("GET", "/version").body.contains("not_decided") {
+            assert!(Instant::now() < until, "{} has no version", self.name());
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        while send("PUT", "/v2/keys/_first").header("x-etcd-index") != Some("10") {
+            assert!(Instant::now() < until, "{} is ahead", self.name());
+        }
+    }
+
     /// Ends the process with SIGKILL, as a power cut would.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {

@@ -3,9 +3,10 @@
 //!
 //! Also python-etcd, the client that most programs on v2 use.
 
+use conformance::cluster::admin;
 use conformance::need;
 use conformance::programs::{self, repository};
-use conformance::server::{HttpReply, Launch, Server, http_get, http_with};
+use conformance::server::{HttpReply, Launch, Server, http, http_get, http_with};
 use rustix::process::Signal;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -233,7 +234,7 @@ fn every_answer_about_users_and_roles_is_etcds() {
 fn the_short_way_to_a_key_gives_the_same_bytes() {
     let ours = need!("v2 short way", programs::quorate());
     let servers = [Server::start(&ours), Server::start(&ours)];
-    servers.iter().for_each(settle);
+    servers.iter().for_each(Server::settle_v2);
     let is_mine = |request: &&&str| !request.contains("wait=") && !request.starts_with("HEAD");
     for request in KEYS.iter().filter(is_mine) {
         let short = exact(&raw(&servers[0], request, ""));
@@ -311,25 +312,9 @@ fn both() -> Result<[Server; 2], String> {
     let (ours, theirs) = (programs::quorate()?, programs::etcd("etcd-3.4")?);
     let theirs = Launch::new(&theirs).flags(["--enable-v2"]).start();
     let servers = [Server::start(&ours), theirs];
-    servers.iter().for_each(settle);
+    servers.iter().for_each(Server::settle_v2);
     Ok(servers)
 }
-
-/// Waits until the server changes nothing by itself, and brings its store to [`FIRST`].
-fn settle(server: &Server) {
-    let until = Instant::now() + Duration::from_secs(20);
-    // The last change that a member makes by itself is the cluster's version.
-    while send(server, "GET /version").body.contains("not_decided") {
-        assert!(Instant::now() < until, "{} has no version", server.name());
-        std::thread::sleep(Duration::from_millis(10));
-    }
-    while send(server, "PUT /v2/keys/_first").header("x-etcd-index") != Some(FIRST) {
-        assert!(Instant::now() < until, "{} is ahead", server.name());
-    }
-}
-
-/// Index of the store when a test begins.
-const FIRST: &str = "10";
 
 fn send(server: &Server, request: &str) -> HttpReply {
     let mut words = request.splitn(4, ' ');
@@ -603,4 +588,21 @@ fn python_etcd_works_as_documented() {
         .expect("Python starts");
     let errors = String::from_utf8_lossy(&done.stderr);
     assert!(done.status.success(), "{errors}");
+}
+
+#[test]
+fn a_cluster_at_3_6_takes_no_v2_write_while_the_program_of_a_member_is_unknown() {
+    let quorate = need!("v2 beside etcd 3.6", programs::quorate());
+    for (version, status) in [("3.6", 500), ("3.7", 201)] {
+        let server = Launch::new(&quorate)
+            .flags(["--version-for-peers", version])
+            .start();
+        let post = || http(server.socket(), "POST", "/v2/keys/a?value=1", "").expect("an answer");
+        server.settle_v2();
+        assert_eq!(post().status, 201);
+        admin::member_add(server.socket(), "http://127.0.0.1:1", true).expect("a learner");
+        let reply = post();
+        assert_eq!(reply.status, status, "{version}: {}", reply.body);
+        assert_eq!(reply.body.contains("may run etcd 3.6"), status == 500);
+    }
 }

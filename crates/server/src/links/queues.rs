@@ -252,6 +252,12 @@ impl PeerQueues {
             .map(|(id, _)| *id)
     }
 
+    /// Whether the program of a peer is known: it has connected since our start.
+    pub fn is_known(&self, id: u64) -> bool {
+        let links = self.lock();
+        links.get(&id).is_some_and(|link| link.is_quorate.is_some())
+    }
+
     /// Id, connection state and metrics of each peer.
     pub(crate) fn counts(&self) -> Vec<(u64, bool, Arc<PeerMetrics>)> {
         let links = self.lock();

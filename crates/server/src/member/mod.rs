@@ -309,14 +309,22 @@ impl Member {
     /// # Errors
     /// A member runs etcd 3.6 or newer. The text for the client names it.
     pub fn may_write_v2(&self) -> Result<(), v2::Error> {
-        let Some(id) = self.links.peer_without_v2() else {
+        let view = self.view.load();
+        let cluster = view.cluster_version().version.map(Version::minor_only);
+        let is_unknown = |id: &u64| *id != self.member_id && !self.links.is_known(*id);
+        let (id, runs) = if let Some(id) = self.links.peer_without_v2() {
+            (id, "runs etcd 3.6 or newer")
+        } else if cluster == Some(Version::new(3, 6, 0))
+            && let Some(id) = view.members().members.keys().copied().find(is_unknown)
+        {
+            // The entry would stop a member of 3.6 for good when it comes back.
+            (id, "has not connected yet and may run etcd 3.6")
+        } else {
             return Ok(());
         };
-        let cause = format!(
-            "member {} runs etcd 3.6 or newer, which does not keep keys of the v2 API",
-            id_to_hex(id)
-        );
-        let index = self.view.load().v2().index();
+        let id = id_to_hex(id);
+        let cause = format!("member {id} {runs}, which does not keep keys of the v2 API");
+        let index = view.v2().index();
         Err(v2::Error::new(v2::error::RAFT_INTERNAL, cause, index))
     }
 
