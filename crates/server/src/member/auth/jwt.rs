@@ -88,15 +88,22 @@ impl Jwt {
     /// # Errors
     /// A missing or wrong option or key. The texts begin with etcd's.
     pub fn read(option: &str) -> Result<Self, String> {
-        let pairs = option.split(',').skip(1);
-        let options: BTreeMap<&str, &str> = pairs.filter_map(|pair| pair.split_once('=')).collect();
+        Jwt::read_with(option, |path| {
+            std::fs::read(path).map_err(|why| why.to_string())
+        })
+    }
+
+    /// Like [`Jwt::read`], with the content of each file from `file`.
+    pub fn read_with(
+        option: &str,
+        file: impl Fn(&str) -> Result<Vec<u8>, String>,
+    ) -> Result<Self, String> {
+        let options = options(option);
         let given = |name: &str| options.get(name).copied().filter(|text| !text.is_empty());
         let wrong = |why: &dyn fmt::Display| format!("{}: {why}", error::INVALID_AUTH_OPTS.text);
         let read = |name: &str| {
-            let read = |path| {
-                let content = std::fs::read(path);
-                content.map_err(|why| wrong(&format_args!("cannot read {path}: {why}")))
-            };
+            let read =
+                |path| file(path).map_err(|why| wrong(&format_args!("cannot read {path}: {why}")));
             given(name).map(read).transpose()
         };
         let ttl = match given("ttl") {
@@ -282,6 +289,12 @@ impl Jwt {
     }
 }
 
+/// The `name=value` pairs of `--auth-token`.
+pub fn options(option: &str) -> BTreeMap<&str, &str> {
+    let pairs = option.split(',').skip(1);
+    pairs.filter_map(|pair| pair.split_once('=')).collect()
+}
+
 fn is_hmac(method: Algorithm) -> bool {
     AlgorithmFamily::Hmac.algorithms().contains(&method)
 }
@@ -442,6 +455,19 @@ pub mod tests {
             let other = pair(kind).1;
             let mismatch = new(Some(&other), Some(&private)).expect_err("another key");
             assert_eq!(mismatch, error::KEY_MISMATCH.text, "{method}");
+        }
+    }
+
+    #[test]
+    fn changed_tokens_never_panic_or_name_another_user() {
+        let private = pair(&rcgen::PKCS_ECDSA_P521_SHA512).0.serialize_pem();
+        let es512 = Jwt::named("ES512", TTL, None, Some(private.as_bytes())).expect("a key");
+        for jwt in [secret(b"key"), es512] {
+            let token = jwt.sign("ann", 7).expect("a token");
+            crate::mutations::each(&[token.as_bytes()], |changed| {
+                let user = jwt.verify(&String::from_utf8_lossy(changed));
+                assert!(user.is_none_or(|user| user == ("ann".into(), 7)));
+            });
         }
     }
 

@@ -7,12 +7,14 @@
 
 mod es512;
 mod jwt;
+mod key_files;
 pub mod passwords;
 mod tokens;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use replica::Input;
 use state::auth::{Caller, Store};
 use state::{Fact, ReadView};
@@ -41,7 +43,7 @@ pub enum TokenKind {
     /// Random texts that the members remember, for this long after their last use.
     Simple(Duration),
     /// Signed texts that need no memory.
-    Jwt(Arc<Jwt>),
+    Jwt(Arc<ArcSwap<Jwt>>),
     /// None: only certificates count.
     None,
 }
@@ -66,7 +68,7 @@ impl TokenKind {
     /// A missing or wrong key, or an unknown method. The texts are etcd's.
     pub fn read(option: &str, ttl_s: u64) -> Result<Self, String> {
         Ok(match option.split(',').next() {
-            Some("jwt") => TokenKind::Jwt(Arc::new(Jwt::read(option)?)),
+            Some("jwt") => TokenKind::Jwt(key_files::follow(option)?),
             Some("simple") if ttl_s == 0 => TokenKind::Simple(TTL_DEFAULT),
             Some("simple") => TokenKind::Simple(Duration::from_secs(ttl_s)),
             _ => TokenKind::None,
@@ -174,7 +176,7 @@ impl Credentials {
                 name,
                 revision: None,
             }),
-            TokenKind::Jwt(jwt) => jwt.verify(token).map(|(name, revision)| User {
+            TokenKind::Jwt(jwt) => jwt.load().verify(token).map(|(name, revision)| User {
                 name,
                 revision: Some(revision),
             }),
@@ -193,6 +195,7 @@ impl Credentials {
             // The login is the entry after the token's index.
             TokenKind::Simple(_) => tokens::index_of(token).is_some_and(|index| index >= applied),
             TokenKind::Jwt(jwt) => jwt
+                .load()
                 .verify(token)
                 .is_some_and(|(_, revision)| revision > auth.revision()),
             TokenKind::None => false,
@@ -206,7 +209,7 @@ impl Credentials {
     pub fn begin_token(&self) -> Result<String, &'static RpcError> {
         match &self.kind {
             TokenKind::Simple(_) => Ok(tokens::draw_prefix()),
-            TokenKind::Jwt(jwt) if jwt.can_sign() => Ok(String::new()),
+            TokenKind::Jwt(jwt) if jwt.load().can_sign() => Ok(String::new()),
             TokenKind::Jwt(_) => Err(&error::VERIFY_ONLY),
             TokenKind::None => Err(&error::AUTH_FAILED),
         }
@@ -223,7 +226,7 @@ impl Credentials {
         revision: u64,
     ) -> Result<String, &'static RpcError> {
         match &self.kind {
-            TokenKind::Jwt(jwt) => jwt.sign(user, revision),
+            TokenKind::Jwt(jwt) => jwt.load().sign(user, revision),
             _ => Ok(assigned),
         }
     }
@@ -335,7 +338,7 @@ mod tests {
     fn a_signed_token_from_a_later_revision_is_newer_than_the_state() {
         let jwt = Arc::new(jwt::tests::secret(b"key"));
         let credentials = Credentials::new(&Options {
-            tokens: TokenKind::Jwt(jwt.clone()),
+            tokens: TokenKind::Jwt(Arc::new(ArcSwap::new(jwt.clone()))),
             ..Options::default()
         });
         let auth = Store::default();

@@ -1,0 +1,138 @@
+//! Follows the key files of signed tokens, so that keys change without a restart.
+//!
+//! Tokens of the old keys are invalid from then on, and their clients log in again. Files that can't
+//! be read or don't belong together leave the old keys in force: the operator may be halfway through.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+
+use super::jwt::{self, Jwt};
+
+/// Time between two looks at the files.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// Shortest new key. A script that fails may leave a newline or `null`, which anyone could guess.
+const KEY_BYTES_MIN: usize = 16;
+
+/// Reads the keys that `--auth-token` names. A thread keeps them current until they are dropped.
+///
+/// # Errors
+/// As [`Jwt::read`], or there is no thread.
+pub fn follow(option: &str) -> Result<Arc<ArcSwap<Jwt>>, String> {
+    // Before the keys, so that a change in between is noticed.
+    let mut files = KeyFiles::new(option);
+    let keys = Arc::new(ArcSwap::from_pointee(Jwt::read(option)?));
+    let followed = Arc::downgrade(&keys);
+    let thread = std::thread::Builder::new().name("token-keys".into());
+    let thread = thread.spawn(move || {
+        while let Some(keys) = followed.upgrade() {
+            files.look(&keys);
+            std::thread::sleep(LOOK_EVERY);
+        }
+    });
+    thread.map_err(|why| format!("auth: cannot follow the key files: {why}"))?;
+    Ok(keys)
+}
+
+/// By path: the content of each file, or the reason why it can't be used.
+type Contents = BTreeMap<String, Result<Vec<u8>, String>>;
+
+struct KeyFiles {
+    option: String,
+    /// At the last look.
+    seen: Contents,
+    /// When the keys were last read, successfully or not.
+    tried: Contents,
+}
+
+impl KeyFiles {
+    fn new(option: &str) -> Self {
+        let seen = contents(option);
+        KeyFiles {
+            option: option.to_owned(),
+            tried: seen.clone(),
+            seen,
+        }
+    }
+
+    /// Takes new keys once two looks have shown the same files. Any bytes are a key for HMAC, also
+    /// those of a file that is half written.
+    fn look(&mut self, keys: &ArcSwap<Jwt>) {
+        let before = std::mem::replace(&mut self.seen, contents(&self.option));
+        if self.seen != before || self.seen == self.tried {
+            return;
+        }
+        self.tried = before;
+        match Jwt::read_with(&self.option, |path| self.seen[path].clone()) {
+            Ok(new) => {
+                keys.store(Arc::new(new));
+                tracing::info!("reloaded the keys of --auth-token; clients must log in again");
+            }
+            Err(error) => tracing::warn!(
+                error,
+                "cannot use the changed keys of --auth-token; the old ones stay until the files are fixed"
+            ),
+        }
+    }
+}
+
+fn contents(option: &str) -> Contents {
+    let options = jwt::options(option);
+    let paths = ["pub-key", "priv-key"]
+        .into_iter()
+        .filter_map(|name| options.get(name));
+    paths
+        .map(|path| ((*path).to_owned(), content(path)))
+        .collect()
+}
+
+fn content(path: &str) -> Result<Vec<u8>, String> {
+    // A pipe can be read only once, at the start.
+    if !std::fs::metadata(path)
+        .map_err(|why| why.to_string())?
+        .is_file()
+    {
+        return Err("it is not a regular file".into());
+    }
+    let key = std::fs::read(path).map_err(|why| why.to_string())?;
+    if key.trim_ascii().len() < KEY_BYTES_MIN {
+        return Err(format!("a new key needs at least {KEY_BYTES_MIN} bytes"));
+    }
+    Ok(key)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_counts_when_its_file_is_at_rest_and_usable() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let write = |key: &str| std::fs::write(&file, key).expect("written");
+        write("the first of two secrets");
+        let option = format!("jwt,sign-method=HS256,priv-key={}", file.path().display());
+        let mut files = KeyFiles::new(&option);
+        let keys = ArcSwap::from_pointee(Jwt::read(&option).expect("a key"));
+        let token = keys.load().sign("ann", 7).expect("a token");
+        for unfinished in [
+            "null\n",
+            "null\n",
+            "the second of two se",
+            "the second of two secrets",
+        ] {
+            write(unfinished);
+            files.look(&keys);
+            assert!(keys.load().verify(&token).is_some(), "{unfinished:?}");
+        }
+        files.look(&keys);
+        assert_eq!(keys.load().verify(&token), None);
+        let token = keys.load().sign("ann", 7).expect("a token");
+        assert!(
+            jwt::tests::secret(b"the second of two secrets")
+                .verify(&token)
+                .is_some()
+        );
+    }
+}
