@@ -4,10 +4,11 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use conformance::cluster::admin;
-use conformance::grpc::{self, Failure};
+use conformance::grpc::{self, Failure, Grpc};
 use conformance::need;
 use conformance::programs;
-use conformance::server::Launch;
+use conformance::server::{Launch, Server};
+use prost::Message as _;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
 
@@ -66,4 +67,56 @@ fn near_its_limit_a_member_rejects_new_keys_until_others_are_deleted() {
         std::thread::sleep(Duration::from_millis(100));
     }
     assert!(server.is_running());
+}
+
+/// Such an answer was built whole, so a request of 1 KB could make the kernel kill the member.
+#[test]
+fn a_transaction_may_read_more_than_fits_into_memory() {
+    let server = Launch::new(&need!(SUITE, programs::quorate())).start();
+    for key in 1..=10 {
+        let put = pb::PutRequest {
+            key: vec![key].into(),
+            value: vec![key; 100_000].into(),
+            ..Default::default()
+        };
+        let _: pb::PutResponse = admin::call(server.socket(), grpc::PUT, &put).expect("a put");
+    }
+    let everything = pb::RequestOp {
+        request: Some(Request::RequestRange(pb::RangeRequest {
+            key: "\0".into(),
+            range_end: "\0".into(),
+            ..Default::default()
+        })),
+    };
+    let txn = pb::TxnRequest {
+        success: vec![everything; 100],
+        ..Default::default()
+    };
+    let before = peak_kib(&server);
+    let answer: pb::TxnResponse = grpc::block_on(async {
+        let connection = Grpc::connect(server.socket()).await.expect("a connection");
+        connection.call(grpc::TXN, &txn).await.expect("an answer")
+    });
+    assert!(answer.encoded_len() > 100_000_000);
+    assert!(
+        answer
+            .responses
+            .iter()
+            .all(|one| *one == answer.responses[0])
+    );
+    let grown = peak_kib(&server).saturating_sub(before);
+    assert!(grown < 32 << 10, "{grown} KiB more");
+}
+
+/// The most resident memory that the server has had.
+fn peak_kib(server: &Server) -> u64 {
+    let status = format!("/proc/{}/status", server.pid().expect("it runs"));
+    let status = std::fs::read_to_string(status).expect("its status");
+    let mut words = status
+        .split_whitespace()
+        .skip_while(|word| *word != "VmHWM:");
+    words
+        .nth(1)
+        .and_then(|kib| kib.parse().ok())
+        .expect("a number")
 }

@@ -35,7 +35,7 @@ mod walk;
 
 pub use mvcc::compaction_hashes::{HashDone, HashJob};
 pub use mvcc::hash::KvHash;
-pub use mvcc::read::{RangeResult, Unread};
+pub use mvcc::read::{RangeResult, Unread, stops_at_limit};
 pub use outcome::{Applied, Event, EventKind, Fact, ReadError, Rejected, Response, Token};
 pub use restore::{Importer, check_tables};
 pub use state::{Params, State};

@@ -221,6 +221,18 @@ impl ReadView {
         txn::read_only(&self.reader(), request)
     }
 
+    /// The first half of [`ReadView::txn`]: whether the comparisons hold, and the checked ranges
+    /// of the chosen branch.
+    ///
+    /// # Errors
+    /// As [`ReadView::range`].
+    pub fn txn_branch<'r>(
+        &self,
+        request: &'r pb::TxnRequest,
+    ) -> Result<(bool, Vec<&'r pb::RangeRequest>), ReadError> {
+        txn::read_only_branch(&self.reader(), request)
+    }
+
     /// Number of keys in a range at a revision (0 means the newest). `range_end` follows etcd's
     /// convention.
     ///

@@ -30,8 +30,8 @@ use crate::member::Member;
 /// The framed response of a unary method.
 pub enum Answer {
     Whole(Bytes),
-    /// Its length, and its pieces, which are made while the client reads. Each one ends behind a
-    /// field of the message.
+    /// Its length, and its pieces, which are made while the client reads. Each piece of a range ends
+    /// behind a field of the message.
     Large(usize, Pieces),
 }
 

@@ -3,6 +3,7 @@
 //! Writes and long ranges go on in turns ([`crate::calls::turns`]), so that a client with many of
 //! them does not hold up the others. Leases, locks and changes of members need no turn.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use arc_swap::Guard;
@@ -18,7 +19,7 @@ use super::body::Piece;
 use super::call::{Call, Work};
 use super::frame;
 use super::invoke::Answer;
-use super::large_range::{LargeRange, PIECE_BYTES};
+use super::large_range::{LargeRange, PIECE_BYTES, Part};
 use super::status::Status;
 use crate::calls::turns::Turn;
 use crate::member::reads::{beside, read_failed};
@@ -26,9 +27,9 @@ use crate::metrics::RequestType;
 use crate::reserves;
 
 /// Larger answers are read while they are sent.
-const WHOLE_BYTES: usize = 4 * PIECE_BYTES;
+pub const WHOLE_BYTES: usize = 4 * PIECE_BYTES;
 /// Ranges over more keys than this are prepared on another thread, because others would wait.
-const LONG_KEYS: i64 = 10_000;
+pub const LONG_KEYS: i64 = 10_000;
 /// Largest message. Source: upstream `server/etcdserver/api/v3rpc/grpc.go`.
 const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
 /// Bytes of a write that cost as much as the write itself.
@@ -63,15 +64,11 @@ async fn read_range(
     call.permit(&view, |auth, user| {
         auth.may_read(user, &request.key, &request.range_end)
     })?;
-    let (result, unread, unread_bytes) = if is_long(&view, &request) {
-        let _turn = call.session.long_ranges.take(1, || call.client()).await?;
-        let place = call.member().long_calls.range().await?;
-        let view = view.clone();
-        Box::pin(beside(place, move || begin(&view, &request))).await?
-    } else {
-        begin(&view, &request)
-    }
-    .map_err(read_failed)?;
+    let keys = keys_visited(&view, &request);
+    let begun = read_in_turn(call, &view, keys, move |view| {
+        begin(view, &request, WHOLE_BYTES)
+    });
+    let (result, unread, unread_bytes) = begun.await?.map_err(read_failed)?;
     call.session.metrics.ranges.inc();
     let parts = Parts::of(call.member().header(result.revision), &result);
     let length = parts.length + unread_bytes;
@@ -86,13 +83,14 @@ async fn read_range(
     }
     let (start, end) = parts.frame_around(&result, unread_bytes);
     let member = call.member().clone();
-    let range = LargeRange::new(member, Guard::into_inner(view), start, unread, end);
+    let parts = [Part::Ready(start), Part::Unread(unread), Part::Ready(end)];
+    let range = LargeRange::new(member, Guard::into_inner(view), parts.into());
     let length = frame::PREFIX_BYTES + length;
     Ok(Answer::Large(length, range.pieces()))
 }
 
 /// Refuses an answer that is too large for one message, in grpc-go's words.
-fn check_length(length: usize) -> Result<(), Status> {
+pub fn check_length(length: usize) -> Result<(), Status> {
     if length <= MESSAGE_BYTES_MAX {
         return Ok(());
     }
@@ -107,24 +105,56 @@ fn framed(response: &impl Message) -> Result<Bytes, Status> {
     Ok(frame::encode(response))
 }
 
-/// Reads a range, or the first part of a large one. Also returns the bytes that the others take in
+/// Reads a range, or `bytes_max` of a large one. Also returns the bytes that the others take in
 /// the answer.
-fn begin(
+pub fn begin(
     view: &ReadView,
     request: &pb::RangeRequest,
+    bytes_max: usize,
 ) -> Result<(RangeResult, Unread, usize), ReadError> {
-    let (result, unread) = view.range_head(request, WHOLE_BYTES)?;
-    let unread_bytes = view.lengths(&unread).map(pair_bytes).sum();
+    let (result, unread) = view.range_head(request, bytes_max)?;
+    let unread_bytes = view.lengths(&unread).map(field_bytes).sum();
     Ok((result, unread, unread_bytes))
 }
 
-fn is_long(view: &ReadView, request: &pb::RangeRequest) -> bool {
-    let is_short = request.range_end.is_empty()
-        || (1..=LONG_KEYS).contains(&request.limit)
-        || (request.count_only && request.revision == 0);
-    // An old revision may have had more keys, but to count those takes long, too.
-    let count = || view.count(&request.key, &request.range_end, 0);
-    !is_short && count().is_ok_and(|count| count > LONG_KEYS)
+/// Runs a read that looks at this many keys. A long one waits for its turn, and runs on another
+/// thread.
+pub async fn read_in_turn<T: Send + 'static>(
+    call: &Call,
+    view: &Arc<ReadView>,
+    keys: i64,
+    read: impl FnOnce(&ReadView) -> T + Send + 'static,
+) -> Result<T, Status> {
+    if keys <= LONG_KEYS {
+        return Ok(read(view));
+    }
+    let _turn = call.session.long_ranges.take(1, || call.client()).await?;
+    let place = call.member().long_calls.range().await?;
+    let view = view.clone();
+    Box::pin(beside(place, move || read(&view))).await
+}
+
+/// About how many keys a range looks at.
+pub fn keys_visited(view: &ReadView, request: &pb::RangeRequest) -> i64 {
+    // The count of an older revision needs all keys.
+    let is_newest = request.revision <= 0 || request.revision >= view.revision();
+    if is_newest && request.count_only {
+        return 1;
+    }
+    let all = keys_in(view, &request.key, &request.range_end);
+    if is_newest && state::stops_at_limit(request) {
+        all.min(request.limit)
+    } else {
+        all
+    }
+}
+
+/// Keys that a range has now. An old revision may have had more, but to count those takes long.
+pub fn keys_in(view: &ReadView, key: &[u8], range_end: &[u8]) -> i64 {
+    if range_end.is_empty() {
+        return 1;
+    }
+    view.count(key, range_end, 0).unwrap_or(0)
 }
 
 /// Waits until a write may go on.
@@ -168,40 +198,22 @@ pub async fn delete_range(call: &Call, request: pb::DeleteRangeRequest) -> Resul
     }
 }
 
-/// Answers a transaction. One that only reads uses a view; all others go through the log.
+/// Answers a valid transaction that may write.
 pub async fn txn(call: &Call, request: pb::TxnRequest) -> Result<Bytes, Status> {
-    validate::txn(&request, call.member().limits.txn_ops_max)?;
-    let mut response = if validate::is_read_only(&request) {
-        let begun = Instant::now();
-        let read = async {
-            let view = call
-                .session
-                .view(validate::is_serializable(&request))
-                .await?;
-            call.permit(&view, |auth, user| {
-                auth.may_txn(user, view.leases(), &request)
-            })?;
-            view.txn(&request).map_err(read_failed)
-        };
-        let answer = read.await;
-        let metrics = &call.session.metrics;
-        metrics.request(RequestType::READ_ONLY_TXN, answer.is_ok(), begun.elapsed());
-        answer?
-    } else {
-        let cost = quota::txn_cost(&request);
-        need_room(call, cost).await?;
-        let _turn = turn(call, cost).await?;
-        let request = pb::InternalRaftRequest {
-            txn: Some(request),
-            ..Default::default()
-        };
-        match call.response(request).await? {
-            Response::Txn(response) => response,
-            other => return Err(unexpected(&other)),
-        }
+    let cost = quota::txn_cost(&request);
+    need_room(call, cost).await?;
+    let _turn = turn(call, cost).await?;
+    let request = pb::InternalRaftRequest {
+        txn: Some(request),
+        ..Default::default()
     };
-    call.member().complete(&mut response.header);
-    framed(&response)
+    match call.response(request).await? {
+        Response::Txn(mut response) => {
+            call.member().complete(&mut response.header);
+            framed(&response)
+        }
+        other => Err(unexpected(&other)),
+    }
 }
 
 pub async fn compact(call: &Call, request: pb::CompactionRequest) -> Result<Bytes, Status> {
@@ -259,8 +271,8 @@ const COUNT: u32 = 4;
 /// The only field of `RangeStreamResponse`.
 const RANGE_RESPONSE: u32 = 1;
 
-/// Length of an encoded pair as a field of `RangeResponse`.
-pub fn pair_bytes(length: usize) -> usize {
+/// Length of an encoded message, such as a pair, as a field whose number is below 16.
+pub fn field_bytes(length: usize) -> usize {
     key_len(KVS) + encoded_len_varint(length as u64) + length
 }
 
@@ -285,14 +297,14 @@ pub fn streamed(header: Option<pb::ResponseHeader>, result: &RangeResult) -> Pie
 }
 
 /// The fields before and after the pairs of a `RangeResponse`, and its total length.
-struct Parts {
+pub struct Parts {
     head: pb::RangeResponse,
     tail: pb::RangeResponse,
-    length: usize,
+    pub length: usize,
 }
 
 impl Parts {
-    fn of(header: Option<pb::ResponseHeader>, result: &RangeResult) -> Self {
+    pub fn of(header: Option<pb::ResponseHeader>, result: &RangeResult) -> Self {
         let head = pb::RangeResponse {
             header,
             ..Default::default()
@@ -302,7 +314,7 @@ impl Parts {
             count: result.count,
             ..Default::default()
         };
-        let kvs: usize = result.kvs.iter().map(|kv| pair_bytes(kv.len())).sum();
+        let kvs: usize = result.kvs.iter().map(|kv| field_bytes(kv.len())).sum();
         let length = head.encoded_len() + kvs + tail.encoded_len();
         Parts { head, tail, length }
     }
@@ -327,10 +339,14 @@ impl Parts {
 
     fn write(&self, result: &RangeResult, to: &mut BytesMut) {
         self.write_start(result, to);
+        self.write_end(to);
+    }
+
+    pub fn write_end(&self, to: &mut BytesMut) {
         self.tail.encode(to).expect("the buffer grows as needed");
     }
 
-    fn write_start(&self, result: &RangeResult, to: &mut BytesMut) {
+    pub fn write_start(&self, result: &RangeResult, to: &mut BytesMut) {
         self.head.encode(to).expect("the buffer grows as needed");
         result.kvs.iter().for_each(|kv| put_pair(kv, to));
     }

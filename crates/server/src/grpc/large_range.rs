@@ -1,9 +1,10 @@
-//! The answer to a large range, which is read while it is sent.
+//! The answer to a large range or transaction of ranges, which is read while it is sent.
 //!
 //! So it needs little memory, and the thread answers other calls meanwhile. The client receives one
 //! message, as always: its length is known before the values are read.
 
 use std::cell::RefCell;
+use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,21 +32,18 @@ pub struct LargeRange {
     member: Arc<Member>,
     view: Rc<RefCell<Option<Arc<ReadView>>>>,
     letting_go: JoinHandle<()>,
-    /// Ready to be sent: the start of the message.
-    start: Option<Bytes>,
-    unread: Unread,
-    /// The end of the message.
-    end: Option<Bytes>,
+    parts: VecDeque<Part>,
+}
+
+/// A part of the message.
+pub enum Part {
+    Ready(Bytes),
+    /// At least one pair.
+    Unread(Unread),
 }
 
 impl LargeRange {
-    pub fn new(
-        member: Arc<Member>,
-        view: Arc<ReadView>,
-        start: Bytes,
-        unread: Unread,
-        end: Bytes,
-    ) -> Self {
+    pub fn new(member: Arc<Member>, view: Arc<ReadView>, parts: VecDeque<Part>) -> Self {
         let view = Rc::new(RefCell::new(Some(view)));
         let kept = view.clone();
         let letting_go = tokio::task::spawn_local(async move {
@@ -56,9 +54,7 @@ impl LargeRange {
             member,
             view,
             letting_go,
-            start: Some(start),
-            unread,
-            end: Some(end),
+            parts,
         }
     }
 
@@ -72,22 +68,27 @@ impl LargeRange {
     }
 
     fn next(&mut self) -> Option<Result<Piece, Status>> {
-        let part = |data| Piece { data, messages: 0 };
-        if let Some(start) = self.start.take() {
-            return Some(Ok(part(start)));
-        }
-        if self.unread.is_empty() {
-            return self.end.take().map(|end| Ok(Piece::one(end)));
-        }
+        let data = match self.parts.pop_front()? {
+            Part::Ready(data) => Ok(data),
+            Part::Unread(unread) => self.read_on(unread),
+        };
+        let messages = usize::from(self.parts.is_empty());
+        Some(data.map(|data| Piece { data, messages }))
+    }
+
+    /// Reads a piece, and keeps the rest for the next one.
+    fn read_on(&mut self, mut unread: Unread) -> Result<Bytes, Status> {
         let view = self.view.borrow().clone();
         let view = view.unwrap_or_else(|| self.member.view.load_full());
-        let kvs = match view.read_on(&mut self.unread, PIECE_BYTES) {
-            Ok(kvs) => kvs,
-            Err(why) => return Some(Err(read_failed(why))),
-        };
-        let mut data = BytesMut::with_capacity(kvs.iter().map(|kv| kv::pair_bytes(kv.len())).sum());
+        let kvs = view.read_on(&mut unread, PIECE_BYTES);
+        if !unread.is_empty() {
+            self.parts.push_front(Part::Unread(unread));
+        }
+        let kvs = kvs.map_err(read_failed)?;
+        let mut data =
+            BytesMut::with_capacity(kvs.iter().map(|kv| kv::field_bytes(kv.len())).sum());
         kvs.iter().for_each(|kv| kv::put_pair(kv, &mut data));
-        Some(Ok(part(data.freeze())))
+        Ok(data.freeze())
     }
 }
 

@@ -21,6 +21,7 @@ mod lease;
 mod lock;
 pub mod maintenance;
 mod range_stream;
+mod read_only_txn;
 mod reflection;
 mod refused;
 mod route;

@@ -7,11 +7,13 @@ use bytes::Bytes;
 use prost::Message;
 use proto::methods::Method;
 use proto::nested;
+use state::validate;
 
 use super::body::Pieces;
 use super::call::Call;
 use super::frame::{self, Messages};
 use super::invoke::Answer;
+use super::read_only_txn;
 use super::status::Status;
 use super::{
     auth, cluster, health, keepalive, kv, lease, lock, maintenance, range_stream, reflection, watch,
@@ -30,7 +32,12 @@ pub fn unary<'a>(call: &'a Call, message: Bytes) -> Answering<'a> {
         Method::Txn => Box::pin(async move {
             let decoded = frame::decode(message.clone());
             let request = decoded.or_else(|why| nested::txn(message).ok_or(why));
-            kv::txn(call, request?).await.map(Answer::Whole)
+            let request = request?;
+            validate::txn(&request, call.member().limits.txn_ops_max)?;
+            if validate::is_read_only(&request) {
+                return read_only_txn::answer(call, request).await;
+            }
+            kv::txn(call, request).await.map(Answer::Whole)
         }),
         Method::Compact => decoded(call, message, kv::compact),
         Method::LeaseGrant => decoded(call, message, lease::grant),

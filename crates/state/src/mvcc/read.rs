@@ -156,7 +156,10 @@ impl Reader<'_> {
             let mut unread = Unread {
                 revisions: revisions.collect::<Vec<_>>().into_iter(),
             };
-            (self.read_on(&mut unread, bytes_max)?, unread)
+            match bytes_max {
+                0 => (Vec::new(), unread),
+                _ => (self.read_on(&mut unread, bytes_max)?, unread),
+            }
         };
         let result = RangeResult {
             revision: self.revision,
@@ -379,6 +382,12 @@ fn is_key_order(request: &RangeRequest) -> bool {
     by_key
         && (request.sort_order == SortOrder::None as i32
             || request.sort_order == SortOrder::Ascend as i32)
+}
+
+/// Whether a range looks at no more keys than its limit. Filters and other orders may need all.
+#[must_use]
+pub fn stops_at_limit(request: &RangeRequest) -> bool {
+    request.limit > 0 && is_key_order(request) && !has_filters(request)
 }
 
 /// Whether any of the four revision filters is set.

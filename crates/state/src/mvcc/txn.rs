@@ -255,27 +255,32 @@ pub(crate) fn read_only(
     reader: &Reader<'_>,
     txn: &pb::TxnRequest,
 ) -> Result<pb::TxnResponse, ReadError> {
-    let plan = decide(reader, txn)?;
-    for op in plan.ops {
-        match &op.request {
-            Some(Request::RequestRange(range)) => check_range(reader, range)?,
-            _ => return reject(&error::KEY_NOT_FOUND),
-        }
-    }
-    let mut responses = Vec::with_capacity(plan.ops.len());
-    for op in plan.ops {
-        if let Some(Request::RequestRange(request)) = &op.request {
-            let response = response_of(reader.range(request)?)?;
-            responses.push(pb::ResponseOp {
-                response: Some(Response::ResponseRange(response)),
-            });
-        }
+    let (succeeded, ranges) = read_only_branch(reader, txn)?;
+    let mut responses = Vec::with_capacity(ranges.len());
+    for request in ranges {
+        let response = response_of(reader.range(request)?)?;
+        responses.push(pb::ResponseOp {
+            response: Some(Response::ResponseRange(response)),
+        });
     }
     Ok(pb::TxnResponse {
         header: header(reader.revision),
-        succeeded: plan.succeeded,
+        succeeded,
         responses,
     })
+}
+
+/// Whether the comparisons of a read-only transaction hold, and the checked ranges of its branch.
+pub(crate) fn read_only_branch<'a>(
+    reader: &Reader<'_>,
+    txn: &'a pb::TxnRequest,
+) -> Result<(bool, Vec<&'a pb::RangeRequest>), ReadError> {
+    let plan = decide(reader, txn)?;
+    let ranges = plan.ops.iter().map(|op| match &op.request {
+        Some(Request::RequestRange(range)) => check_range(reader, range).map(|()| range),
+        _ => reject(&error::KEY_NOT_FOUND),
+    });
+    Ok((plan.succeeded, ranges.collect::<Result<_, _>>()?))
 }
 
 /// Reads the state with the changes that the transaction has made so far.

@@ -204,6 +204,10 @@ fn open_websocket(
 
 async fn unary(call: &Call, mut values: Values, rest: &mut Option<Source>) -> Response<Body> {
     let outcome = match call.in_time(values.first()).await {
+        // The pieces of a transaction end inside of its fields, so they can't be converted singly.
+        Ok(message) if call.method == Method::Txn => {
+            invoke::unary(call, message).await.map(Answer::Whole)
+        }
         Ok(message) => invoke::answer(call, message).await,
         Err(status) => Err(status),
     };

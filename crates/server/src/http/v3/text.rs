@@ -28,13 +28,13 @@ use proto::mvccpb::event::EventType;
 use transport::Caller;
 use transport::Incoming;
 use transport::grpc::body::Body;
-use transport::grpc::frame::{Messages, PREFIX_BYTES};
+use transport::grpc::frame::{self, Messages, PREFIX_BYTES};
 use transport::grpc::status::Status;
 
 use super::super::{Query, arriving, with_type, wrong_method};
 use crate::grpc::call::Call;
 use crate::grpc::inner::Answers;
-use crate::grpc::invoke;
+use crate::grpc::invoke::{self, Answer};
 use crate::grpc::session::Session;
 
 /// What all paths begin with. The key follows.
@@ -147,17 +147,35 @@ impl Asked<'_> {
             revision: revision(query.get("rev"))?,
             ..Default::default()
         };
-        let found: pb::RangeResponse = self.call(Method::Range, &request).await?;
         if !self.range_end.is_empty() {
-            let mut lines = Vec::new();
-            for pair in found.kvs {
-                lines.extend([&pair.key[..], b"\t", &pair.value, b"\n"].concat());
-            }
-            return Ok(with_type(PLAIN, lines));
+            return self.list(&request).await;
         }
+        let found: pb::RangeResponse = self.call(Method::Range, &request).await?;
         let missing = || Status::new(Code::NotFound, "key not found");
         let pair = found.kvs.into_iter().next().ok_or_else(missing)?;
         Ok(with_type(PLAIN, pair.value))
+    }
+
+    /// A long list is read while it is sent. If that fails, its last line has the error and no tab.
+    async fn list(&self, request: &pb::RangeRequest) -> Result<Response<Body>, Status> {
+        let call = self.begin(Method::Range)?;
+        let pieces = match invoke::answer(&call, request.encode_to_vec().into()).await? {
+            Answer::Whole(all) => return Ok(with_type(PLAIN, lines(all.slice(PREFIX_BYTES..))?)),
+            Answer::Large(_, pieces) => pieces,
+        };
+        let parts = futures_util::stream::unfold(Some((pieces, PREFIX_BYTES)), async |next| {
+            let (mut pieces, prefix) = next?;
+            let piece = pieces.next().await?;
+            Some(
+                match piece.and_then(|piece| lines(piece.data.slice(prefix..))) {
+                    Ok(lines) => (lines, Some((pieces, 0))),
+                    Err(status) => (format!("error: {}\n", status.message).into(), None),
+                },
+            )
+        });
+        let mut response = with_type(PLAIN, "");
+        *response.body_mut() = Body::Parts(Box::pin(parts));
+        Ok(response)
     }
 
     async fn put(
@@ -271,6 +289,18 @@ impl Asked<'_> {
             .insert(header::CACHE_CONTROL, no_store);
         Ok(response)
     }
+}
+
+/// A line for each pair among these fields of a `RangeResponse`.
+fn lines(fields: Bytes) -> Result<Bytes, Status> {
+    let mut lines = Vec::with_capacity(fields.len());
+    let found: pb::RangeResponse = frame::decode(fields)?;
+    for pair in found.kvs {
+        for part in [&pair.key[..], b"\t", &pair.value, b"\n"] {
+            lines.extend_from_slice(part);
+        }
+    }
+    Ok(lines.into())
 }
 
 fn decode(answer: Result<Bytes, Status>) -> Result<pb::WatchResponse, Status> {
