@@ -2,6 +2,12 @@
 //! travels to other members in both forms.
 
 mod common;
+#[allow(
+    clippy::disallowed_methods,
+    reason = "a variable sets the number of rounds"
+)]
+#[path = "../../transport/src/tests/mutations.rs"]
+mod mutations;
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -411,4 +417,31 @@ fn a_deep_tree_needs_no_stack() {
     let mut body = Vec::new();
     v2::write_event(&mut body, &event, b"/1", 0, true);
     assert!(body.ends_with(b"}]}}"));
+}
+
+/// The document comes from another member, with its snapshot. It has the members, too.
+#[test]
+fn changed_documents_are_refused_or_can_be_used() {
+    mutations::each(
+        &[include_bytes!("golden/etcd-3.4.23-v2.json")],
+        |document| {
+            let (disk, options) = (Arc::new(MemDisk::new()), SegmentsOptions::default());
+            let mut importer =
+                Importer::new(Params::default(), disk, "copy", options).expect("an empty disk");
+            let announced = Snapshot {
+                data: Some(Bytes::copy_from_slice(document)),
+                metadata: None,
+            };
+            if importer.complete(&announced).is_err() {
+                return;
+            }
+            let Ok((state, _)) = importer.finish() else {
+                return;
+            };
+            let view = state.view();
+            let all = view.v2().get(b"/1", true).expect("it always exists");
+            v2::write_event(&mut Vec::new(), &all, b"/1", 0, true);
+            assert!(!membership::v2_store(view.members(), None, view.v2()).is_empty());
+        },
+    );
 }

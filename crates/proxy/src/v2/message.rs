@@ -355,4 +355,28 @@ mod tests {
         assert_eq!(path("/v2/keys?x=http://b/"), "/v2/keys?x=http://b/");
         assert_eq!(path("http://a:1"), "/");
     }
+
+    #[test]
+    fn changed_messages_never_panic_and_their_bodies_end_alike_in_any_pieces() {
+        let samples: [&[u8]; 3] = [
+            b"PUT http://h/a?b HTTP/1.1\r\nContent-Length: 3, 3\r\nConnection: close\r\n\r\nabcGET",
+            b"PUT /a HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n3;x\r\nabc\r\n0\r\nA: b\r\n\r\nGET",
+            b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nA\r\n0123456789\r\n0\r\n\r\n",
+        ];
+        crate::mutations::each(&samples, |data| {
+            let follow = |piece| {
+                let (framing, mut used) = match (Request::read(data), Response::read(data)) {
+                    (Ok(Some((head, size))), _) => (head.framing(), size),
+                    (_, Ok(Some((head, size)))) => (head.framing("GET"), size),
+                    _ => return Err(Malformed),
+                };
+                let (mut framing, mut content) = (framing?, Vec::new());
+                for part in data[used..].chunks(piece) {
+                    used += framing.follow(part, |more| content.extend_from_slice(more))?;
+                }
+                Ok((used, content, framing.is_end()))
+            };
+            assert_eq!(follow(1), follow(usize::MAX));
+        });
+    }
 }

@@ -286,4 +286,26 @@ mod tests {
         assert_eq!(read(&[0, 0, 0]), Ok(None));
         assert_eq!(read(&[0, 0, 0, 0, 7]), Ok(Some((false, 7))));
     }
+
+    #[test]
+    fn changed_bodies_never_panic_and_mean_the_same_in_any_pieces() {
+        let sample = b"\0\0\0\0\x03abc\0\0\0\0\0\0\0\0\0\x08abcdefgh";
+        crate::mutations::each(&[sample], |data| {
+            let read = |piece| {
+                let frame =
+                    |part| Ok::<_, ()>(http_body::Frame::data(Bytes::copy_from_slice(part)));
+                let frames = futures_util::stream::iter(data.chunks(piece).map(frame));
+                let body = http_body_util::StreamBody::new(frames);
+                let mut messages = Messages::answers(body, 16, Encoding::Gzip, |()| unreachable!());
+                let mut all = Vec::new();
+                loop {
+                    match messages.poll_next(&mut Context::from_waker(std::task::Waker::noop())) {
+                        Poll::Ready(Ok(Some(message))) => all.push(message),
+                        end => return (all, end),
+                    }
+                }
+            };
+            assert_eq!(read(1), read(usize::MAX));
+        });
+    }
 }

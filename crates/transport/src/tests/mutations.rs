@@ -1,6 +1,6 @@
 //! Changes bytes at random, for tests of the decoders of what arrives from the network.
 //!
-//! Included by the tests of this crate and of `server`. The changes are the same in each run. With
+//! Included by the tests of this crate and of others. The changes are the same in each run. With
 //! `QUORATE_MUTATIONS=1000000` there are more of them.
 
 /// Changed texts of each call of [`each`].
