@@ -6,11 +6,14 @@ mod several;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use conformance::certs::Ask;
+use conformance::cluster::Plan;
 use conformance::ctl::Ctl;
 use conformance::ctl::lines::{AUTH, Difference, play, show, without};
 use conformance::grpc::{Grpc, block_on};
 use conformance::programs::{self, Program};
 use conformance::server::{Launch, Server};
+use conformance::tls::World;
 use conformance::{allowed, need};
 use proto::authpb::UserAddOptions;
 use proto::etcdserverpb as pb;
@@ -280,6 +283,181 @@ fn a_signed_token_from_another_cluster_is_refused_if_it_is_newer() {
         let token = log_in(&second, "root", "x").await;
         assert_eq!(get(&second.with_token(&token), "a").await, Ok(0));
     });
+}
+
+#[test]
+fn the_key_of_signed_tokens_changes_without_a_restart() {
+    let quorate = need!("signed tokens", programs::quorate());
+    let key = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(&key, "the first secret").expect("written");
+    let flag = format!(
+        "--auth-token=jwt,sign-method=HS256,priv-key={}",
+        key.path().display()
+    );
+    let server = Launch::new(&quorate).flags([flag]).start();
+    insist(&Ctl::ours(&quorate, server.address()), SETUP);
+    block_on(async {
+        let grpc = Grpc::connect(server.socket()).await.expect("a connection");
+        let old = grpc
+            .clone()
+            .with_token(&log_in(&grpc, "ann", "top-secret-2").await);
+        assert_eq!(get(&old, "a").await, Ok(1));
+        std::fs::write(&key, "the second secret").expect("written");
+        let until = Instant::now() + Duration::from_secs(20);
+        while get(&old, "a").await.is_ok() {
+            assert!(Instant::now() < until, "the old key still counts");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        assert_eq!(get(&old, "a").await, Err(INVALID_TOKEN.to_owned()));
+        let token = log_in(&grpc, "ann", "top-secret-2").await;
+        assert_eq!(get(&grpc.with_token(&token), "a").await, Ok(1));
+    });
+}
+
+const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
+
+#[test]
+fn a_token_works_during_a_flood_of_wrong_passwords_and_ends_with_its_user() {
+    let quorate = need!("wrong passwords", programs::quorate());
+    let server = Server::start(&quorate);
+    let ctl = Ctl::ours(&quorate, server.address());
+    insist(&ctl, SETUP);
+    let before = server.resident_kib().expect("it runs");
+    block_on(async {
+        let grpc = Grpc::connect(server.socket()).await.expect("a connection");
+        let ann = grpc
+            .clone()
+            .with_token(&log_in(&grpc, "ann", "top-secret-2").await);
+        let attacker = Grpc::connect(server.socket()).await.expect("a connection");
+        let mut guesses = tokio::task::JoinSet::new();
+        for number in 0..10_000 {
+            let attacker = attacker.clone();
+            let request = pb::AuthenticateRequest {
+                name: "root".into(),
+                password: format!("guess-{number}"),
+            };
+            guesses.spawn(async move {
+                let answer = attacker
+                    .call("/etcdserverpb.Auth/Authenticate", &request)
+                    .await;
+                answer.map(|answer: pb::AuthenticateResponse| answer.token)
+            });
+            if number % 100 == 99 {
+                assert_eq!(get(&ann, "a").await, Ok(1));
+            }
+        }
+        let grown = server
+            .resident_kib()
+            .expect("it runs")
+            .saturating_sub(before);
+        assert!(grown < 64 << 10, "{grown} KiB more");
+        let first = guesses.join_next().await.expect("a guess");
+        first.expect("no panic").expect_err("a wrong password");
+        guesses.shutdown().await;
+        // The client sends its resets with this call.
+        let _ = get(&attacker, "a").await;
+        insist(&ctl, &["--user=root:top-secret-1 user delete ann"]);
+        assert_eq!(get(&ann, "a").await, Err(INVALID_TOKEN.to_owned()));
+    });
+}
+
+#[test]
+fn cve_2018_16886_the_gateway_refuses_a_certificate_with_a_name() {
+    let quorate = need!("certificates at the gateway", programs::quorate());
+    let world = World::default();
+    let server = Launch::new(&quorate).https().flags(world.closed()).start();
+    let root = world.authority.issue(&Ask {
+        common_name: "root",
+        ..Ask::default()
+    });
+    world.folder.put_pair("root", &root);
+    let get = |path| {
+        world
+            .with(&root)
+            .get(server.socket(), path)
+            .expect("an answer")
+    };
+    assert_eq!(get("/v3/text/a").status, 404);
+    let ctl = Ctl::ours(&quorate, format!("https://{}", server.socket()));
+    for line in [
+        &["user", "add", "root:x"][..],
+        &["auth", "enable"],
+        &["put", "a", "1"],
+    ] {
+        let answer = ctl.run_flagged(&world.ctl_flags(Some("root")), line);
+        assert_eq!(answer.code, 0, "{line:?}: {answer:?}");
+    }
+    for path in ["/v3/text/a", "/v3/kv/range"] {
+        let reply = get(path);
+        assert_eq!(reply.status, 400, "{path}");
+        assert!(reply.body.contains("CommonName"), "{}", reply.body);
+    }
+}
+
+/// Commands of `ann`, who may read `a`, write `w`, and do both below `k`: arguments, input, and
+/// whether they are allowed. etcd's releases agree on these.
+const DECISIONS: &[(&str, &str, bool)] = &[
+    ("get a", "", true),
+    ("put a 2", "", false),
+    ("del a", "", false),
+    ("put w 1", "", true),
+    ("get w", "", false),
+    ("put w 2 --prev-kv", "", false),
+    ("del w --prev-kv", "", false),
+    ("put k1 1 --prev-kv", "", true),
+    ("del k m", "", false),
+    ("del k --from-key", "", false),
+    ("txn", "value(\"a\") = \"1\"\n\nput k2 1\n\n\n", true),
+    ("txn", "value(\"w\") = \"1\"\n\nput k3 1\n\n\n", false),
+    ("txn", "\nput k4 1\n\nput a 3\n\n", false),
+    ("del k --prefix", "", true),
+    ("role add other", "", false),
+    ("user grant-role ann root", "", false),
+];
+
+/// Each member checks the permissions of each write itself, so equal hashes show equal decisions.
+/// `QUORATE_REFERENCE` names another release.
+#[test]
+fn members_of_etcd_and_ours_in_one_cluster_allow_and_deny_the_same() {
+    let suite = "users in a mixed cluster";
+    let quorate = need!(suite, programs::quorate());
+    let folders = std::env::var("QUORATE_REFERENCE").unwrap_or("etcd-3.4,etcd-3.5.1".into());
+    for folder in folders.split(',') {
+        let etcd = need!(suite, programs::etcd(folder));
+        let plan = Plan::new(&[etcd]).flags(["--bcrypt-cost=4"]);
+        let mut cluster = plan.start().expect("a cluster");
+        let ours = cluster.add(&quorate, true, 0).expect("a learner");
+        cluster.wait_in_step(ours, 0).expect("it catches up");
+        cluster.promote(ours, 0).expect("a voter");
+        let ctls = [0, ours].map(|member| Ctl::ours(&quorate, cluster.address(member).to_string()));
+        insist(&ctls[0], &SETUP[..SETUP.len() - 1]);
+        insist(
+            &ctls[0],
+            &[
+                "role grant-permission reader write w",
+                "role grant-permission reader readwrite k --prefix",
+            ],
+        );
+        for (leader, admin) in ctls.iter().enumerate() {
+            cluster.lead(leader).expect("it leads");
+            insist(admin, &["auth enable"]);
+            for (member, ctl) in ctls.iter().enumerate() {
+                for (line, input, is_allowed) in DECISIONS {
+                    let arguments = ["--user=ann:top-secret-2"]
+                        .into_iter()
+                        .chain(line.split(' '));
+                    let answer = ctl.run_with(&arguments.collect::<Vec<_>>(), input);
+                    assert_eq!(
+                        (answer.code == 0, answer.err.contains("permission denied")),
+                        (*is_allowed, !is_allowed),
+                        "{folder}, member {member}: {line} {input:?}: {answer:?}"
+                    );
+                }
+            }
+            insist(admin, &["--user=root:top-secret-1 auth disable"]);
+            cluster.compare_hashes(&[0, ours]).expect("the same data");
+        }
+    }
 }
 
 /// The client was refused when its turn came, and its key stayed: nobody else got the lock.

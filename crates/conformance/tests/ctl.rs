@@ -6,7 +6,8 @@
 //! of the command lines, name a folder with `etcd` and `etcdctl` of that release:
 //! `QUORATE_RECORD=FOLDER cargo test -p conformance --test ctl recorded`.
 //!
-//! For the v2 API both tools run, each on a new server of etcd 3.4.
+//! For the v2 API both tools run, each on a new server of etcd 3.4. And etcd's tools run on their
+//! own server and on ours.
 
 use conformance::ctl::lines::{AUTH, Difference, SCENARIOS, Step, play, show, without};
 use conformance::ctl::{Answer, Ctl};
@@ -506,7 +507,24 @@ fn commands_of_the_v2_api_answer_as_etcds_tool() {
     });
 }
 
-/// Plays each scenario with both tools.
+#[test]
+fn etcds_tools_get_the_answers_of_etcd_from_our_v2_api() {
+    let suite = "etcd's etcdctl with ETCDCTL_API=2";
+    let ours = need!(suite, programs::quorate());
+    for folder in ["etcd-3.4", "etcd-3.5.1"] {
+        let etcdctl = need!(suite, programs::peer(folder, "etcdctl"));
+        let etcd = need!(suite, programs::etcd(folder));
+        compare(V2, &V2_DIFFERENCES[..1], |is_ours| {
+            let program = if is_ours { &ours } else { &etcd };
+            let server = Launch::new(program).flags(["--enable-v2"]).start();
+            server.settle_v2();
+            let ctl = Ctl::new(&etcdctl, format!("http://{}", server.address()));
+            (ctl.api("2"), server)
+        });
+    }
+}
+
+/// Plays each scenario on our side and on etcd's.
 fn compare(
     scenarios: &[(&str, &[Step])],
     differences: &[Difference],

@@ -110,6 +110,30 @@ fn curl_gets_its_answer_whatever_it_sends_along() {
         let done = expect(&mut command);
         assert_eq!(String::from_utf8_lossy(&done.stdout), format!("2 {status}"));
     }
+    for (path, more, expected) in [
+        (
+            "/v3/kv/put",
+            &["--data", r#"{"key":"YQ==","value":"Yg=="}"#][..],
+            r#""revision":"2""#,
+        ),
+        ("/v3/text/a?prefix", &[], "a\tb\n"),
+        ("/health", &[], r#""health":"true""#),
+        ("/metrics", &[], "etcd_server_has_leader 1"),
+        ("/%76ersion", &[], "etcdserver"),
+    ] {
+        let mut command = Command::new("curl");
+        command
+            .args(["--silent", "--show-error", "--http2"])
+            .args(more);
+        command.args(["--write-out", "%{http_version} %{http_code}"]);
+        command.args(["--cacert", &world.folder.text("ca.pem")]);
+        command.arg(format!("https://{}{path}", server.socket()));
+        let shown = String::from_utf8(expect(&mut command).stdout).expect("text");
+        assert!(
+            shown.contains(expected) && shown.ends_with("2 200"),
+            "{path}: {shown}"
+        );
+    }
 }
 
 /// `0.0.0.0` and `[::]` both mean all addresses of both families; so a second listener on the same

@@ -206,9 +206,26 @@ fn an_answer_of_megabytes_is_as_etcds() {
         }
         post(server, r#"/v3/kv/range {"key":"YQ==","range_end":"Yg=="}"#)
     };
-    let (ours, theirs) = (fill(&ours), fill(&theirs));
-    assert!(theirs.body.len() > 2_400_000, "{}", theirs.body.len());
-    assert!(values(&ours) == values(&theirs), "the values differ");
+    let (found, expected) = (fill(&ours), fill(&theirs));
+    assert!(expected.body.len() > 2_400_000, "{}", expected.body.len());
+    assert!(values(&found) == values(&expected), "the values differ");
+
+    let txn = r#"/v3/kv/txn {"success":[
+        {"request_range":{"key":"YQ==","range_end":"Yg==","limit":5}},
+        {"request_range":{"key":"Yg=="}},
+        {"request_range":{"key":"YTE="}},
+        {"request_range":{"key":"YQ==","range_end":"Yg==","keys_only":true}}]}"#;
+    let (found, expected) = (post(&ours, txn), post(&theirs, txn));
+    assert!(expected.body.len() > 2_400_000, "{}", expected.body);
+    assert!(
+        values(&found) == values(&expected),
+        "the transactions differ"
+    );
+
+    let value = "ABC".repeat(100_000);
+    let lines = (0..6).map(|number| format!("a{number}\t{value}\n"));
+    let listed = post(&ours, "GET /v3/text/a?prefix ");
+    assert!(listed.body == lines.collect::<String>(), "the list differs");
 }
 
 /// A request whose answer comes in lines. Dropping it closes the connection.
@@ -574,6 +591,30 @@ fn a_watch_over_a_websocket_is_that_of_etcd() {
 }
 
 /// Ours alone: the status is that of 3.7, and 3.5 has another one.
+#[test]
+fn a_websocket_that_never_reads_costs_bounded_memory() {
+    let server = Server::start(&need!("gateway, websocket", programs::quorate()));
+    let mut socket = Websocket::open(&server, "/v3/watch");
+    for _ in 0..100 {
+        socket.send(1, r#"{"create_request":{"key":"YQ=="}}"#);
+        assert_eq!(socket.value()["result"]["created"], true);
+    }
+    let before = server.resident_kib().expect("it runs");
+    // For all watchers together these are 800 MB of JSON.
+    let put = format!(
+        r#"/v3/kv/put {{"key":"YQ==","value":"{}"}}"#,
+        "QUJD".repeat(10_000)
+    );
+    for _ in 0..200 {
+        assert_eq!(post(&server, &put).status, 200);
+    }
+    let grown = server
+        .resident_kib()
+        .expect("it runs")
+        .saturating_sub(before);
+    assert!(grown < 64 << 10, "{grown} KiB more");
+}
+
 #[test]
 fn the_path_of_the_gateway_may_lack_its_slash() {
     let ours = need!(

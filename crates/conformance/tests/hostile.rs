@@ -1,5 +1,5 @@
 //! Hostile connections: garbage, HTTP/2 frames that break the rules or repeat for ever, half-open
-//! streams, ten thousand idle connections. After each attack the server must still serve, and its
+//! streams, ten thousand idle connections. During and after each attack the server must serve, and its
 //! memory must stay within a bound.
 //!
 //! Frames are written by hand (RFC 9113 §4.1: length 24 bits, type, flags, stream 31 bits).
@@ -258,8 +258,16 @@ fn a_hostile_connection_harms_nobody_else() {
     let mut wrong = Vec::new();
     for (name, bytes) in attacks() {
         let before = server.resident_kib().unwrap_or(0);
-        attack(server.socket(), &bytes);
-        if let Err(error) = serves(&server) {
+        let socket = server.socket();
+        let meanwhile = std::thread::scope(|scope| {
+            let attacker = scope.spawn(|| attack(socket, &bytes));
+            while !attacker.is_finished() {
+                serves(&server)?;
+                std::thread::sleep(Duration::from_millis(10));
+            }
+            Ok(())
+        });
+        if let Err(error) = meanwhile.and_then(|()| serves(&server)) {
             wrong.push(format!("{name}: {error}"));
         }
         if !server.is_running() {

@@ -2,7 +2,7 @@
 //! first Quorate member that joins to the last etcd member that leaves, and back.
 //!
 //! Clients use puts, watches, transactions, range deletes, leases and compactions all the time
-//! (`conformance::history`), and the test adds users and roles. After every step the clients pause
+//! (`conformance::history`), and the test adds users, roles and v2 keys. After every step the clients pause
 //! for a moment, and the test compares `HashKV` on all members. At the end one order of all changes
 //! must explain everything that the clients saw, as in a cluster that never changed.
 //!
@@ -14,6 +14,7 @@ use conformance::ctl::Ctl;
 use conformance::history::{Witness, Workload};
 use conformance::need;
 use conformance::programs::{self, Program};
+use conformance::server::{http, http_get};
 use conformance::suite::{self, note, seed};
 use proto::etcdserverpb::Member;
 use std::time::{Duration, Instant};
@@ -143,6 +144,7 @@ impl Mixed {
             .flags(["--snapshot-count", &SNAPSHOT_COUNT.to_string()])
             // The old log format of 3.4 has other texts.
             .flags(["--logger", "zap"])
+            .flags(["--enable-v2"])
             .start()
             .unwrap_or_else(|error| panic!("{error}"));
         let workload = Workload {
@@ -273,6 +275,7 @@ impl Mixed {
             std::thread::sleep(Duration::from_millis(10));
         }
         self.auth_entries(what);
+        self.v2_entries(what);
         self.reads_its_log(what);
         self.same_members(what);
         let voters = &self.voters;
@@ -344,6 +347,32 @@ impl Mixed {
                     "{what}: member {voter} misses users"
                 );
             }
+        }
+    }
+
+    /// Adds a key of the v2 API through the newest voter. All voters must list the same keys with
+    /// the same indexes, whether they got them by the log or by a snapshot.
+    fn v2_entries(&self, what: &str) {
+        let newest = self.voters.last().expect("a cluster has voters");
+        let added = ok(http(
+            self.cluster.address(*newest),
+            "POST",
+            "/v2/keys/steps?value=done",
+            "",
+        ));
+        assert_eq!(added.status, 201, "{what}: {}", added.body);
+        let list = |voter: &usize| {
+            let path = "/v2/keys/steps?quorum=true&sorted=true";
+            ok(http_get(self.cluster.address(*voter), path)).body
+        };
+        let expected = list(newest);
+        assert_eq!(
+            expected.matches("done").count(),
+            self.users,
+            "{what}: {expected}"
+        );
+        for voter in &self.voters {
+            assert_eq!(list(voter), expected, "{what}: member {voter}");
         }
     }
 

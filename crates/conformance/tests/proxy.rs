@@ -7,10 +7,12 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
+use conformance::certs::Ask;
 use conformance::ctl::Ctl;
 use conformance::dns::Dns;
 use conformance::programs;
 use conformance::server::{HttpReply, Launch, Server, free_ports, http, http_get};
+use conformance::tls::World;
 use conformance::{allowed, need};
 use several::Several;
 
@@ -116,6 +118,39 @@ fn the_gateway_finds_servers_by_srv_records() {
         gateway.log()
     );
     assert!(gateway.log().contains("deactivated endpoint"));
+}
+
+#[test]
+fn cve_2020_15136_the_gateway_leaves_out_a_server_with_a_strangers_certificate() {
+    let ours = need!(SUITE, programs::quorate());
+    let worlds = [World::default(), World::default()];
+    let [trusted, stranger] = worlds.each_ref().map(|world| {
+        let issued = world.authority.issue(&Ask {
+            hosts: &["one.a.test", "127.0.0.1", "localhost"],
+            ..Ask::default()
+        });
+        world.folder.put_pair("server", &issued);
+        Launch::new(&ours).https().flags(world.open()).start()
+    });
+    let record = |server: &Server, priority| {
+        let port = server.socket().port();
+        format!("--srv-host=_etcd-client-ssl._tcp.a.test,one.a.test,{port},{priority}")
+    };
+    let host = "--host-record=one.a.test,127.0.0.1".to_owned();
+    let dns = allowed!(
+        SUITE,
+        Dns::start(&[record(&stranger, 1), record(&trusted, 2), host])
+    );
+    let flags = [
+        "--discovery-srv=a.test".to_owned(),
+        format!("--trusted-ca-file={}", worlds[0].folder.text("ca.pem")),
+    ];
+    let (_gateway, address) = gateway(&dns.asked_by(&ours), &flags);
+    // The stranger has the better priority, and this client would refuse it.
+    let reply = worlds[0]
+        .client()
+        .get(address.parse().expect("an address"), "/health");
+    assert_eq!(reply.expect("the trusted server answers").status, 200);
 }
 
 #[test]
