@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
-# The long forms of the suites that .ci/run keeps short, for an idle machine and about an hour:
+# The long forms of the suites that .ci/run keeps short, for an idle machine and about two hours:
 #
-#   scripts/long-tests.sh [v2] [v3] [lost] [decoders] [simulator]      (default: all)
+#   scripts/long-tests.sh [v2] [v3] [lost] [decoders] [simulator] [packages]      (default: all)
 #
-# They test the release binary, with new seeds. Each failure prints the seed that repeats it.
+# They test the release binary, with new seeds; `packages` builds the packages and runs all suites on their binary.
+# Each failure prints the seed that repeats it.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -13,7 +14,7 @@ export QUORATE_BIN="$PWD/target/release/quorate" QUORATE_PEERS="$PWD/target/peer
 
 suite() { cargo test --locked -p conformance --test "$1" "$2" -- --nocapture; }
 
-for part in ${*:-v2 v3 lost decoders simulator}; do
+for part in ${*:-v2 v3 lost decoders simulator packages}; do
     case $part in
         v2)
             for reference in etcd-3.4 etcd-3.5.1; do
@@ -26,8 +27,12 @@ for part in ${*:-v2 v3 lost decoders simulator}; do
             QUORATE_SEED=$RANDOM QUORATE_OPS=30000 suite difftest users_of_all_services
             ;;
         lost) QUORATE_KILLS=200 QUORATE_POWER_CUTS=50 suite blackbox lost ;;
-        decoders) QUORATE_MUTATIONS=1000000 cargo test --locked -p transport -p server --lib changed_ ;;
+        decoders) QUORATE_MUTATIONS=1000000 cargo test --locked -p http2 -p transport -p server -p proxy -p state changed_ ;;
         simulator) target/release/quorate-sim --ci --fresh ;;
+        packages)
+            env -u QUORATE_BIN scripts/package.sh
+            QUORATE_BIN="$PWD/target/dist/quorate" cargo test --locked -p conformance
+            ;;
         *)
             echo "long-tests.sh: no such part: $part" >&2
             exit 2
