@@ -59,7 +59,7 @@ pub const GATES: &[Gate] = &[
     Gate { name: "LeaseCheckpointPersist", stage: Stage::Alpha, effect: Effect::None("from cluster version 3.6 on, remaining TTLs are always stored") },
     Gate { name: "SetMemberLocalAddr", stage: Stage::Alpha, effect: Effect::Works },
     Gate { name: "FastLeaseKeepAlive", stage: Stage::Beta, effect: Effect::None("a keepalive waits only for entries that may end its lease") },
-    Gate { name: "PriorityRequest", stage: Stage::Alpha, effect: Effect::NotYet("requests are admitted in their order") },
+    Gate { name: "PriorityRequest", stage: Stage::Alpha, effect: Effect::NotYet("requests take fair turns, and leases never wait behind writes") },
 ];
 
 /// State of all gates.
