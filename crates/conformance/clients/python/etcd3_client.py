@@ -143,11 +143,14 @@ def locks(c, connect):
     order = []
 
     def worker(name):
-        own = connect()
-        with own.lock("the-lock", ttl=20):
-            order.append(name + " in")
-            time.sleep(0.05)
-            order.append(name + " out")
+        lock = connect().lock("the-lock", ttl=20)
+        # Not `with`, which enters without the lock when its time is up. That happens if the holder
+        # leaves between the library's attempt and its watch, which names no revision.
+        assert any(lock.acquire() for _ in range(4))
+        order.append(name + " in")
+        time.sleep(0.05)
+        order.append(name + " out")
+        assert lock.release()
 
     threads = [threading.Thread(target=worker, args=(str(i),)) for i in range(4)]
     for thread in threads:
