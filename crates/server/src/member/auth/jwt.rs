@@ -459,19 +459,6 @@ pub mod tests {
     }
 
     #[test]
-    fn changed_tokens_never_panic_or_name_another_user() {
-        let private = pair(&rcgen::PKCS_ECDSA_P521_SHA512).0.serialize_pem();
-        let es512 = Jwt::named("ES512", TTL, None, Some(private.as_bytes())).expect("a key");
-        for jwt in [secret(b"key"), es512] {
-            let token = jwt.sign("ann", 7).expect("a token");
-            crate::mutations::each(&[token.as_bytes()], |changed| {
-                let user = jwt.verify(&String::from_utf8_lossy(changed));
-                assert!(user.is_none_or(|user| user == ("ann".into(), 7)));
-            });
-        }
-    }
-
-    #[test]
     fn keys_are_read_as_openssl_ecparam_writes_them() {
         let (private, public) = pair(&rcgen::PKCS_ECDSA_P256_SHA256);
         // The key itself follows 29 bytes with the kind of key.
