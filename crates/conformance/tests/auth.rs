@@ -328,6 +328,8 @@ fn a_token_works_during_a_flood_of_wrong_passwords_and_ends_with_its_user() {
         let ann = grpc
             .clone()
             .with_token(&log_in(&grpc, "ann", "top-secret-2").await);
+        // A right password is remembered, so root's next login waits for no guess.
+        log_in(&grpc, "root", "top-secret-1").await;
         let attacker = Grpc::connect(server.socket()).await.expect("a connection");
         let mut guesses = tokio::task::JoinSet::new();
         for number in 0..10_000 {

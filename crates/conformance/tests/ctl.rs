@@ -6,8 +6,8 @@
 //! of the command lines, name a folder with `etcd` and `etcdctl` of that release:
 //! `QUORATE_RECORD=FOLDER cargo test -p conformance --test ctl recorded`.
 //!
-//! For the v2 API both tools run, each on a new server of etcd 3.4. And etcd's tools run on their
-//! own server and on ours.
+//! For the v2 API both tools run, each on a new server of etcd 3.4. And etcd's tools of 3.4 and 3.5
+//! run on that server and on ours.
 
 use conformance::ctl::lines::{AUTH, Difference, SCENARIOS, Step, play, show, without};
 use conformance::ctl::{Answer, Ctl};
@@ -511,9 +511,10 @@ fn commands_of_the_v2_api_answer_as_etcds_tool() {
 fn etcds_tools_get_the_answers_of_etcd_from_our_v2_api() {
     let suite = "etcd's etcdctl with ETCDCTL_API=2";
     let ours = need!(suite, programs::quorate());
+    // The server of 3.5.1 is no reference: it fails to update a directory.
+    let etcd = need!(suite, programs::etcd("etcd-3.4"));
     for folder in ["etcd-3.4", "etcd-3.5.1"] {
         let etcdctl = need!(suite, programs::peer(folder, "etcdctl"));
-        let etcd = need!(suite, programs::etcd(folder));
         compare(V2, &V2_DIFFERENCES[..1], |is_ours| {
             let program = if is_ours { &ours } else { &etcd };
             let server = Launch::new(program).flags(["--enable-v2"]).start();
