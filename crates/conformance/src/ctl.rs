@@ -232,7 +232,9 @@ fn normalised_line(line: &str) -> String {
 
 /// Normalises one word. `before` is the text before it on its line.
 fn normalised_word(word: &str, before: &str) -> String {
-    let hex = word.len() >= 14 && word.chars().all(|c| c.is_ascii_hexdigit());
+    // Ids are printed without leading zeros. One in 4096 has fewer than 14 digits.
+    let digits_min = if word.parse::<u64>().is_ok() { 13 } else { 10 };
+    let hex = word.len() >= digits_min && word.chars().all(|c| c.is_ascii_hexdigit());
     let json_id = [
         "\"cluster_id\":",
         "\"member_id\":",
@@ -270,6 +272,12 @@ mod tests {
         let text = "lease 694d8e9f3a1c2b04 granted with TTL(60s), remaining(59s)\n{\"header\":{\"cluster_id\":1,\"revision\":3,\"raft_term\":2}}\n";
         let same = "lease <id> granted with TTL(60s), remaining(<time>)\n{\"header\":{\"cluster_id\":<id>,\"revision\":3,\"raft_term\":<id>}}\n";
         assert_eq!(normalised(text, &[]), same);
+    }
+
+    #[test]
+    fn an_id_that_begins_with_zeros_is_one_too() {
+        let text = "member eea675cc422c9 added 2147483648\n";
+        assert_eq!(normalised(text, &[]), "member <id> added 2147483648\n");
     }
 
     #[test]
