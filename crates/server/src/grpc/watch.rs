@@ -52,7 +52,6 @@ pub fn watch(call: Rc<Call>, messages: Messages) -> Pieces {
         held_up: None,
         stream,
         pieces: VecDeque::new(),
-        taken: Vec::new(),
         user: None,
         reviewed: None,
     })
@@ -66,8 +65,6 @@ struct Watch {
     held_up: Option<Box<Bytes>>,
     stream: watching::Stream,
     pieces: VecDeque<Piece>,
-    /// Kept only for its capacity.
-    taken: Vec<Message>,
     /// The user who created the last watcher, while authentication is enabled.
     user: Option<User>,
     /// Version of the permissions that all watchers were checked with. `None` before the first one.
@@ -183,15 +180,13 @@ impl Watch {
     }
 
     fn poll_responses(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
-        let mut taken = std::mem::take(&mut self.taken);
+        let mut taken = Vec::new();
         let poll = self.stream.poll_take(cx, TAKEN_BYTES, &mut taken);
         if !taken.is_empty() {
             let begun = Instant::now();
             self.encode(&taken);
             self.count(&taken, begun.elapsed());
         }
-        taken.clear();
-        self.taken = taken;
         poll.map_err(Status::from)
     }
 
@@ -303,7 +298,11 @@ impl Stream for Watch {
             return Poll::Ready(Some(Err(status)));
         }
         match self.poll_responses(cx) {
-            Poll::Pending => Poll::Pending,
+            Poll::Pending => {
+                // Most streams are idle most of the time.
+                self.pieces.shrink_to_fit();
+                Poll::Pending
+            }
             Poll::Ready(Ok(())) => Poll::Ready(self.pieces.pop_front().map(Ok)),
             Poll::Ready(Err(status)) => Poll::Ready(Some(Err(status))),
         }
@@ -328,7 +327,6 @@ mod tests {
             requests: None,
             held_up: None,
             pieces: VecDeque::new(),
-            taken: Vec::new(),
             user: None,
             reviewed: None,
         };
