@@ -271,6 +271,13 @@ impl<T> Connection<T> {
         self.remove(id)
     }
 
+    /// Ends an answer that cannot be completed. The client sees an error.
+    pub fn break_off(&mut self, id: u32) {
+        if self.streams.contains_key(&id) {
+            self.reset(id, Code::Internal);
+        }
+    }
+
     /// Forgets a stream.
     pub(crate) fn remove(&mut self, id: u32) -> Option<T> {
         let stream = self.streams.remove(&id)?;

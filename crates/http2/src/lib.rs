@@ -30,6 +30,7 @@ pub use send::{End, Start};
 pub enum Code {
     NoError = 0,
     Protocol = 1,
+    Internal = 2,
     FlowControl = 3,
     StreamClosed = 5,
     FrameSize = 6,

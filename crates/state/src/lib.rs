@@ -34,8 +34,10 @@ mod view;
 mod walk;
 
 pub use mvcc::compaction_hashes::{HashDone, HashJob};
+pub use mvcc::deferred::{Deferred, DeferredRange};
 pub use mvcc::hash::KvHash;
-pub use mvcc::read::{RangeResult, Unread, stops_at_limit};
+pub use mvcc::read::{RangeResult, stops_at_limit};
+pub use mvcc::unread::Unread;
 pub use outcome::{Applied, Event, EventKind, Fact, ReadError, Rejected, Response, Token};
 pub use restore::{Importer, check_tables};
 pub use state::{Params, State};

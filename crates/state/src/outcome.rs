@@ -14,7 +14,7 @@ use storage::fault::Fault;
 use storage::segments::Revision;
 
 use crate::membership::Member;
-use crate::v2;
+use crate::{Deferred, v2};
 
 /// The result of applying one entry.
 ///
@@ -33,6 +33,8 @@ pub struct Applied {
     pub request_id: u64,
     /// The response for the proposer.
     pub outcome: Result<Response, Rejected>,
+    /// Large reads that the response lacks.
+    pub deferred: Deferred,
     /// Changes of keys, in revision order; all have the same main revision.
     pub events: Vec<Event>,
     /// Facts about the new state, in order.

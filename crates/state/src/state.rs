@@ -44,6 +44,9 @@ pub struct Params {
     /// The quota: if the files are larger than this many bytes, a write is applied but gets the
     /// response "no space". `None` means no quota.
     pub quota_bytes: Option<u64>,
+    /// About this many bytes of pairs are read while an entry is applied. Others are left to the
+    /// sender of the response: see [`crate::Deferred`].
+    pub response_bytes: usize,
 }
 
 impl Default for Params {
@@ -53,6 +56,7 @@ impl Default for Params {
             lease_checkpoint_persist: false,
             version: Version::new(3, 7, 1),
             quota_bytes: Some(2 << 30),
+            response_bytes: 1 << 20,
         }
     }
 }

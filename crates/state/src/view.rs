@@ -21,8 +21,9 @@ use crate::mvcc::compaction_hashes::KeptHashes;
 use crate::mvcc::hash::{KvHash, Row};
 use crate::mvcc::history::History;
 use crate::mvcc::old_versions::Queue;
-use crate::mvcc::read::{Keys, RangeResult, Reader, Unread};
+use crate::mvcc::read::{Keys, RangeResult, Reader};
 use crate::mvcc::tree::{End, Tree};
+use crate::mvcc::unread::Unread;
 use crate::mvcc::{record, txn};
 use crate::outcome::{Event, EventKind, ReadError, reject};
 use crate::tables::{self, Rows};
@@ -186,7 +187,7 @@ impl ReadView {
     }
 
     /// Like [`ReadView::range`], but stops reading when the pairs have `bytes_max`, so that a large
-    /// answer can be read while it is sent. Ranges sorted by value are always read whole.
+    /// answer can be read while it is sent.
     ///
     /// # Errors
     /// As [`ReadView::range`].
@@ -198,13 +199,15 @@ impl ReadView {
         self.reader().range_head(request, bytes_max)
     }
 
-    /// Lengths of the pairs that are not read yet. The view must be that of the range.
-    pub fn lengths(&self, unread: &Unread) -> impl Iterator<Item = usize> {
-        let segments = &self.segments;
-        unread.lengths(segments)
+    /// Calls `each` with the length of each unread pair. The view must be that of the range.
+    ///
+    /// # Errors
+    /// A fault if a record cannot be read.
+    pub fn measure(&self, unread: &Unread, each: impl FnMut(usize)) -> Result<(), ReadError> {
+        self.reader().measure(unread, each)
     }
 
-    /// Reads the next pairs of a range: at least one, and more until they have `bytes_max`. The view
+    /// Reads the next pairs of a range: at least one, and about `bytes_max`. The view
     /// may be newer than that of the range.
     ///
     /// # Errors

@@ -146,9 +146,11 @@ impl Run {
     /// A large answer is read while it is sent.
     fn read_in_parts(&mut self, request: &pb::RangeRequest, whole: &RangeResult) {
         let view = self.member.state.view();
-        let part_bytes = self.below(100) as usize;
+        let part_bytes = self.below(200) as usize;
         let (mut result, mut unread) = view.range_head(request, part_bytes).expect("readable");
-        let lengths: Vec<usize> = view.lengths(&unread).collect();
+        let mut lengths = Vec::new();
+        let measured = view.measure(&unread, |length| lengths.push(length));
+        measured.expect("readable");
         let first = result.kvs.len();
         while !unread.is_empty() {
             let more = view.read_on(&mut unread, part_bytes).expect("readable");

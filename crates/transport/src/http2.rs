@@ -276,9 +276,10 @@ async fn send(shared: Rc<Shared>, stream: u32, mut body: Body) {
     loop {
         let mut frame = body.frame();
         let frame = std::future::poll_fn(|cx| shared.poll(stream, Pin::new(&mut frame), cx)).await;
-        let Some(Some(Ok(frame))) = frame else {
-            connection().end(stream, Bytes::new(), End::Plain);
-            return;
+        let frame = match frame.flatten() {
+            Some(Ok(frame)) => frame,
+            Some(Err(_)) => return connection().break_off(stream),
+            None => return connection().end(stream, Bytes::new(), End::Plain),
         };
         match frame.into_data() {
             Ok(data) if body.is_end_stream() => {
@@ -551,7 +552,7 @@ mod tests {
             assert!(!body.is_end_stream());
             Box::pin(async {
                 tokio::task::yield_now().await;
-                let parts = vec![Bytes::from(vec![0; PART_BYTES]); PARTS];
+                let parts = vec![Ok(Bytes::from(vec![0; PART_BYTES])); PARTS];
                 Response::new(Body::Parts(Box::pin(futures_util::stream::iter(parts))))
             })
         }

@@ -65,7 +65,8 @@ impl LongCalls {
         })
     }
 
-    /// Waits for the turn of a range over many keys. At most one of each thread waits.
+    /// Waits for the turn of a range over many keys. Callers hold a turn of their thread, which
+    /// bounds their number.
     pub async fn range(&self) -> Result<OwnedSemaphorePermit, &'static RpcError> {
         let turn = self.ranges.clone().acquire_owned().await;
         turn.map_err(|_| &error::STOPPED)

@@ -45,7 +45,7 @@ pub fn admit(call: &Call) -> Result<(), Status> {
     if !is_for_operators(call.method) {
         need_service(member)?;
     }
-    // A learner answers serializable reads. `kv::range` rejects the others.
+    // A learner answers serializable reads. `range::range` rejects the others.
     if method.learner == Learner::Rejects && member.raft.is_learner() {
         return Err(Status::from(&error::NOT_SUPPORTED_FOR_LEARNER));
     }

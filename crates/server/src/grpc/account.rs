@@ -2,12 +2,16 @@
 
 use std::cell::{Cell, OnceCell};
 use std::ops::Deref;
+use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
+use futures_util::StreamExt as _;
 use proto::error::Code;
 use proto::methods::{Kind, Method};
+use transport::Caller;
 
+use super::body::Pieces;
 use super::call::{Call, Work};
 use super::spans;
 use super::status::Status;
@@ -73,6 +77,23 @@ impl<C: Deref<Target = Call>> Account<C> {
         self.sent_bytes.set(self.sent_bytes.get() + bytes);
     }
 
+    /// Logs a large answer if it takes too long to send.
+    pub fn sending(&self, mut pieces: Pieces) -> Pieces {
+        let now = Instant::now();
+        let mut sending = Sending {
+            caller: self.call.caller.clone(),
+            method: self.call.method,
+            bytes: self.sent_bytes.get(),
+            begun: self.begun.unwrap_or(now),
+            ready: now,
+            reading: Duration::ZERO,
+            time_max: self.call.member().settings().warning_unary_request,
+        };
+        Box::pin(futures_util::stream::poll_fn(move |cx| {
+            sending.read(|| pieces.poll_next_unpin(cx))
+        }))
+    }
+
     /// Returns the time of the end.
     pub fn end(&self, outcome: Result<(), &Status>) -> Instant {
         let now = Instant::now();
@@ -126,6 +147,54 @@ impl<C: Deref<Target = Call>> Account<C> {
             "response size" = self.sent_bytes.get(),
             "request content" = self.content.get().map_or("", String::as_str),
             code = code.name(),
+            "request stats"
+        );
+    }
+}
+
+/// The times of an answer that is read while it is sent.
+struct Sending {
+    caller: Rc<Caller>,
+    method: Method,
+    bytes: usize,
+    begun: Instant,
+    /// When the first piece could be sent.
+    ready: Instant,
+    /// Time spent on making pieces.
+    reading: Duration,
+    time_max: Duration,
+}
+
+impl Sending {
+    fn read<T>(&mut self, piece: impl FnOnce() -> T) -> T {
+        let begun = Instant::now();
+        let piece = piece();
+        self.reading += begun.elapsed();
+        piece
+    }
+}
+
+impl Drop for Sending {
+    fn drop(&mut self) {
+        let took = self.ready.elapsed();
+        if took <= self.time_max {
+            return;
+        }
+        let sending = took.saturating_sub(self.reading);
+        // Even for a fast client, sending takes a few times as long as reading.
+        let cause = if sending > 10 * self.reading {
+            "the client, or the network to it: it was slow to take the answer"
+        } else {
+            "this query: its answer is large"
+        };
+        tracing::warn!(
+            "time spent" = format!("{:?}", self.begun.elapsed()),
+            remote = self.caller.address(),
+            "response type" = self.method.info().path,
+            "response size" = self.bytes,
+            reading = format!("{:?}", self.reading),
+            sending = format!("{sending:?}"),
+            "likely-cause" = cause,
             "request stats"
         );
     }

@@ -30,13 +30,13 @@ use crate::member::Member;
 /// The framed response of a unary method.
 pub enum Answer {
     Whole(Bytes),
-    /// Its length, and its pieces, which are made while the client reads. Each piece of a range ends
-    /// behind a field of the message.
+    /// Its length, and its pieces, which are made while the client reads. Each piece ends behind a
+    /// field, or behind the length of an inner message.
     Large(usize, Pieces),
 }
 
 impl Answer {
-    fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         match self {
             Answer::Whole(answer) => answer.len(),
             Answer::Large(length, _) => *length,
@@ -87,7 +87,10 @@ pub async fn answer(call: &Call, message: Bytes) -> Result<Answer, Status> {
     }
     let result = outcome.as_ref().map(|_| ());
     audit::end(call, result, account.end(result));
-    outcome
+    match outcome {
+        Ok(Answer::Large(length, pieces)) => Ok(Answer::Large(length, account.sending(pieces))),
+        outcome => outcome,
+    }
 }
 
 /// Opens a streaming method.

@@ -13,11 +13,11 @@ use super::body::Pieces;
 use super::call::Call;
 use super::frame::{self, Messages};
 use super::invoke::Answer;
-use super::read_only_txn;
 use super::status::Status;
 use super::{
     auth, cluster, health, keepalive, kv, lease, lock, maintenance, range_stream, reflection, watch,
 };
+use super::{range, read_only_txn};
 
 /// The answer of a method. It is on the heap, so that a call is as large as its own method needs, and
 /// does not grow with the largest.
@@ -26,9 +26,11 @@ pub type Answering<'a> = Pin<Box<dyn Future<Output = Result<Answer, Status>> + '
 /// Answers a unary method.
 pub fn unary<'a>(call: &'a Call, message: Bytes) -> Answering<'a> {
     match call.method {
-        Method::Range => Box::pin(async move { kv::range(call, frame::decode(message)?).await }),
+        Method::Range => Box::pin(async move { range::range(call, frame::decode(message)?).await }),
         Method::Put => decoded(call, message, kv::put),
-        Method::DeleteRange => decoded(call, message, kv::delete_range),
+        Method::DeleteRange => {
+            Box::pin(async move { kv::delete_range(call, frame::decode(message)?).await })
+        }
         Method::Txn => Box::pin(async move {
             let decoded = frame::decode(message.clone());
             let request = decoded.or_else(|why| nested::txn(message).ok_or(why));
@@ -37,7 +39,7 @@ pub fn unary<'a>(call: &'a Call, message: Bytes) -> Answering<'a> {
             if validate::is_read_only(&request) {
                 return read_only_txn::answer(call, request).await;
             }
-            kv::txn(call, request).await.map(Answer::Whole)
+            kv::txn(call, request).await
         }),
         Method::Compact => decoded(call, message, kv::compact),
         Method::LeaseGrant => decoded(call, message, lease::grant),

@@ -49,7 +49,7 @@ use transport::tls::TlsIdentities;
 /// Limits for clients.
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// Largest proposal in bytes. Streamed ranges use it as the size of their reads.
+    /// Largest proposal in bytes.
     pub request_bytes_max: usize,
     pub txn_ops_max: usize,
     /// `None`: no quota.

@@ -253,7 +253,12 @@ pub(super) fn range_response(result: RangeResult) -> pb::RangeResponse {
     }
 }
 
-fn outcome_of(applied: Applied) -> Outcome {
+fn outcome_of(mut applied: Applied) -> Outcome {
+    if let Ok(response) = &mut applied.outcome
+        && applied.deferred.fill(response).is_err()
+    {
+        return Outcome::Unknown;
+    }
     let revision_of =
         |header: &Option<pb::ResponseHeader>| header.as_ref().map_or(0, |header| header.revision);
     match applied.outcome {

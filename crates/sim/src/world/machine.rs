@@ -349,6 +349,8 @@ impl World {
             },
             state: state::Params {
                 quota_bytes: plan.quota_bytes(),
+                // The first member defers all reads of entries, the others fewer.
+                response_bytes: member * 300,
                 ..state::Params::default()
             },
             wal: wal::Options::with_segment_bytes(

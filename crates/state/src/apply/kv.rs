@@ -9,6 +9,7 @@ use super::{Answer, Outputs};
 use crate::State;
 use crate::alarm::Effect;
 use crate::auth::{self, Caller};
+use crate::mvcc::deferred::Reads;
 use crate::mvcc::hash::revision_key;
 use crate::mvcc::txn;
 use crate::mvcc::write::Writer;
@@ -53,8 +54,10 @@ pub(super) fn delete_range(
     state.small.alarms.refuses(Effect::Touches)?;
     state.small.auth.may_delete(caller, request)?;
     let mut writer = Writer::new(&mut state.store, &mut state.leases, &mut outputs.events);
-    let response = txn::delete(&mut writer, request)?;
+    let mut reads = Reads::new(state.params.response_bytes);
+    let response = txn::delete(&mut writer, &mut reads, request)?;
     writer.finish();
+    outputs.deferred = reads.finish();
     Ok(Response::DeleteRange(response))
 }
 
@@ -78,7 +81,8 @@ pub(super) fn txn(
     let plan = txn::decide(&reader, request)?;
     txn::check(&reader, &state.leases, &plan)?;
     let mut writer = Writer::new(&mut state.store, &mut state.leases, &mut outputs.events);
-    let mut response = match txn::execute(&mut writer, &plan) {
+    let mut reads = Reads::new(state.params.response_bytes);
+    let mut response = match txn::execute(&mut writer, &mut reads, &plan) {
         Ok(response) => response,
         Err(error) => {
             planted!(TxnAppliedInPart => {
@@ -89,6 +93,7 @@ pub(super) fn txn(
         }
     };
     response.header = header(writer.finish());
+    outputs.deferred = reads.finish();
     quota::answer(state, room, Response::Txn(response), outputs)
 }
 

@@ -32,9 +32,9 @@ use proto::nested;
 use proto::raftpb::{ConfChange, Entry, EntryType};
 use storage::fault::{Fault, FaultKind};
 
-use crate::State;
 use crate::auth::Caller;
 use crate::outcome::{Applied, Event, Fact, ReadError, Response};
+use crate::{Deferred, State};
 
 /// Events and facts of the entry being applied, collected on the way.
 #[derive(Default)]
@@ -42,6 +42,7 @@ pub(crate) struct Outputs {
     pub events: Vec<Event>,
     pub facts: Vec<Fact>,
     pub v2: Vec<crate::v2::Change>,
+    pub deferred: Deferred,
 }
 
 /// An answer, a rejection, or a fault.
@@ -106,12 +107,18 @@ pub(crate) fn entry(state: &mut State, entry: &Entry) -> Result<Applied, Fault> 
         Err(ReadError::Rejected(rejected)) => Err(rejected),
         Err(ReadError::Fault(fault)) => return Err(fault),
     };
-    let Outputs { events, facts, v2 } = outputs;
+    let Outputs {
+        events,
+        facts,
+        v2,
+        deferred,
+    } = outputs;
     Ok(Applied {
         index: entry.index(),
         term: entry.term(),
         request_id,
         outcome,
+        deferred,
         events,
         facts,
         v2,

@@ -14,6 +14,7 @@
 
 pub(crate) mod compaction;
 pub(crate) mod compaction_hashes;
+pub(crate) mod deferred;
 pub(crate) mod hash;
 pub(crate) mod history;
 pub(crate) mod load;
@@ -22,6 +23,7 @@ pub(crate) mod read;
 pub(crate) mod record;
 pub mod tree;
 pub(crate) mod txn;
+pub(crate) mod unread;
 pub(crate) mod write;
 
 use std::collections::VecDeque;

@@ -5,10 +5,9 @@
 //! exception is sorting by value, which reads all of them. Source of the rules: upstream
 //! `server/etcdserver/txn/range.go`, `server/storage/mvcc/kvstore_txn.go`.
 
-use std::ops::ControlFlow;
+use std::cmp::Ordering;
 
 use bytes::Bytes;
-use prost::Message;
 use proto::error;
 use proto::etcdserverpb::RangeRequest;
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -21,6 +20,7 @@ use super::history::{History, Stamp};
 use super::old_versions::Queue;
 use super::record;
 use super::tree::{End, Tree};
+use super::unread::{Shape, Unread};
 use crate::outcome::{ReadError, reject};
 
 /// The result of a range.
@@ -37,32 +37,8 @@ pub struct RangeResult {
     pub count: i64,
 }
 
-/// The last pairs of a large range, which have not been read yet. [`crate::ReadView::read_on`] reads
-/// them.
-#[derive(Debug, Default)]
-pub struct Unread {
-    revisions: std::vec::IntoIter<Revision>,
-}
-
-impl Unread {
-    /// Number of pairs that have not been read.
-    #[must_use]
-    pub fn len(&self) -> usize {
-        self.revisions.len()
-    }
-
-    /// Whether all pairs have been read.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.revisions.as_slice().is_empty()
-    }
-
-    pub(crate) fn lengths(&self, segments: &SegmentsView) -> impl Iterator<Item = usize> {
-        let revisions = self.revisions.as_slice().iter();
-        // A missing record becomes an error when it is read.
-        revisions.map(|&revision| segments.kv_bytes(revision).unwrap_or(0))
-    }
-}
+/// Bytes of values that are sorted in memory.
+const SORTED_BYTES_MAX: usize = 4 << 20;
 
 /// The keys of a request: a single one or a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,12 +79,6 @@ pub(crate) struct Reader<'a> {
     pub compacted: i64,
 }
 
-/// A version chosen by a range. The key is stored only if it will be needed.
-struct Pick {
-    stamp: Stamp,
-    key: Vec<u8>,
-}
-
 impl Reader<'_> {
     /// Answers a range request. The caller has checked that the sort target is valid.
     pub(crate) fn range(&self, request: &RangeRequest) -> Result<RangeResult, ReadError> {
@@ -137,30 +107,27 @@ impl Reader<'_> {
             };
             return Ok((result, Unread::default()));
         }
-        let mut picks = self.pick(keys, at, request);
-        if target == SortTarget::Value {
-            let result = self.range_by_value(&picks, keys, at, request)?;
-            return Ok((result, Unread::default()));
-        }
-        sort(&mut picks, target, request.sort_order);
-        let more = cut(&mut picks, request.limit);
-        let count = if more || has_filters(request) {
+        let (mut kvs, mut unread) = (Vec::new(), Unread::default());
+        let (chosen, has_others) = if is_key_order(request) {
+            self.choose(request, at, bytes_max, &mut kvs, &mut unread)
+        } else {
+            let (stamps, more) = self.sorted(keys, at, request, target)?;
+            unread = Unread::listed(&stamps, Shape::of(request));
+            (stamps.len(), more)
+        };
+        let count = if has_others || has_filters(request) {
             self.count(keys, at)
         } else {
-            picks.len() as i64
+            chosen as i64
         };
-        let (kvs, unread) = if request.keys_only {
-            (from_index(&picks), Unread::default())
-        } else {
-            let revisions = picks.iter().map(|pick| pick.stamp.revision());
-            let mut unread = Unread {
-                revisions: revisions.collect::<Vec<_>>().into_iter(),
-            };
-            match bytes_max {
-                0 => (Vec::new(), unread),
-                _ => (self.read_on(&mut unread, bytes_max)?, unread),
-            }
+        let more = match limit_of(request) {
+            limit if !has_others || count as usize <= limit => false,
+            limit if chosen == limit || !has_filters(request) => true,
+            limit => self.pick(keys, at, request, limit + 1).len() > limit,
         };
+        if bytes_max > 0 {
+            self.read_listed(&mut unread, bytes_max, &mut kvs)?;
+        }
         let result = RangeResult {
             revision: self.revision,
             kvs,
@@ -168,40 +135,6 @@ impl Reader<'_> {
             count,
         };
         Ok((result, unread))
-    }
-
-    /// Reads the next pairs of a range, until they have `bytes_max`. At least one. Neighbours on disk
-    /// are read together.
-    pub(crate) fn read_on(
-        &self,
-        unread: &mut Unread,
-        bytes_max: usize,
-    ) -> Result<Vec<Bytes>, ReadError> {
-        let revisions = unread.revisions.as_slice();
-        let mut kvs = Vec::with_capacity(revisions.len().min(1_000));
-        let (mut bytes, mut missing) = (0, None);
-        self.segments.read_many(revisions, |at, record| {
-            let Some(record) = record else {
-                missing = Some(revisions[at]);
-                return ControlFlow::Break(());
-            };
-            bytes += record.kv.len();
-            kvs.push(record.kv);
-            if bytes < bytes_max {
-                ControlFlow::Continue(())
-            } else {
-                ControlFlow::Break(())
-            }
-        })?;
-        if let Some(revision) = missing {
-            // A view that is newer than the range may lack old versions.
-            if revision.main < self.compacted {
-                return reject(&error::COMPACTED);
-            }
-            return Err(missing_record(revision).into());
-        }
-        unread.revisions.by_ref().take(kvs.len()).for_each(drop);
-        Ok(kvs)
     }
 
     /// The encoded version of `key` at revision `at`, which must be readable.
@@ -241,22 +174,19 @@ impl Reader<'_> {
 
     /// Calls `visit` with each key and its version at `at`, in key order, until `visit` returns
     /// `false`. Keys of a range are empty unless `with_keys`: assembling them takes most of the time.
+    ///
+    /// Returns the key at which `visit` has stopped.
     pub(crate) fn walk(
         &self,
         keys: Keys<'_>,
         at: i64,
         with_keys: bool,
         mut visit: impl FnMut(&[u8], &Stamp) -> bool,
-    ) {
+    ) -> Option<Vec<u8>> {
         match keys {
             Keys::One(key) => {
-                if let Some(stamp) = self
-                    .index
-                    .get(key)
-                    .and_then(|history| history.live_at(self.old_versions, at))
-                {
-                    visit(key, &stamp);
-                }
+                let stamp = self.index.get(key)?.live_at(self.old_versions, at)?;
+                (!visit(key, &stamp)).then(|| key.to_vec())
             }
             Keys::Range(from, end) => {
                 let mut cursor = self.index.range(from, end);
@@ -264,9 +194,10 @@ impl Reader<'_> {
                     if let Some(stamp) = history.live_at(self.old_versions, at)
                         && !visit(if with_keys { cursor.key() } else { &[] }, &stamp)
                     {
-                        return;
+                        return Some(cursor.key().to_vec());
                     }
                 }
+                None
             }
         }
     }
@@ -296,75 +227,95 @@ impl Reader<'_> {
         }
     }
 
-    /// The versions that pass the filters, in key order. If the limit applies before sorting, stops
-    /// at one more than the limit.
+    /// The first `most` versions that pass the filters, in key order.
+    fn pick(&self, keys: Keys<'_>, at: i64, request: &RangeRequest, most: usize) -> Vec<Stamp> {
+        let mut stamps = Vec::new();
+        self.walk(keys, at, false, |_, stamp| {
+            if passes(stamp, request) {
+                stamps.push(*stamp);
+            }
+            stamps.len() < most
+        });
+        stamps
+    }
+
+    /// The versions of a range in the order that it asks for, and whether the limit cut off some.
     ///
     /// The limit applies first if the request has no sort order, even with a sort target: like
     /// etcd, the answer then sorts only the first few keys.
-    fn pick(&self, keys: Keys<'_>, at: i64, request: &RangeRequest) -> Vec<Pick> {
-        let by_key = is_key_order(request);
-        let limit_first =
-            by_key || (request.sort_order == SortOrder::None as i32 && !has_filters(request));
-        let most = match usize::try_from(request.limit) {
-            Ok(limit) if limit > 0 && limit_first => limit.saturating_add(1),
-            _ => usize::MAX,
-        };
-        let wants_key = request.keys_only;
-        let mut picks = Vec::new();
-        self.walk(keys, at, wants_key, |key, stamp| {
-            if passes(stamp, request) {
-                let key = if wants_key { key.to_vec() } else { Vec::new() };
-                picks.push(Pick { stamp: *stamp, key });
-            }
-            picks.len() < most
-        });
-        picks
-    }
-
-    /// Answers a range sorted by value. This must read all values.
-    fn range_by_value(
+    fn sorted(
         &self,
-        picks: &[Pick],
         keys: Keys<'_>,
         at: i64,
         request: &RangeRequest,
-    ) -> Result<RangeResult, ReadError> {
-        let mut kvs = picks
-            .iter()
-            .map(|pick| self.key_value(&pick.stamp))
-            .collect::<Result<Vec<_>, _>>()?;
-        match SortOrder::try_from(request.sort_order) {
-            Ok(SortOrder::Descend) => kvs.sort_by(|a, b| b.value.cmp(&a.value)),
-            Ok(_) => kvs.sort_by(|a, b| a.value.cmp(&b.value)),
-            Err(_) => {}
-        }
-        let more = cut(&mut kvs, request.limit);
-        let encode = |mut kv: KeyValue| {
-            if request.keys_only {
-                kv.value = Bytes::new();
-            }
-            Bytes::from(kv.encode_to_vec())
+        target: SortTarget,
+    ) -> Result<(Vec<Stamp>, bool), Fault> {
+        let limit = limit_of(request);
+        let order = SortOrder::try_from(request.sort_order);
+        let most = if order == Ok(SortOrder::None) && !has_filters(request) {
+            limit.saturating_add(1)
+        } else {
+            usize::MAX
         };
-        let kvs = kvs.into_iter().map(encode).collect();
-        Ok(RangeResult {
-            revision: self.revision,
-            kvs,
-            more,
-            count: self.count(keys, at),
-        })
+        let mut stamps = self.pick(keys, at, request, most);
+        let more = stamps.len() > limit;
+        // An invalid order sorts nothing, as in etcd before 3.6, which accepted it.
+        if let Ok(order) = order {
+            let mut by = |field: fn(&Stamp) -> i64| {
+                stamps.sort_by(|a, b| compare(order, &field(a), &field(b)));
+            };
+            match target {
+                SortTarget::Version => by(|stamp| stamp.version),
+                SortTarget::Create => by(|stamp| stamp.created),
+                SortTarget::Mod => by(|stamp| stamp.main()),
+                SortTarget::Key if order == SortOrder::Descend => stamps.reverse(),
+                SortTarget::Key => {}
+                SortTarget::Value => stamps = self.by_value(&stamps, order, limit)?,
+            }
+        }
+        stamps.truncate(limit);
+        Ok((stamps, more))
+    }
+
+    /// The first `limit` versions by their values. A merge sort, so that few values are in memory
+    /// at once.
+    fn by_value(
+        &self,
+        stamps: &[Stamp],
+        order: SortOrder,
+        limit: usize,
+    ) -> Result<Vec<Stamp>, Fault> {
+        let read = |stamp: &Stamp| self.key_value(stamp).map(|kv| (kv.value, *stamp));
+        let length = |stamp: &Stamp| self.segments.kv_bytes(stamp.revision());
+        if stamps.len() == 1 || stamps.iter().filter_map(length).sum::<usize>() <= SORTED_BYTES_MAX
+        {
+            let mut values = stamps.iter().map(read).collect::<Result<Vec<_>, _>>()?;
+            values.sort_by(|a, b| compare(order, &a.0, &b.0));
+            return Ok(values.iter().take(limit).map(|(_, stamp)| *stamp).collect());
+        }
+        let (left, right) = stamps.split_at(stamps.len() / 2);
+        let left = self.by_value(left, order, limit)?;
+        let right = self.by_value(right, order, limit)?;
+        let mut halves = [left.iter().map(read), right.iter().map(read)];
+        let mut heads = [halves[0].next().transpose()?, halves[1].next().transpose()?];
+        let mut merged = Vec::new();
+        while merged.len() < limit {
+            let (half, stamp) = match &heads {
+                [Some(left), Some(right)] if compare(order, &left.0, &right.0).is_gt() => {
+                    (1, right.1)
+                }
+                [Some(left), _] => (0, left.1),
+                [None, Some(right)] => (1, right.1),
+                [None, None] => break,
+            };
+            merged.push(stamp);
+            heads[half] = halves[half].next().transpose()?;
+        }
+        Ok(merged)
     }
 }
 
-/// Builds the answer to a keys-only range from the index, without reading values. The lease is left
-/// out too, as in 3.7.
-fn from_index(picks: &[Pick]) -> Vec<Bytes> {
-    let encode = |Pick { stamp, key }: &Pick| {
-        record::encode_key_only(key, stamp.created, stamp.main(), stamp.version)
-    };
-    picks.iter().map(encode).collect()
-}
-
-fn missing_record(revision: Revision) -> Fault {
+pub(super) fn missing_record(revision: Revision) -> Fault {
     let Revision { main, sub } = revision;
     Fault::new(
         FaultKind::Gap,
@@ -399,7 +350,7 @@ pub(crate) fn has_filters(request: &RangeRequest) -> bool {
 }
 
 /// Checks the four revision filters. Bounds are inclusive; a bound of 0 means no bound.
-fn passes(stamp: &Stamp, request: &RangeRequest) -> bool {
+pub(super) fn passes(stamp: &Stamp, request: &RangeRequest) -> bool {
     let (modified, created) = (stamp.main(), stamp.created);
     (request.max_mod_revision == 0 || modified <= request.max_mod_revision)
         && (request.min_mod_revision == 0 || modified >= request.min_mod_revision)
@@ -407,33 +358,17 @@ fn passes(stamp: &Stamp, request: &RangeRequest) -> bool {
         && (request.min_create_revision == 0 || created >= request.min_create_revision)
 }
 
-/// Sorts the versions. An invalid order sorts nothing, as in etcd before 3.6, which accepted it.
-fn sort(picks: &mut [Pick], target: SortTarget, order: i32) {
-    let Ok(order) = SortOrder::try_from(order) else {
-        return;
-    };
-    let field = |pick: &Pick| match target {
-        SortTarget::Version => pick.stamp.version,
-        SortTarget::Create => pick.stamp.created,
-        SortTarget::Mod => pick.stamp.main(),
-        // Keys are sorted already; `range_by_value` sorts values.
-        SortTarget::Key | SortTarget::Value => 0,
-    };
-    match (target, order) {
-        (SortTarget::Key, SortOrder::Descend) => picks.reverse(),
-        (SortTarget::Key, _) => {}
-        (_, SortOrder::Descend) => picks.sort_by_key(|pick| std::cmp::Reverse(field(pick))),
-        (_, SortOrder::None | SortOrder::Ascend) => picks.sort_by_key(field),
+fn compare<T: Ord>(order: SortOrder, a: &T, b: &T) -> Ordering {
+    match order {
+        SortOrder::Descend => b.cmp(a),
+        SortOrder::None | SortOrder::Ascend => a.cmp(b),
     }
 }
 
-/// Cuts the list to the limit. Returns true if it was longer.
-fn cut<T>(found: &mut Vec<T>, limit: i64) -> bool {
-    match usize::try_from(limit) {
-        Ok(limit) if limit > 0 && found.len() > limit => {
-            found.truncate(limit);
-            true
-        }
-        _ => false,
+/// The most pairs that the answer may have.
+pub(super) fn limit_of(request: &RangeRequest) -> usize {
+    match usize::try_from(request.limit) {
+        Ok(limit) if limit > 0 => limit,
+        _ => usize::MAX,
     }
 }

@@ -23,6 +23,7 @@ use proto::mvccpb::KeyValue;
 use storage::fault::{Fault, FaultKind};
 use storage::planted;
 
+use super::deferred::Reads;
 use super::read::{Keys, RangeResult, Reader};
 use super::record;
 use super::tree::KEY_SIZE_MAX;
@@ -162,6 +163,7 @@ const VALUE_SIZE_MAX: usize = 512 << 20;
 /// Executes a checked plan.
 pub(crate) fn execute(
     writer: &mut Writer<'_>,
+    reads: &mut Reads,
     plan: &Plan<'_>,
 ) -> Result<pb::TxnResponse, ReadError> {
     let mut nested = plan.nested.iter();
@@ -169,15 +171,15 @@ pub(crate) fn execute(
     for op in plan.ops {
         let response = match &op.request {
             Some(Request::RequestRange(request)) => {
-                Response::ResponseRange(range(writer, request)?)
+                Response::ResponseRange(with_reader(writer, |reader| reads.range(reader, request))?)
             }
             Some(Request::RequestPut(request)) => Response::ResponsePut(put(writer, request)?),
             Some(Request::RequestDeleteRange(request)) => {
-                Response::ResponseDeleteRange(delete(writer, request)?)
+                Response::ResponseDeleteRange(delete(writer, reads, request)?)
             }
             Some(Request::RequestTxn(_)) => {
                 let plan = nested.next().expect("each nested transaction has its plan");
-                Response::ResponseTxn(execute(writer, plan)?)
+                Response::ResponseTxn(execute(writer, reads, plan)?)
             }
             None => unreachable!("an empty operation does not pass the check"),
         };
@@ -192,15 +194,6 @@ pub(crate) fn execute(
         succeeded: plan.succeeded,
         responses,
     })
-}
-
-/// Executes a range, which sees the changes made so far.
-pub(crate) fn range(
-    writer: &mut Writer<'_>,
-    request: &pb::RangeRequest,
-) -> Result<pb::RangeResponse, ReadError> {
-    let result = with_reader(writer, |reader| reader.range(request))?;
-    Ok(response_of(result)?)
 }
 
 /// Executes a put that was checked.
@@ -235,12 +228,20 @@ pub(crate) fn put(
 /// Deletes one key or a range.
 pub(crate) fn delete(
     writer: &mut Writer<'_>,
+    reads: &mut Reads,
     request: &pb::DeleteRangeRequest,
-) -> Result<pb::DeleteRangeResponse, Fault> {
+) -> Result<pb::DeleteRangeResponse, ReadError> {
     let keys = Keys::new(&request.key, &request.range_end);
     let mut prev_kvs = Vec::new();
     if request.prev_kv {
-        prev_kvs = with_reader(writer, |reader| all(reader, keys))?;
+        let range = pb::RangeRequest {
+            key: request.key.clone(),
+            range_end: request.range_end.clone(),
+            ..Default::default()
+        };
+        prev_kvs = with_reader(writer, |reader| reads.range(reader, &range))?.kvs;
+    } else {
+        reads.skip();
     }
     let deleted = writer.delete(keys);
     Ok(pb::DeleteRangeResponse {
@@ -299,15 +300,6 @@ fn get(reader: &Reader<'_>, key: &[u8]) -> Result<Option<KeyValue>, Fault> {
         Some(stamp) => reader.key_value(&stamp).map(Some),
         None => Ok(None),
     }
-}
-
-fn all(reader: &Reader<'_>, keys: Keys<'_>) -> Result<Vec<KeyValue>, Fault> {
-    let mut stamps = Vec::new();
-    reader.walk(keys, reader.revision, false, |_, stamp| {
-        stamps.push(*stamp);
-        true
-    });
-    stamps.iter().map(|stamp| reader.key_value(stamp)).collect()
 }
 
 /// Converts a range result to a message.

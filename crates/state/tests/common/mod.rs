@@ -36,6 +36,8 @@ impl Member {
     pub fn new() -> Member {
         Member::with(Params {
             quota_bytes: None,
+            // So that some reads are deferred, and others are not.
+            response_bytes: 300,
             ..Params::default()
         })
     }
@@ -65,7 +67,12 @@ impl Member {
             data: Some(data),
         };
         self.log.push(entry.clone());
-        self.state.apply(&entry).expect("no fault")
+        let mut applied = self.state.apply(&entry).expect("no fault");
+        if let Ok(response) = &mut applied.outcome {
+            let deferred = std::mem::take(&mut applied.deferred);
+            deferred.fill(response).expect("no fault");
+        }
+        applied
     }
 
     pub fn request(&mut self, request: &pb::InternalRaftRequest) -> Applied {

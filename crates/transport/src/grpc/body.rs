@@ -1,5 +1,6 @@
 //! Bodies of responses: a single message, or a stream of messages.
 
+use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
@@ -39,7 +40,8 @@ pub enum Body {
     /// Framed messages until the stream ends, then trailers.
     Stream(Box<Streaming>),
     /// Parts of an HTTP answer, until there are no more. The headers leave before the first part.
-    Parts(Pin<Box<dyn Stream<Item = Bytes>>>),
+    /// An error breaks the answer off, so that no client takes it for complete.
+    Parts(Pin<Box<dyn Stream<Item = Result<Bytes, Status>>>>),
     /// Nothing more in HTTP: the connection goes on with another protocol.
     Tunnel(Option<Tunnel>),
 }
@@ -87,7 +89,7 @@ impl Streaming {
 
 impl HttpBody for Body {
     type Data = Bytes;
-    type Error = std::convert::Infallible;
+    type Error = io::Error;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
@@ -98,7 +100,11 @@ impl HttpBody for Body {
             Body::Full(data) => data.take().map(Frame::data),
             Body::Unary(_) => unreachable!("gRPC needs HTTP/2, which sends the message itself"),
             Body::Stream(stream) => ready!(stream.poll(cx)),
-            Body::Parts(parts) => ready!(parts.as_mut().poll_next(cx)).map(Frame::data),
+            Body::Parts(parts) => {
+                let part = ready!(parts.as_mut().poll_next(cx)).transpose();
+                let part = part.map_err(|status| io::Error::other(status.message))?;
+                part.map(Frame::data)
+            }
         };
         Poll::Ready(frame.map(Ok))
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use futures_util::Stream;
+use futures_util::{Stream, StreamExt as _};
 use http::Response;
 use proto::etcdserverpb as pb;
 use replica::v2_watch::{BUFFERED_MAX, Wanted, WatcherId};
@@ -47,7 +47,7 @@ pub fn answer(asked: &Asked, request: &pb::Request) -> Result<Response<Body>, Re
         },
     };
     let mut response = answers::json("");
-    *response.body_mut() = Body::Parts(Box::pin(body));
+    *response.body_mut() = Body::Parts(Box::pin(body.map(Ok)));
     answers::add_indexes(&mut response, member, started.index);
     Ok(response)
 }

@@ -204,10 +204,6 @@ fn open_websocket(
 
 async fn unary(call: &Call, mut values: Values, rest: &mut Option<Source>) -> Response<Body> {
     let outcome = match call.in_time(values.first()).await {
-        // The pieces of a transaction end inside of its fields, so they can't be converted singly.
-        Ok(message) if call.method == Method::Txn => {
-            invoke::unary(call, message).await.map(Answer::Whole)
-        }
         Ok(message) => invoke::answer(call, message).await,
         Err(status) => Err(status),
     };
@@ -224,40 +220,22 @@ async fn unary(call: &Call, mut values: Values, rest: &mut Option<Source>) -> Re
     written.map_or_else(|status| refuse(&status), answered)
 }
 
-/// Converts a large answer while the client reads it. If it fails on the way, the text is no JSON:
-/// it breaks off, and the error follows in a line of its own.
-fn large(pieces: Pieces, schema: &'static Message) -> impl Stream<Item = Bytes> {
-    let begun = (pieces, None, false);
-    futures_util::stream::unfold(begun, async move |(mut pieces, writer, is_over)| {
-        if is_over {
-            return None;
-        }
-        let mut text = Vec::new();
-        let is_first = writer.is_none();
-        let mut writer = writer.unwrap_or_else(|| Writer::begin(&mut text, schema));
-        let next = pieces.next().await.transpose().and_then(|piece| {
-            let Some(piece) = piece else {
-                return Ok(false);
-            };
-            let prefix = if is_first { PREFIX_BYTES } else { 0 };
-            let written = writer.fields(&mut text, &piece.data[prefix..]);
-            written.map(|()| true).ok_or_else(not_written)
-        });
-        let writer = match next {
-            Ok(true) => Some(writer),
-            Ok(false) => {
-                writer.end(&mut text);
-                None
-            }
-            Err(status) => {
-                text.extend(b"\n{\"error\":");
-                write_status(&mut text, &status);
-                text.extend(b"}\n");
-                None
-            }
+/// Converts a large answer while the client reads it.
+fn large(pieces: Pieces, schema: &'static Message) -> impl Stream<Item = Result<Bytes, Status>> {
+    let mut text = Vec::new();
+    let writer = Writer::begin(&mut text, schema);
+    let first = Some((pieces, writer, text, PREFIX_BYTES));
+    futures_util::stream::try_unfold(first, async |next| {
+        let Some((mut pieces, mut writer, mut text, prefix)) = next else {
+            return Ok(None);
         };
-        let is_over = writer.is_none();
-        Some((text.into(), (pieces, writer, is_over)))
+        let Some(piece) = pieces.next().await.transpose()? else {
+            writer.end(&mut text).ok_or_else(not_written)?;
+            return Ok(Some((text.into(), None)));
+        };
+        let written = writer.fields(&mut text, &piece.data[prefix..]);
+        written.ok_or_else(not_written)?;
+        Ok(Some((text.into(), Some((pieces, writer, Vec::new(), 0)))))
     })
 }
 
@@ -285,7 +263,7 @@ async fn stream(call: Call, mut values: Values) -> Response<Body> {
     let lines = all.map(move |answer| {
         // Kept until the end, see `Body::Unary`.
         let _ = &rest;
-        line(answer, schema)
+        Ok(line(answer, schema))
     });
     answered(Body::Parts(Box::pin(lines)))
 }
@@ -482,18 +460,16 @@ mod tests {
             let pieces = parts.clone().map(|data| Ok(Piece::one(data.into())));
             let pieces = pieces.into_iter().chain(last.map(Err));
             let pieces = Box::pin(futures_util::stream::iter(pieces));
-            let texts: Vec<Bytes> = large(pieces, schema).collect().await;
+            let texts: Vec<_> = large(pieces, schema).collect().await;
             assert_eq!(texts.len(), parts.len() + 1);
-            String::from_utf8(texts.concat()).expect("text")
+            let texts: Result<Vec<Bytes>, Status> = texts.into_iter().collect();
+            texts.map(|texts| texts.concat())
         };
         let mut expected = Vec::new();
         convert(&mut expected, &parts.concat()[PREFIX_BYTES..], schema).expect("a message");
-        let expected = String::from_utf8(expected).expect("text");
-        assert_eq!(text(None).await, expected);
-        let failed = text(Some(Status::from(&error::COMPACTED))).await;
-        let (begun, why) = failed.split_once('\n').expect("two lines");
-        assert_eq!(expected.strip_prefix(begun), Some("}"));
-        assert!(why.contains(error::COMPACTED.text), "{why}");
+        assert_eq!(text(None).await, Ok(expected));
+        let why = Status::from(&error::COMPACTED);
+        assert_eq!(text(Some(why.clone())).await, Err(why));
     }
 
     #[test]

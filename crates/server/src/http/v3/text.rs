@@ -156,23 +156,16 @@ impl Asked<'_> {
         Ok(with_type(PLAIN, pair.value))
     }
 
-    /// A long list is read while it is sent. If that fails, its last line has the error and no tab.
+    /// A long list is read while it is sent.
     async fn list(&self, request: &pb::RangeRequest) -> Result<Response<Body>, Status> {
         let call = self.begin(Method::Range)?;
         let pieces = match invoke::answer(&call, request.encode_to_vec().into()).await? {
             Answer::Whole(all) => return Ok(with_type(PLAIN, lines(all.slice(PREFIX_BYTES..))?)),
             Answer::Large(_, pieces) => pieces,
         };
-        let parts = futures_util::stream::unfold(Some((pieces, PREFIX_BYTES)), async |next| {
-            let (mut pieces, prefix) = next?;
-            let piece = pieces.next().await?;
-            Some(
-                match piece.and_then(|piece| lines(piece.data.slice(prefix..))) {
-                    Ok(lines) => (lines, Some((pieces, 0))),
-                    Err(status) => (format!("error: {}\n", status.message).into(), None),
-                },
-            )
-        });
+        let mut prefix = PREFIX_BYTES;
+        let parts =
+            pieces.map(move |piece| lines(piece?.data.slice(std::mem::take(&mut prefix)..)));
         let mut response = with_type(PLAIN, "");
         *response.body_mut() = Body::Parts(Box::pin(parts));
         Ok(response)
@@ -282,7 +275,7 @@ impl Asked<'_> {
         });
         let begin = futures_util::stream::iter([begin]);
         let mut response = with_type("text/event-stream", "");
-        *response.body_mut() = Body::Parts(Box::pin(begin.chain(events)));
+        *response.body_mut() = Body::Parts(Box::pin(begin.chain(events).map(Ok)));
         let no_store = HeaderValue::from_static("no-store");
         response
             .headers_mut()

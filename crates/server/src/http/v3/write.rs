@@ -12,8 +12,7 @@ use state::v2::write_string;
 pub fn message(out: &mut Vec<u8>, binary: &[u8], schema: &Message) -> Option<()> {
     let mut writer = Writer::begin(out, schema);
     writer.fields(out, binary)?;
-    writer.end(out);
-    Some(())
+    writer.end(out)
 }
 
 /// Writes a message whose fields arrive one after the other.
@@ -21,17 +20,34 @@ pub struct Writer<'a> {
     schema: &'a Message,
     /// The field that was written last. The values of a list follow each other.
     last: Option<&'a Field>,
+    /// An inner message that has begun, and the bytes that it lacks.
+    inner: Option<(Box<Writer<'a>>, usize)>,
 }
 
 impl<'a> Writer<'a> {
     pub fn begin(out: &mut Vec<u8>, schema: &'a Message) -> Self {
         out.push(b'{');
-        Writer { schema, last: None }
+        Writer {
+            schema,
+            last: None,
+            inner: None,
+        }
     }
 
-    /// Appends the next fields. `None`: `binary` does not consist of whole fields of the message.
+    /// Appends the next fields. They may end between two fields of an inner message. `None`: they
+    /// are malformed.
     pub fn fields(&mut self, out: &mut Vec<u8>, mut binary: &[u8]) -> Option<()> {
         while !binary.is_empty() {
+            if let Some((mut inner, lacking)) = self.inner.take() {
+                let fields;
+                (fields, binary) = binary.split_at(lacking.min(binary.len()));
+                inner.fields(out, fields)?;
+                match lacking - fields.len() {
+                    0 => inner.end(out)?,
+                    lacking => self.inner = Some((inner, lacking)),
+                }
+                continue;
+            }
             let (number, wire) = decode_key(&mut binary).ok()?;
             let mut fields = self.schema.fields.iter();
             let Some(field) = fields.find(|field| field.number == number) else {
@@ -41,8 +57,12 @@ impl<'a> Writer<'a> {
             self.name(out, field);
             match wire {
                 WireType::LengthDelimited => {
-                    let length = decode_varint(&mut binary).ok()?;
-                    let (value, rest) = binary.split_at_checked(usize::try_from(length).ok()?)?;
+                    let length = usize::try_from(decode_varint(&mut binary).ok()?).ok()?;
+                    let Some((value, rest)) = binary.split_at_checked(length) else {
+                        let inner = Writer::begin(out, field.kind.message()?);
+                        self.inner = Some((Box::new(inner), length));
+                        continue;
+                    };
                     binary = rest;
                     with_length(out, value, field.kind)?;
                 }
@@ -70,9 +90,12 @@ impl<'a> Writer<'a> {
         }
     }
 
-    pub fn end(self, out: &mut Vec<u8>) {
-        end_list(out, self.last);
-        out.push(b'}');
+    /// `None`: an inner message is not complete.
+    pub fn end(self, out: &mut Vec<u8>) -> Option<()> {
+        self.inner.is_none().then(|| {
+            end_list(out, self.last);
+            out.push(b'}');
+        })
     }
 }
 

@@ -1,0 +1,134 @@
+//! Answers `etcdserverpb.KV/Range`.
+//!
+//! Long ranges go on in turns ([`crate::calls::turns`]), so that a client with many of them does not
+//! hold up the others.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use arc_swap::Guard;
+use bytes::Bytes;
+use proto::error;
+use proto::etcdserverpb as pb;
+use proto::etcdserverpb::range_request::SortTarget;
+use state::{ReadView, validate};
+
+use super::call::{Call, Work};
+use super::draft::{Draft, Drafter, RangeFields, WHOLE_BYTES};
+use super::frame::PREFIX_BYTES;
+use super::invoke::Answer;
+use super::large_range;
+use super::status::Status;
+use crate::member::reads::{beside, read_failed};
+use crate::metrics::RequestType;
+
+/// Ranges over more keys than this are prepared on another thread, because others would wait.
+pub const LONG_KEYS: i64 = 10_000;
+
+/// Answers a range. Copies the stored keys and values into the response without decoding them.
+pub async fn range(call: &Call, request: pb::RangeRequest) -> Result<Answer, Status> {
+    if !request.serializable && call.member().raft.is_learner() {
+        return Err(Status::from(&error::NOT_SUPPORTED_FOR_LEARNER));
+    }
+    validate::range(&request)?;
+    let begun = Instant::now();
+    let answer = read_range(call, request, begun).await;
+    let metrics = &call.session.metrics;
+    metrics.request(RequestType::RANGE, answer.is_ok(), begun.elapsed());
+    answer
+}
+
+async fn read_range(
+    call: &Call,
+    request: pb::RangeRequest,
+    begun: Instant,
+) -> Result<Answer, Status> {
+    let is_local = request.serializable || call.member().raft.reads_are_local();
+    let view = call.session.view(request.serializable).await?;
+    // Reading the clock is not free, and most reads do not wait.
+    let waited = if is_local {
+        Duration::ZERO
+    } else {
+        begun.elapsed()
+    };
+    call.permit(&view, |auth, user| {
+        auth.may_read(user, &request.key, &request.range_end)
+    })?;
+    let keys = keys_visited(&view, &request);
+    let header = call.member().header(view.revision());
+    let read = read_in_turn(call, &view, keys, move |view| {
+        let (result, unread) = view
+            .range_head(&request, WHOLE_BYTES)
+            .map_err(read_failed)?;
+        if unread.is_empty() {
+            let framed = RangeFields::of(header, &result).frame();
+            return Ok(Read::Whole(framed, result.kvs.len()));
+        }
+        let draft = Drafter::new(view).range(header, &result, unread);
+        draft.map(Read::Begun)
+    });
+    let (keys, answer) = match read.await?? {
+        Read::Whole(framed, keys) => (keys, Answer::Whole(framed)),
+        Read::Begun(draft) => {
+            let view = Guard::into_inner(view);
+            (draft.pairs, large_range::answer(call, view, draft)?)
+        }
+    };
+    call.session.metrics.ranges.inc();
+    call.work.set(Work::Read {
+        waited,
+        keys,
+        bytes: answer.len() - PREFIX_BYTES,
+    });
+    Ok(answer)
+}
+
+enum Read {
+    /// The framed answer, and the number of its pairs.
+    Whole(Bytes, usize),
+    Begun(Draft),
+}
+
+/// Runs a read that looks at this many keys. A long one waits for its turn, and runs on another
+/// thread.
+pub async fn read_in_turn<T: Send + 'static>(
+    call: &Call,
+    view: &Arc<ReadView>,
+    keys: i64,
+    read: impl FnOnce(&ReadView) -> T + Send + 'static,
+) -> Result<T, Status> {
+    if keys <= LONG_KEYS {
+        return Ok(read(view));
+    }
+    let _turn = call.session.long_ranges.take(1, || call.client()).await?;
+    let place = call.member().long_calls.range().await?;
+    let view = view.clone();
+    Box::pin(beside(place, move || read(&view))).await
+}
+
+/// About how many keys a range looks at.
+pub fn keys_visited(view: &ReadView, request: &pb::RangeRequest) -> i64 {
+    // The count of an older revision needs all keys.
+    let is_newest = request.revision <= 0 || request.revision >= view.revision();
+    if is_newest && request.count_only {
+        return 1;
+    }
+    let stops = is_newest && state::stops_at_limit(request);
+    if stops && request.limit <= LONG_KEYS {
+        return request.limit;
+    }
+    let all = keys_in(view, &request.key, &request.range_end);
+    if request.sort_target == SortTarget::Value as i32 {
+        // All values are read, and they may be large.
+        return all.saturating_mul(1_000);
+    }
+    if stops { all.min(request.limit) } else { all }
+}
+
+/// Keys that a range has now. An old revision may have had more, but to count those takes long.
+pub fn keys_in(view: &ReadView, key: &[u8], range_end: &[u8]) -> i64 {
+    if range_end.is_empty() {
+        return 1;
+    }
+    view.count(key, range_end, 0).unwrap_or(0)
+}

@@ -1,0 +1,202 @@
+//! Large reads of an entry that writes: ranges in a transaction, and the pairs before a deletion.
+//!
+//! They are left out of the entry's response. Each keeps the key space as it was at that moment,
+//! which takes O(1). Only the member with the client reads them, while it sends the answer. So they
+//! hold up no later entry, and need little memory.
+
+use std::fmt;
+
+use bytes::Bytes;
+use proto::etcdserverpb as pb;
+use proto::etcdserverpb::response_op::Response as Op;
+use storage::segments::SegmentsView;
+
+use super::history::History;
+use super::old_versions::Queue;
+use super::read::{Keys, RangeResult, Reader};
+use super::tree::Tree;
+use super::txn::response_of;
+use super::unread::Unread;
+use crate::outcome::{ReadError, Response, header};
+
+/// Cost of a key that a range looks at, in bytes of the response.
+const KEY_BYTES: usize = 128;
+
+/// The key space in the middle of an entry.
+#[derive(Clone)]
+pub(super) struct Moment {
+    index: Tree<History>,
+    old_versions: Queue,
+    segments: SegmentsView,
+    revision: i64,
+    compacted: i64,
+}
+
+impl Moment {
+    fn of(reader: &Reader<'_>) -> Moment {
+        Moment {
+            index: reader.index.clone(),
+            old_versions: reader.old_versions.clone(),
+            segments: reader.segments.clone(),
+            revision: reader.revision,
+            compacted: reader.compacted,
+        }
+    }
+
+    pub(super) fn reader(&self) -> Reader<'_> {
+        Reader {
+            index: &self.index,
+            old_versions: &self.old_versions,
+            segments: &self.segments,
+            revision: self.revision,
+            compacted: self.compacted,
+        }
+    }
+}
+
+impl fmt::Debug for Moment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Moment({})", self.revision)
+    }
+}
+
+/// A range that was left out of a response.
+#[derive(Debug)]
+pub struct DeferredRange {
+    /// Number of ranges and deletions before it in the response.
+    place: usize,
+    moment: Moment,
+    request: pb::RangeRequest,
+}
+
+impl DeferredRange {
+    /// Like [`crate::ReadView::range_head`]. Any view can read on.
+    ///
+    /// # Errors
+    /// A fault if a record cannot be read.
+    pub fn head(self, bytes_max: usize) -> Result<(RangeResult, Unread), ReadError> {
+        let (result, mut unread) = self.moment.reader().range_head(&self.request, bytes_max)?;
+        unread.moment = Some(Box::new(self.moment));
+        Ok((result, unread))
+    }
+}
+
+/// Everything that was left out of one response. A range there has only its header, and a deletion
+/// has no previous pairs.
+#[derive(Debug, Default)]
+pub struct Deferred {
+    ranges: std::vec::IntoIter<DeferredRange>,
+    place: usize,
+}
+
+impl Deferred {
+    /// Whether the response is complete.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.ranges.len() == 0
+    }
+
+    /// Call this once for each range and each deletion of the response, in their order. `None`: that
+    /// one is complete.
+    pub fn take_next(&mut self) -> Option<DeferredRange> {
+        let is_due = self.ranges.as_slice().first()?.place == self.place;
+        self.place += 1;
+        if is_due { self.ranges.next() } else { None }
+    }
+
+    /// Reads everything into the response, whatever its size.
+    ///
+    /// # Errors
+    /// A fault if a record cannot be read.
+    pub fn fill(mut self, response: &mut Response) -> Result<(), ReadError> {
+        match response {
+            Response::DeleteRange(deletion) => self.read_next(|all| deletion.prev_kvs = all.kvs),
+            Response::Txn(txn) => self.fill_txn(txn),
+            _ => Ok(()),
+        }
+    }
+
+    fn fill_txn(&mut self, txn: &mut pb::TxnResponse) -> Result<(), ReadError> {
+        let mut operations = txn.responses.iter_mut();
+        operations.try_for_each(|operation| match &mut operation.response {
+            Some(Op::ResponseRange(range)) => self.read_next(|all| *range = all),
+            Some(Op::ResponseDeleteRange(deletion)) => {
+                self.read_next(|all| deletion.prev_kvs = all.kvs)
+            }
+            Some(Op::ResponseTxn(nested)) => self.fill_txn(nested),
+            Some(Op::ResponsePut(_)) | None => Ok(()),
+        })
+    }
+
+    fn read_next(&mut self, store: impl FnOnce(pb::RangeResponse)) -> Result<(), ReadError> {
+        if let Some(range) = self.take_next() {
+            store(response_of(range.moment.reader().range(&range.request)?)?);
+        }
+        Ok(())
+    }
+}
+
+/// Decides which reads of an entry are deferred.
+pub(crate) struct Reads {
+    /// Bytes that may still be read at once.
+    room: usize,
+    place: usize,
+    deferred: Vec<DeferredRange>,
+}
+
+impl Reads {
+    pub(crate) fn new(room: usize) -> Reads {
+        Reads {
+            room,
+            place: 0,
+            deferred: Vec::new(),
+        }
+    }
+
+    /// Answers a range, or defers it and returns only its header.
+    pub(crate) fn range(
+        &mut self,
+        reader: &Reader<'_>,
+        request: &pb::RangeRequest,
+    ) -> Result<pb::RangeResponse, ReadError> {
+        reader.revision_for(request.revision)?;
+        let place = self.place;
+        self.place += 1;
+        let keys = match Keys::new(&request.key, &request.range_end) {
+            Keys::One(_) => 1,
+            keys => reader.count(keys, reader.revision) as usize,
+        };
+        let cost = keys.saturating_mul(KEY_BYTES);
+        // To sort by value reads all values, whatever the size of the answer.
+        let is_by_value = request.sort_target == pb::range_request::SortTarget::Value as i32;
+        if cost < self.room && !is_by_value {
+            let (result, unread) = reader.range_head(request, self.room)?;
+            let bytes: usize = result.kvs.iter().map(Bytes::len).sum();
+            self.room = self.room.saturating_sub(cost.max(bytes));
+            if unread.is_empty() {
+                return Ok(response_of(result)?);
+            }
+        }
+        self.deferred.push(DeferredRange {
+            place,
+            moment: Moment::of(reader),
+            request: request.clone(),
+        });
+        Ok(pb::RangeResponse {
+            header: header(reader.revision),
+            ..Default::default()
+        })
+    }
+
+    /// Counts a deletion that reads nothing.
+    pub(crate) fn skip(&mut self) {
+        self.place += 1;
+    }
+
+    pub(crate) fn finish(self) -> Deferred {
+        Deferred {
+            ranges: self.deferred.into_iter(),
+            place: 0,
+        }
+    }
+}
