@@ -6,7 +6,7 @@
 FROM rust:1-slim-bookworm AS build
 WORKDIR /quorate
 COPY . .
-RUN cargo build --profile dist --locked -p quorate && scripts/image-root.sh target/dist/quorate /image
+RUN scripts/build-static.sh && scripts/image-root.sh target/static/quorate /image
 
 FROM scratch
 COPY --from=build /image /

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Collects the files of the container image in a new folder: the server, its tools, and the libraries that it was linked with.
+# Collects the files of the container image in a new folder: the server and its tools.
 #
 #   scripts/image-root.sh BINARY FOLDER
 set -euo pipefail
@@ -10,7 +10,7 @@ strip --strip-all -o "$root/usr/local/bin/quorate" "$binary"
 for name in etcd etcdctl etcdutl; do
     ln -s quorate "$root/usr/local/bin/$name"
 done
-# Each library has to lie where the loader finds it here.
+# A binary that is not static needs its libraries, where the loader finds them here.
 for library in $(ldd "$binary" | grep -o '/[^ ]*'); do
     cp --dereference --parents "$library" "$root"
 done

@@ -31,7 +31,8 @@ for part in ${*:-v2 v3 lost decoders simulator packages}; do
         simulator) target/release/quorate-sim --ci --fresh ;;
         packages)
             env -u QUORATE_BIN scripts/package.sh
-            QUORATE_BIN="$PWD/target/dist/quorate" cargo test --locked -p conformance
+            cp target/release/quorate-bench target/static/
+            QUORATE_BIN="$PWD/target/static/quorate" cargo test --locked -p conformance
             ;;
         *)
             echo "long-tests.sh: no such part: $part" >&2

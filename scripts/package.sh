@@ -3,7 +3,7 @@
 #
 #   scripts/package.sh [deb] [rpm]      (default: both)
 #
-# It builds with the profile `dist` first. QUORATE_BIN names a binary to take instead. The files of the packages are in packaging/, the lists
+# It builds the static binary first. QUORATE_BIN names a binary to take instead. The files of the packages are in packaging/, the lists
 # of them in packaging/Cargo.toml.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -11,8 +11,8 @@ cd "$(dirname "$0")/.."
 kinds=${*:-deb rpm}
 peers=${QUORATE_PEERS:-$PWD/target/peers}
 out=${QUORATE_PACKAGES:-$PWD/target/packages}
-binary=${QUORATE_BIN:-$PWD/target/dist/quorate}
-[[ -n ${QUORATE_BIN:-} ]] || cargo build --profile dist --locked -p quorate
+binary=${QUORATE_BIN:-$PWD/target/static/quorate}
+[[ -n ${QUORATE_BIN:-} ]] || scripts/build-static.sh
 
 # The packages' content, in the folder that the tools run in.
 stage=$(mktemp -d)

@@ -23,6 +23,8 @@ pub use channel::{Channel, Credentials, Options};
 pub use endpoint::{Connections, Endpoint};
 pub use error::Error;
 pub use stream::{Sender, Stream};
+/// The address of `host:port`.
+pub use transport::dns::first_address;
 /// Certificates and rules for TLS.
 pub use transport::tls::ToolOptions as TlsOptions;
 /// URLs as etcd accepts them.

@@ -180,6 +180,27 @@ fn core_crates_name_no_clock_thread_socket_file_or_random_order() {
     assert!(wrong.is_empty(), "in core crates:\n{}", wrong.join("\n"));
 }
 
+/// In the static binary that could crash: decision 0012.
+#[test]
+fn no_name_is_looked_up_by_the_c_library() {
+    let outside = ["crates/conformance/", "crates/bench/"];
+    let mut wrong = Vec::new();
+    for file in all_rust_files() {
+        if file.is_test() || outside.iter().any(|path| file.name.starts_with(path)) {
+            continue;
+        }
+        for (number, line) in file.code_lines() {
+            // Given a slice of addresses, `connect` looks nothing up.
+            let connects = names(&line, "TcpStream::connect") && !line.contains("[..]");
+            let looks_up = line.contains("net::") && names(&line, "lookup_host");
+            if connects || looks_up || names(&line, "to_socket_addrs") {
+                wrong.push(format!("{}:{number}", file.name));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "use transport::dns in {wrong:?}");
+}
+
 #[test]
 fn core_crates_forbid_unsafe_code_and_carry_the_lint_list() {
     for name in CORE {

@@ -5,7 +5,7 @@
 
 use std::net::SocketAddr;
 
-use transport::dns::{Srv, lookup_srv};
+use transport::dns::{Srv, addresses, lookup_srv};
 use transport::url::{Url, show_list};
 
 /// Both kinds of records: the scheme, and what the service's name has for it.
@@ -132,18 +132,6 @@ async fn hosts(
         }
     }
     Ok((found, last))
-}
-
-async fn addresses(host_port: &str) -> Result<Vec<SocketAddr>, String> {
-    match tokio::net::lookup_host(host_port).await {
-        Ok(found) => Ok(found.collect()),
-        Err(_) => {
-            let host = host_port
-                .rsplit_once(':')
-                .map_or(host_port, |(host, _)| host);
-            Err(format!("lookup {host}: no such host"))
-        }
-    }
 }
 
 fn url_of(scheme: &str, record: &Srv) -> Option<Url> {

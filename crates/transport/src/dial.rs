@@ -8,9 +8,9 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpSocket, TcpStream, UnixStream};
 
-use crate::go_errors;
 use crate::tls::Connector;
 use crate::url::Url;
+use crate::{dns, go_errors};
 
 /// Any connection that can be read and written.
 pub trait Io: AsyncRead + AsyncWrite + Unpin + Send {}
@@ -81,8 +81,8 @@ async fn connect(url: &Url, local: Option<IpAddr>) -> io::Result<Stream> {
     if let Some(path) = url.socket_path() {
         return Ok(Box::new(UnixStream::connect(path).await.map_err(refused)?));
     }
-    let addresses = tokio::net::lookup_host(url.host_port()).await;
-    let addresses: Vec<_> = addresses.map_err(|why| unknown(url, &why))?.collect();
+    let addresses = dns::addresses(url.host_port()).await;
+    let addresses = addresses.map_err(|why| io::Error::other(format!("dial tcp: {why}")))?;
     let stream = match local {
         None => TcpStream::connect(&addresses[..]).await.map_err(refused)?,
         Some(local) => connect_from(local, &addresses)
@@ -122,16 +122,6 @@ fn failed(url: &Url, doing: &str, why: &io::Error) -> io::Error {
     };
     let text = go_errors::of_io(why);
     io::Error::new(why.kind(), format!("dial {place}: {doing}{text}"))
-}
-
-/// The same for a name that can't be resolved. The system's reason is the last part of the text.
-fn unknown(url: &Url, why: &io::Error) -> io::Error {
-    let (text, host) = (why.to_string(), url.hostname());
-    let text = match text.rsplit(": ").next().unwrap_or(&text) {
-        "Name or service not known" | "No address associated with hostname" => "no such host",
-        other => other,
-    };
-    io::Error::new(why.kind(), format!("dial tcp: lookup {host}: {text}"))
 }
 
 #[cfg(test)]

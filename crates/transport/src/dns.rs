@@ -1,17 +1,146 @@
-//! SRV records: hosts and ports of a service in a domain, as `/etc/resolv.conf` finds them.
+//! The resolver of the whole program: addresses, names of addresses, and SRV records.
 //!
-//! The system's own resolver answers only for addresses, so SRV records are looked up here and
-//! nowhere else. Addresses of names stay with the system, because `/etc/hosts` and
-//! `nsswitch.conf` count for them. Texts of errors are Go's (`net.DNSError`).
+//! It asks `/etc/hosts` first, then the servers in `/etc/resolv.conf`, as etcd's releases do. Both
+//! files are read for each lookup, and no answer is kept. Nothing may ask the C library instead
+//! (decision 0012). Texts of errors are Go's (`net.DNSError`).
 
 use std::io;
+use std::net::{IpAddr, SocketAddr, SocketAddrV6};
 
-use hickory_resolver::TokioResolver;
+use hickory_resolver::config::{LookupIpStrategy, ResolveHosts};
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::net::{DnsError, NetError};
-use hickory_resolver::proto::op::ResponseCode;
-use hickory_resolver::proto::rr::RData;
-use hickory_resolver::system_conf::read_system_conf;
+use hickory_resolver::proto::op::{Query, ResponseCode};
+use hickory_resolver::proto::rr::{Name, RData, RecordType};
+use hickory_resolver::system_conf::{parse_resolv_conf, read_system_conf};
+use hickory_resolver::{Hosts, TokioResolver};
+
+/// Addresses of `host:port`, those of IPv4 first; never empty.
+///
+/// # Errors
+/// There is no port, or the host has no address.
+pub async fn addresses(host_port: &str) -> Result<Vec<SocketAddr>, String> {
+    if let Ok(address) = host_port.parse() {
+        return Ok(vec![address]);
+    }
+    let parts = host_port.rsplit_once(':');
+    let Some((host, Ok(port))) = parts.map(|(host, port)| (host, port.parse())) else {
+        return Err(format!("address {host_port}: invalid port"));
+    };
+    if let Some(address) = with_interface(host, port) {
+        return Ok(vec![address.into()]);
+    }
+    let found = lookup_host(host).await?;
+    Ok(found.into_iter().map(|ip| (ip, port).into()).collect())
+}
+
+/// The first of [`addresses`], for code that is not asynchronous. It blocks.
+pub fn first_address(host_port: &str) -> Option<SocketAddr> {
+    let lookup = || {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime = runtime.enable_all().build().ok()?;
+        runtime
+            .block_on(addresses(host_port))
+            .ok()?
+            .first()
+            .copied()
+    };
+    // The caller's thread may have a runtime, and can't have two.
+    std::thread::scope(|scope| scope.spawn(lookup).join().ok()?)
+}
+
+/// An address such as `[fe80::1%eth0]`.
+fn with_interface(host: &str, port: u16) -> Option<SocketAddrV6> {
+    let (ip, interface) = host.strip_prefix('[')?.strip_suffix(']')?.split_once('%')?;
+    let socket = std::os::unix::net::UnixDatagram::unbound().ok()?;
+    let index = rustix::net::netdevice::name_to_index(&socket, interface).ok()?;
+    Some(SocketAddrV6::new(ip.parse().ok()?, port, 0, index))
+}
+
+/// Addresses of a host, those of IPv4 first; never empty.
+///
+/// # Errors
+/// No server can be asked, or the host has no address.
+pub async fn lookup_host(host: &str) -> Result<Vec<IpAddr>, String> {
+    if let Ok(address) = host.parse() {
+        return Ok(vec![address]);
+    }
+    let unknown = || format!("lookup {host}: no such host");
+    let name = Name::from_str_relaxed(host).ok();
+    let name = name.filter(|_| !host.is_empty()).ok_or_else(unknown)?;
+    let listed = in_hosts_file(&name, &[RecordType::A, RecordType::AAAA]);
+    let mut found: Vec<IpAddr> = listed.iter().filter_map(RData::ip_addr).collect();
+    if found.is_empty() {
+        let answer = ask(
+            host,
+            |resolver| async move { resolver.lookup_ip(name).await },
+        );
+        found.extend(answer.await?.iter());
+    }
+    if found.is_empty() {
+        return Err(unknown());
+    }
+    Ok(found)
+}
+
+/// Names of an address, without the dot at their end.
+///
+/// # Errors
+/// No server can be asked, or the address has no name.
+pub async fn lookup_names(address: IpAddr) -> Result<Vec<String>, String> {
+    let name = Name::from(address);
+    let mut found = in_hosts_file(&name, &[RecordType::PTR]);
+    if found.is_empty() {
+        let shown = name.to_ascii();
+        let answer = ask(&shown, |resolver| async move {
+            resolver.reverse_lookup(name).await
+        });
+        found.extend(
+            answer
+                .await?
+                .answers()
+                .iter()
+                .map(|record| record.data.clone()),
+        );
+    }
+    let names = found.iter().filter_map(|data| match data {
+        RData::PTR(name) => Some(name.0.to_ascii().trim_end_matches('.').to_owned()),
+        _ => None,
+    });
+    Ok(names.collect())
+}
+
+fn in_hosts_file(name: &Name, kinds: &[RecordType]) -> Vec<RData> {
+    let text = std::fs::read("/etc/hosts").unwrap_or_default();
+    let mut hosts = Hosts::default();
+    // Only bytes that are no UTF-8 could make it fail.
+    let _ = hosts.read_hosts_conf(String::from_utf8_lossy(&text).as_bytes());
+    let mut found = Vec::new();
+    for kind in kinds {
+        if let Some(listed) = hosts.lookup_static_host(&Query::query(name.clone(), *kind)) {
+            found.extend(listed.answers().iter().map(|record| record.data.clone()));
+        }
+    }
+    found
+}
+
+/// Asks the servers of `/etc/resolv.conf`; without any, that on this machine. `name` is for errors.
+async fn ask<T, F: Future<Output = Result<T, NetError>>>(
+    name: &str,
+    question: impl FnOnce(TokioResolver) -> F,
+) -> Result<T, String> {
+    let system = read_system_conf().or_else(|_| parse_resolv_conf("nameserver 127.0.0.1"));
+    let (config, mut options) = system.map_err(|why| format!("lookup {name}: {why}"))?;
+    options.use_hosts_file = ResolveHosts::Never;
+    options.ip_strategy = LookupIpStrategy::Ipv4AndIpv6;
+    let server = config.name_servers().first();
+    let server = server.map_or_else(String::new, |server| format!(" on {}:53", server.ip));
+    let failed = |why| format!("lookup {name}{server}: {}", reason(&why));
+    let resolver = TokioResolver::builder_with_config(config, TokioRuntimeProvider::default());
+    let resolver = resolver.with_options(options).build().map_err(failed)?;
+    // On the heap, because it would make every attempt to connect larger.
+    Box::pin(question(resolver)).await.map_err(failed)
+}
 
 /// One host of a service. Source: RFC 2782.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,18 +161,12 @@ pub struct Srv {
 /// service. The text names the records.
 pub async fn lookup_srv(service: &str, domain: &str) -> Result<Vec<Srv>, String> {
     let name = format!("_{service}._tcp.{domain}");
-    let failed = |server: &str, why: &str| format!("lookup {name}{server}: {why}");
-    // Read anew each time: a long-lived proxy follows a change of the servers.
-    let (config, options) =
-        read_system_conf().map_err(|why| failed("", &format!("/etc/resolv.conf: {why}")))?;
-    let server = config.name_servers().first();
-    let server = server.map_or_else(String::new, |server| format!(" on {}:53", server.ip));
-    let resolver = TokioResolver::builder_with_config(config, TokioRuntimeProvider::default())
-        .with_options(options)
-        .build()
-        .map_err(|why| failed(&server, &why.to_string()))?;
-    let answer = resolver.srv_lookup(name.as_str()).await;
-    let answer = answer.map_err(|why| failed(&server, &reason(&why)))?;
+    let name = name.as_str();
+    let answer = ask(
+        name,
+        |resolver| async move { resolver.srv_lookup(name).await },
+    )
+    .await?;
     let records = answer
         .answers()
         .iter()
@@ -56,7 +179,7 @@ pub async fn lookup_srv(service: &str, domain: &str) -> Result<Vec<Srv>, String>
             }),
             _ => None,
         });
-    usable(records).map_err(|why| failed(&server, why))
+    usable(records).map_err(|why| format!("lookup {name}: {why}"))
 }
 
 /// Removes the dot that ends each name, and records without a host: a target of `.` means that the
@@ -106,6 +229,20 @@ mod tests {
             weight: 0,
             target: target.to_owned(),
             port: 2380,
+        }
+    }
+
+    #[test]
+    fn addresses_and_names_of_this_machine_need_no_server() {
+        for (host_port, expected) in [
+            ("10.0.0.1:1", Some("10.0.0.1:1")),
+            ("LocalHost:2", Some("127.0.0.1:2")),
+            ("[fe80::1%lo]:3", Some("[fe80::1%1]:3")),
+            ("localhost", None),
+            (":4", None),
+        ] {
+            let found = first_address(host_port).map(|address| address.to_string());
+            assert_eq!(found.as_deref(), expected, "{host_port}");
         }
     }
 

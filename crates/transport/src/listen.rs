@@ -327,12 +327,8 @@ impl Peek for UnixStream {
 /// Binds one address, as Go does: the first IPv4 address of a name. `0.0.0.0` and `[::]` both mean
 /// all addresses of both families.
 async fn bind_address(host_port: &str, options: SocketOptions) -> io::Result<TcpListener> {
-    let mut found: Vec<_> = tokio::net::lookup_host(host_port).await?.collect();
-    found.sort_by_key(SocketAddr::is_ipv6);
-    let Some(&address) = found.first() else {
-        let why = "the name has no address";
-        return Err(io::Error::new(io::ErrorKind::AddrNotAvailable, why));
-    };
+    let found = crate::dns::addresses(host_port).await;
+    let address = found.map_err(io::Error::other)?[0];
     if !address.ip().is_unspecified() {
         return bind_first(&[address], options);
     }

@@ -8,7 +8,6 @@
 //! `VerifyBootstrap`.
 
 use std::collections::BTreeMap;
-use std::net::ToSocketAddrs;
 
 use state::membership::{self, Member};
 
@@ -159,7 +158,7 @@ fn resolved(url: &str) -> String {
     let address = url
         .split_once("://")
         .filter(|(scheme, host)| scheme.starts_with("http") && !host.starts_with("localhost:"))
-        .and_then(|(scheme, host)| Some((scheme, host.to_socket_addrs().ok()?.next()?)));
+        .and_then(|(scheme, host)| Some((scheme, client::first_address(host)?)));
     match address {
         Some((scheme, address)) => format!("{scheme}://{address}"),
         None => url.to_owned(),

@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use discovery::srv;
 use logging::{Level, LogConfig, Logger, Note};
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use transport::dial::{Dialer, prepare};
-use transport::dns::Srv;
+use transport::dns::{self, Srv};
 use transport::go_errors;
 use transport::listen::{self, Listener, SocketOptions};
 use transport::service_manager;
@@ -135,7 +135,9 @@ async fn carry(mut client: listen::Stream, servers: &Servers) {
 
 async fn connect(address: &str) -> Result<TcpStream, String> {
     let failed = |why: &str| format!("dial tcp {address}: {why}");
-    let stream = match tokio::time::timeout(CONNECT_MAX, TcpStream::connect(address)).await {
+    let found = dns::addresses(address).await;
+    let found = found.map_err(|why| format!("dial tcp: {why}"))?;
+    let stream = match tokio::time::timeout(CONNECT_MAX, TcpStream::connect(&found[..])).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(why)) => return Err(failed(&format!("connect: {}", go_errors::of_io(&why)))),
         Err(_) => return Err(failed("i/o timeout")),
@@ -242,8 +244,8 @@ async fn check_addresses(listen: &str, records: &[Srv]) -> Result<(), String> {
     let Some((_, port)) = listen.rsplit_once(':') else {
         return Err(format!("failed to validate listen address: {listen}"));
     };
-    let own = match lookup_host(with_host(listen)).await {
-        Ok(found) => found.map(|address| address.ip()).collect::<Vec<_>>(),
+    let own = match dns::addresses(&with_host(listen)).await {
+        Ok(found) => found.iter().map(|address| address.ip()).collect::<Vec<_>>(),
         Err(_) => {
             return Err(format!(
                 "failed to resolve listen host: {}",
@@ -257,7 +259,7 @@ async fn check_addresses(listen: &str, records: &[Srv]) -> Result<(), String> {
             port: there,
             ..
         } = record;
-        let found = lookup_host((target.as_str(), *there)).await;
+        let found = dns::lookup_host(target).await;
         let found = found.map_err(|_| format!("failed to resolve endpoint host: {target}"))?;
         if there.to_string() != port {
             continue;
@@ -268,7 +270,7 @@ async fn check_addresses(listen: &str, records: &[Srv]) -> Result<(), String> {
                     .iter()
                     .any(|own| own.is_unspecified() && ip.is_loopback())
         };
-        if let Some(address) = found.map(|address| address.ip()).find(|ip| is_own(*ip)) {
+        if let Some(address) = found.into_iter().find(|ip| is_own(*ip)) {
             return Err(format!(
                 "SRV or endpoint ({target}:{there}->{address}:{there}) should not resolve to the gateway listen addr ({listen})"
             ));

@@ -38,7 +38,7 @@ pub use value::{Kind, Value};
 use env_file::EnvFile;
 use given::Flags;
 use std::io;
-use std::net::{ToSocketAddrs, UdpSocket};
+use std::net::UdpSocket;
 
 /// Input besides the arguments.
 pub struct Env<'a> {
@@ -211,11 +211,7 @@ pub fn default_host() -> Option<String> {
 
 /// Resolves `host:port`, for [`Config::check_bootstrap`].
 pub fn resolve(host_port: &str) -> Option<String> {
-    host_port
-        .to_socket_addrs()
-        .ok()?
-        .next()
-        .map(|address| address.to_string())
+    transport::dns::first_address(host_port).map(|address| address.to_string())
 }
 
 /// Largest configuration file that is read.

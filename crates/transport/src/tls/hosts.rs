@@ -8,6 +8,8 @@ use std::net::IpAddr;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
+use crate::dns;
+
 /// Names that a certificate contains. They are never longer than the certificate, whose size the
 /// handshake limits.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -106,27 +108,19 @@ impl Names {
     /// or by looking up the names.
     async fn resolve_to(&self, address: IpAddr) -> Result<bool, String> {
         let mut failed = None;
-        // The system's resolver blocks. The number of lookups is bounded by that of active
-        // handshakes.
-        let reverse = tokio::task::spawn_blocking(move || dns_lookup::lookup_addr(&address)).await;
-        match reverse {
-            Ok(Ok(name)) => {
-                let name = name.strip_suffix('.').unwrap_or(&name);
-                if self.hosts.iter().any(|host| is_name_of(host, name)) {
-                    return Ok(true);
-                }
-            }
-            Ok(Err(why)) => failed = Some(why.to_string()),
-            Err(why) => failed = Some(why.to_string()),
+        let is_own = |name: &String| self.hosts.iter().any(|host| is_name_of(host, name));
+        match dns::lookup_names(address).await {
+            Ok(names) if names.iter().any(is_own) => return Ok(true),
+            Ok(_) => {}
+            Err(why) => failed = Some(why),
         }
         for host in self.hosts.iter().filter(|host| !host.starts_with("*.")) {
-            match tokio::net::lookup_host((host.as_str(), 0)).await {
-                Ok(mut found) => {
-                    if found.any(|found| found.ip().to_canonical() == address) {
-                        return Ok(true);
-                    }
+            match dns::lookup_host(host).await {
+                Ok(found) if found.iter().any(|ip| ip.to_canonical() == address) => {
+                    return Ok(true);
                 }
-                Err(why) => failed = Some(why.to_string()),
+                Ok(_) => {}
+                Err(why) => failed = Some(why),
             }
         }
         failed.map_or(Ok(false), Err)

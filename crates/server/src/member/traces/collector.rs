@@ -51,7 +51,8 @@ impl Collector {
             Some(cause) => format!("{why}: {cause}"),
             None => why.to_string(),
         };
-        let stream = TcpStream::connect(&self.address).await;
+        let addresses = transport::dns::addresses(&self.address).await?;
+        let stream = TcpStream::connect(&addresses[..]).await;
         let stream = TokioIo::new(stream.map_err(|why| text(&why))?);
         let opened = http2::handshake(TokioExecutor::new(), stream).await;
         let (mut requests, connection) = opened.map_err(|why| text(&why))?;
