@@ -5,6 +5,7 @@
 //!   <data-dir>/member/wal/         the raft log (or elsewhere: --wal-dir)
 //!   <data-dir>/member/store/       segments and catalog
 //!   <data-dir>/member/wal-dir      where the raft log lies, if --wal-dir was given
+//!   <data-dir>/member/peers        the program that each other member runs
 //!   <data-dir>/member.tmp/         a member being created; becomes member/ in one rename
 //! ```
 //!

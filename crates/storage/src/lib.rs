@@ -21,6 +21,7 @@ pub mod disk;
 pub mod fault;
 pub mod human;
 mod paced;
+pub mod peer_notes;
 #[cfg(any(test, planted))]
 pub mod planted;
 pub mod segments;

@@ -57,9 +57,6 @@ struct Link {
     snapshot_bell: Arc<Notify>,
     /// Time of the connection; `None` while the peer is not connected.
     active_since: Option<Instant>,
-    /// Whether the peer stores keys of the v2 API. Assumed until its first request shows otherwise.
-    /// While any peer does not, `Member::may_write_v2` rejects v2 writes.
-    keeps_v2: bool,
     /// Whether the peer is Quorate, and not etcd. `None` until it has sent a request.
     is_quorate: Option<bool>,
     metrics: Arc<PeerMetrics>,
@@ -208,11 +205,9 @@ impl PeerQueues {
         self.lock().get(&id).and_then(|link| link.active_since)
     }
 
-    /// Records whether a peer stores keys of the v2 API.
-    pub fn set_keeps_v2(&self, id: u64, keeps_v2: bool) {
-        if let Some(link) = self.lock().get_mut(&id) {
-            link.keeps_v2 = keeps_v2;
-        }
+    /// Whether this is a peer.
+    pub fn has(&self, id: u64) -> bool {
+        self.lock().contains_key(&id)
     }
 
     /// Records whether a peer is Quorate.
@@ -243,21 +238,6 @@ impl PeerQueues {
         all
     }
 
-    /// The first peer that does not store keys of the v2 API.
-    pub fn peer_without_v2(&self) -> Option<u64> {
-        let links = self.lock();
-        links
-            .iter()
-            .find(|(_, link)| !link.keeps_v2)
-            .map(|(id, _)| *id)
-    }
-
-    /// Whether the program of a peer is known: it has connected since our start.
-    pub fn is_known(&self, id: u64) -> bool {
-        let links = self.lock();
-        links.get(&id).is_some_and(|link| link.is_quorate.is_some())
-    }
-
     /// Id, connection state and metrics of each peer.
     pub(crate) fn counts(&self) -> Vec<(u64, bool, Arc<PeerMetrics>)> {
         let links = self.lock();
@@ -276,7 +256,6 @@ impl PeerQueues {
             snapshot: None,
             snapshot_bell: Arc::default(),
             active_since: None,
-            keeps_v2: true,
             is_quorate: None,
             metrics: Arc::default(),
         });
@@ -652,19 +631,6 @@ mod tests {
         assert_eq!(links.are_all_quorate(), Some(false));
         assert!(links.close(PEER + 1));
         assert_eq!(links.are_all_quorate(), Some(true));
-    }
-
-    #[test]
-    fn a_peer_without_v2_is_known_until_it_leaves_or_changes() {
-        let links = links();
-        assert_eq!(links.peer_without_v2(), None);
-        links.set_keeps_v2(PEER, false);
-        assert_eq!(links.peer_without_v2(), Some(PEER));
-        links.set_keeps_v2(PEER, true);
-        assert_eq!(links.peer_without_v2(), None);
-        links.set_keeps_v2(PEER, false);
-        assert!(links.close(PEER));
-        assert_eq!(links.peer_without_v2(), None);
     }
 
     #[test]

@@ -7,6 +7,7 @@ pub mod backend_file;
 pub mod defragment;
 pub mod events;
 pub mod memory;
+pub mod programs;
 pub mod reads;
 pub mod stages;
 pub mod traces;
@@ -24,13 +25,13 @@ use proto::etcdserverpb::{InternalRaftRequest, RequestHeader, ResponseHeader};
 use replica::ids::RequestIds;
 use replica::{Input, Request, Status, v2_watch};
 use state::auth::Caller;
-use state::membership::id_to_hex;
 use state::version::Version;
 use state::{ReadView, v2};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use audit::AuditLog;
 use auth::Credentials;
+use programs::Programs;
 use stages::Stages;
 use traces::Traces;
 
@@ -218,6 +219,7 @@ pub struct Member {
     pub bodies: Arc<Shares>,
     /// Queues for messages to the other members.
     pub links: Arc<PeerQueues>,
+    pub programs: Programs,
     /// Sends requests to other members.
     pub asker: Asker,
     /// Requests to the replica that do not come from a connection thread.
@@ -259,6 +261,7 @@ impl Member {
             long_calls: LongCalls::default(),
             credentials: Credentials::new(&parts.settings.auth),
             links: Arc::new(PeerQueues::new(parts.member_id)),
+            programs: Programs::load(parts.settings.member_dir.clone()),
             asker: parts.asker,
             internal_calls: InternalCalls::default(),
             removed: Notify::new(),
@@ -311,19 +314,14 @@ impl Member {
     pub fn may_write_v2(&self) -> Result<(), v2::Error> {
         let view = self.view.load();
         let cluster = view.cluster_version().version.map(Version::minor_only);
-        let is_unknown = |id: &u64| *id != self.member_id && !self.links.is_known(*id);
-        let (id, runs) = if let Some(id) = self.links.peer_without_v2() {
-            (id, "runs etcd 3.6 or newer")
-        } else if cluster == Some(Version::new(3, 6, 0))
-            && let Some(id) = view.members().members.keys().copied().find(is_unknown)
-        {
-            // The entry would stop a member of 3.6 for good when it comes back.
-            (id, "has not connected yet and may run etcd 3.6")
-        } else {
+        let mut peers = view
+            .members()
+            .members
+            .keys()
+            .filter(|id| **id != self.member_id);
+        let Some(cause) = peers.find_map(|id| self.programs.objection(*id, cluster)) else {
             return Ok(());
         };
-        let id = id_to_hex(id);
-        let cause = format!("member {id} {runs}, which does not keep keys of the v2 API");
         let index = view.v2().index();
         Err(v2::Error::new(v2::error::RAFT_INTERNAL, cause, index))
     }

@@ -10,6 +10,7 @@ use state::version::Version;
 
 use super::rows;
 pub use crate::links::CLUSTER_ID;
+use crate::member::programs::Program;
 use transport::url::Url;
 
 pub const SERVER_FROM: HeaderName = HeaderName::from_static("x-server-from");
@@ -109,11 +110,13 @@ impl Own {
     }
 }
 
-/// Whether the sender stores keys of the v2 API. etcd does so up to 3.5; a member of 3.6 stops for
-/// good at an entry that writes one.
-pub fn keeps_v2(headers: &HeaderMap) -> bool {
-    is_quorate(headers)
-        || minor_of(text_of(headers, &SERVER_VERSION)).is_none_or(|version| version < (3, 6))
+/// The program of the sender.
+pub fn program(headers: &HeaderMap) -> Program {
+    match minor_of(text_of(headers, &SERVER_VERSION)) {
+        _ if is_quorate(headers) => Program::Quorate,
+        Some(version) if version >= (3, 6) => Program::EtcdWithoutV2,
+        _ => Program::EtcdWithV2,
+    }
 }
 
 /// Whether the sender is Quorate, and not etcd.
@@ -197,11 +200,11 @@ mod tests {
     fn etcd_keeps_v2_keys_up_to_3_5_and_quorate_in_every_version() {
         let mut headers = HeaderMap::new();
         own().introduce(&mut headers, local());
-        assert!(keeps_v2(&headers));
+        assert_eq!(program(&headers), Program::Quorate);
         headers.remove(SNAPSHOT_FORMS);
         for (version, keeps) in [("3.4.23", true), ("3.5.1", true), ("3.6.0-rc.1", false)] {
             headers.insert(SERVER_VERSION, HeaderValue::from_static(version));
-            assert_eq!(keeps_v2(&headers), keeps, "{version}");
+            assert_eq!(program(&headers) == Program::EtcdWithV2, keeps, "{version}");
         }
     }
 

@@ -9,6 +9,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -30,6 +31,8 @@ use super::running::{Context, Running};
 use super::stream_out::StreamBody;
 use super::{handlers, probe, report, rows, snapshot_in};
 use crate::links::codec::{self, Kind};
+use crate::member::Member;
+use crate::member::programs::Program;
 use transport::dial;
 use transport::listen::{Accepted, Listener};
 use transport::timed::Timed;
@@ -83,6 +86,19 @@ impl Held<'_> {
 impl Drop for Held<'_> {
     fn drop(&mut self) {
         self.of.set(self.of.get() - self.count);
+    }
+}
+
+fn note_program(member: &Arc<Member>, peer: u64, program: Program) {
+    member
+        .links
+        .set_is_quorate(peer, program == Program::Quorate);
+    let view = member.view.load();
+    // A member that joins has peers before it has a list of members.
+    let is_peer = |id| view.members().members.contains_key(&id) || member.links.has(id);
+    if member.programs.note(peer, program, is_peer) {
+        let member = member.clone();
+        tokio::task::spawn_blocking(move || member.programs.save());
     }
 }
 
@@ -301,9 +317,7 @@ impl Port {
         }
         let body = StreamBody::attach(context.member.clone(), from, kind, context.timeouts.read)
             .ok_or_else(|| refuse(StatusCode::NOT_FOUND, "error sender not found"))?;
-        let links = &context.member.links;
-        links.set_keeps_v2(from, headers::keeps_v2(request.headers()));
-        links.set_is_quorate(from, headers::is_quorate(request.headers()));
+        note_program(&context.member, from, headers::program(request.headers()));
         if let Some(running) = self.peers.borrow().get(&from) {
             running.peer.has_come();
         }

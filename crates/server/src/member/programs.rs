@@ -1,0 +1,134 @@
+//! The program that each other member runs, as far as it decides whether v2 keys may be written.
+//!
+//! A member shows its program when it connects. That is also noted on disk: a member of etcd 3.6 may
+//! be down while this one starts, and a v2 entry would stop it for good when it comes back.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Mutex;
+
+use arc_swap::ArcSwap;
+use state::membership::id_to_hex;
+use state::version::Version;
+use storage::disk::OsDisk;
+use storage::peer_notes;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Program {
+    Quorate,
+    /// Up to 3.5.
+    EtcdWithV2,
+    EtcdWithoutV2,
+}
+
+impl Program {
+    const ALL: [Program; 3] = [Self::Quorate, Self::EtcdWithV2, Self::EtcdWithoutV2];
+
+    /// Its word on disk.
+    fn name(self) -> &'static str {
+        match self {
+            Program::Quorate => "quorate",
+            Program::EtcdWithV2 => "etcd-with-v2",
+            Program::EtcdWithoutV2 => "etcd-without-v2",
+        }
+    }
+}
+
+/// The programs by member id.
+pub struct Programs {
+    member_dir: PathBuf,
+    known: ArcSwap<BTreeMap<u64, Program>>,
+    /// The text on disk. Locked while it is replaced.
+    saved: Mutex<String>,
+}
+
+impl Programs {
+    /// Reads what the last process has noted: a line with id and program for each member.
+    pub fn load(member_dir: PathBuf) -> Programs {
+        let saved = peer_notes::read(&OsDisk, &member_dir).unwrap_or_else(|why| {
+            tracing::warn!(error = %why, "cannot read which programs the other members run");
+            String::new()
+        });
+        let known = saved.lines().filter_map(|line| {
+            let (id, name) = line.split_once(' ')?;
+            let program = Program::ALL.into_iter().find(|one| one.name() == name)?;
+            Some((u64::from_str_radix(id, 16).ok()?, program))
+        });
+        Programs {
+            member_dir,
+            known: ArcSwap::from_pointee(known.collect()),
+            saved: Mutex::new(saved),
+        }
+    }
+
+    /// Notes the program of a peer, and forgets those that are peers no more. Returns whether
+    /// [`Programs::save`] is due.
+    pub fn note(&self, id: u64, program: Program, is_peer: impl Fn(u64) -> bool) -> bool {
+        let before = self.known.rcu(|known| {
+            let mut known = BTreeMap::clone(known);
+            known.retain(|id, _| is_peer(*id));
+            known.insert(id, program);
+            known
+        });
+        before.get(&id) != Some(&program)
+    }
+
+    /// Writes the notes to disk. It blocks.
+    pub fn save(&self) {
+        let mut saved = self.saved.lock().expect("no thread panics while it saves");
+        let line = |(id, program): (&u64, &Program)| format!("{id:x} {}\n", program.name());
+        let text: String = self.known.load().iter().map(line).collect();
+        if text == *saved {
+            return;
+        }
+        match peer_notes::write(&OsDisk, &self.member_dir, &text) {
+            Ok(()) => *saved = text,
+            Err(why) => {
+                tracing::warn!(error = %why, "cannot note which programs the other members run");
+            }
+        }
+    }
+
+    /// The reason why this peer forbids writes of v2 keys, in a cluster of this minor version.
+    pub fn objection(&self, id: u64, cluster: Option<Version>) -> Option<String> {
+        let runs = match self.known.load().get(&id) {
+            Some(Program::Quorate) => return None,
+            Some(Program::EtcdWithoutV2) => "runs etcd 3.6 or newer",
+            _ if cluster == Some(Version::new(3, 6, 0)) => {
+                "has not connected yet and may run etcd 3.6"
+            }
+            _ => return None,
+        };
+        let id = id_to_hex(id);
+        Some(format!(
+            "member {id} {runs}, which does not keep keys of the v2 API"
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn programs_are_known_after_a_restart_until_their_members_leave_or_change() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let first = Programs::load(folder.path().into());
+        for (id, program) in (1..).zip(Program::ALL) {
+            assert!(first.note(id, program, |_| true));
+            assert!(!first.note(id, program, |_| true));
+        }
+        first.save();
+        let next = Programs::load(folder.path().into());
+        let objects = |minor| {
+            [1, 2, 3, 4].map(|id| {
+                next.objection(id, Some(Version::new(3, minor, 0)))
+                    .is_some()
+            })
+        };
+        assert_eq!(objects(5), [false, false, true, false]);
+        assert_eq!(objects(6), [false, true, true, true]);
+        assert!(next.note(2, Program::EtcdWithoutV2, |id| id != 3));
+        assert_eq!(objects(5), [false, true, false, false]);
+    }
+}
