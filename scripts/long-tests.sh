@@ -27,7 +27,10 @@ for part in ${*:-v2 v3 lost decoders simulator packages}; do
             QUORATE_SEED=$RANDOM QUORATE_OPS=30000 suite difftest users_of_all_services
             ;;
         lost) QUORATE_KILLS=200 QUORATE_POWER_CUTS=50 suite blackbox lost ;;
-        decoders) QUORATE_MUTATIONS=1000000 cargo test --locked -p http2 -p transport -p server -p proxy -p state changed_ ;;
+        decoders)
+            scripts/fuzz.sh
+            QUORATE_MUTATIONS=100000 cargo test --locked -p http2 random
+            ;;
         simulator) target/release/quorate-sim --ci --fresh ;;
         packages)
             env -u QUORATE_BIN scripts/package.sh

@@ -31,6 +31,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     // `sim` for its checker, which also judges what real clients saw.
     ("conformance", &["proto", "sim"]),
     ("bench", &["http2", "proto"]),
+    ("fuzz", &[]),
 ];
 
 const SERVER: &[&str] = &[

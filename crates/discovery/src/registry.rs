@@ -179,7 +179,7 @@ fn has_place(registry: &Registry, id: &str) -> bool {
     registry.members.len() < registry.size || founders.into_iter().any(|member| member.id == id)
 }
 
-fn founders(registered: &[Registered]) -> Result<Members, Error> {
+pub(crate) fn founders(registered: &[Registered]) -> Result<Members, Error> {
     let mut members = Members::new();
     for one in registered {
         let before = members.len();

@@ -118,18 +118,9 @@ impl Service for Url {
         };
         let size = size.ok_or(Error::BadSize)?;
         let (node, index) = self.get("").await?.map_err(|refused| other(&refused))?;
-        let registered = node.nodes.into_iter().filter_map(|node| {
-            let id = node.key.rsplit('/').next().unwrap_or_default().to_owned();
-            // Hidden keys such as `_config` belong to the service.
-            (!id.starts_with('_')).then_some(Registered {
-                id,
-                value: node.value,
-                created: node.created,
-            })
-        });
         Ok(Registry {
             size,
-            members: registered.collect(),
+            members: registered(node),
             index,
         })
     }
@@ -156,10 +147,26 @@ impl Service for Url {
     }
 
     async fn changed(&self, index: u64) {
-        let path = format!("?wait=true&recursive=true&waitIndex={}", index + 1);
+        let path = format!(
+            "?wait=true&recursive=true&waitIndex={}",
+            index.saturating_add(1)
+        );
         // Whatever comes of it, the list is read again.
         let _ = self.send(Method::GET, &path, "", WAIT_MAX).await;
     }
+}
+
+fn registered(list: Node) -> Vec<Registered> {
+    let members = list.nodes.into_iter().filter_map(|node| {
+        let id = node.key.rsplit('/').next().unwrap_or_default().to_owned();
+        // Hidden keys such as `_config` belong to the service.
+        (!id.starts_with('_')).then_some(Registered {
+            id,
+            value: node.value,
+            created: node.created,
+        })
+    });
+    members.collect()
 }
 
 fn read<'a, T: Deserialize<'a>>(answer: &'a Answer) -> Result<T, Failure> {
@@ -268,5 +275,15 @@ mod tests {
     #[test]
     fn values_are_escaped_as_in_forms() {
         assert_eq!(escape("a=http://b:1,c"), "a%3Dhttp%3A%2F%2Fb%3A1%2Cc");
+    }
+
+    #[test]
+    fn changed_lists_never_panic() {
+        let list = br#"{"node":{"nodes":[{"key":"/t/_config"},{"key":"/t/ab","value":"a=http://a:1,a=https://[::1]:2","createdIndex":5}]}}"#;
+        fuzz::target("discovery", &[list], |text| {
+            if let Ok(Found { node }) = serde_json::from_slice(text) {
+                let _ = crate::registry::founders(&registered(node));
+            }
+        });
     }
 }

@@ -9,7 +9,4 @@
 #![forbid(unsafe_code)]
 
 pub mod gateway;
-#[cfg(test)]
-#[path = "../../transport/src/tests/mutations.rs"]
-mod mutations;
 pub mod v2;

@@ -16,9 +16,6 @@ pub mod http;
 pub mod links;
 pub mod member;
 pub mod metrics;
-#[cfg(test)]
-#[path = "../../transport/src/tests/mutations.rs"]
-mod mutations;
 pub mod peer;
 pub mod reserves;
 pub mod run;

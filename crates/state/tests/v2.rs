@@ -2,12 +2,6 @@
 //! travels to other members in both forms.
 
 mod common;
-#[allow(
-    clippy::disallowed_methods,
-    reason = "a variable sets the number of rounds"
-)]
-#[path = "../../transport/src/tests/mutations.rs"]
-mod mutations;
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -422,7 +416,8 @@ fn a_deep_tree_needs_no_stack() {
 /// The document comes from another member, with its snapshot. It has the members, too.
 #[test]
 fn changed_documents_are_refused_or_can_be_used() {
-    mutations::each(
+    fuzz::target(
+        "v2-document",
         &[include_bytes!("golden/etcd-3.4.23-v2.json")],
         |document| {
             let (disk, options) = (Arc::new(MemDisk::new()), SegmentsOptions::default());

@@ -17,9 +17,6 @@ mod http2;
 mod incoming;
 mod leaving;
 pub mod listen;
-#[cfg(test)]
-#[path = "tests/mutations.rs"]
-mod mutations;
 mod opening;
 pub mod service_manager;
 pub mod small;

@@ -232,7 +232,7 @@ mod tests {
 
     #[test]
     fn changed_requests_never_panic() {
-        crate::mutations::each(&[GET, PUT], |data| {
+        fuzz::target("http1-small", &[GET, PUT], |data| {
             let _ = SmallRequest::read(data);
         });
     }

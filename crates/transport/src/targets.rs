@@ -96,4 +96,11 @@ mod tests {
             assert_eq!(escaped(whole, whole.len()), whole, "{other}");
         }
     }
+
+    #[test]
+    fn changed_request_lines_are_escaped_alike_in_any_pieces() {
+        fuzz::target("http1-line", &[b"PUT /a<\xff#?v=1 HTTP/1.1\r\n"], |line| {
+            assert_eq!(escaped(line, 1), escaped(line, usize::MAX));
+        });
+    }
 }

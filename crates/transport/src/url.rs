@@ -424,7 +424,7 @@ mod tests {
             b"unix:///run/etcd.sock",
             b"unixs://localhost:12345",
         ];
-        crate::mutations::each(&samples, |text| {
+        fuzz::target("url", &samples, |text| {
             if let Ok(url) = Url::parse(&String::from_utf8_lossy(text)) {
                 let _ = (url.hostname(), url.port(), url.socket_path());
                 let _ = url.to_string();

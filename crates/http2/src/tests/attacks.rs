@@ -189,3 +189,59 @@ fn more_streams_than_allowed_are_refused() {
     assert_eq!(client.kinds(), [(kind::RST_STREAM, 201)]);
     assert_eq!(client.server.streams(), 100);
 }
+
+#[test]
+fn changed_bytes_never_panic_or_leave_an_answer_behind() {
+    let (mut requests, mut control) = (Vec::new(), Vec::new());
+    // Has `:authority` in Huffman's code, and adds it to the table (RFC 7541, C.4.1).
+    let block = b"\x83\x86\x84\x41\x8c\xf1\xe3\xc2\xe5\xf2\x3a\x6b\xa0\xab\x90\xf4\xff";
+    put(&mut requests, kind::HEADERS, 0, 1, &block[..5]);
+    put(
+        &mut requests,
+        kind::CONTINUATION,
+        flag::END_HEADERS,
+        1,
+        &block[5..],
+    );
+    put(&mut requests, kind::DATA, flag::END_STREAM, 1, b"body");
+    put(
+        &mut requests,
+        kind::HEADERS,
+        flag::END_HEADERS,
+        3,
+        b"\x83\x86\x84\xbe",
+    );
+    put(&mut control, kind::SETTINGS, 0, 0, b"\0\x04\0\0\0\x09");
+    put(&mut control, kind::HEADERS, flag::END_HEADERS, 1, POST);
+    put(&mut control, kind::WINDOW_UPDATE, 0, 1, b"\0\0\0\x20");
+    put(&mut control, kind::PING, 0, 0, &[7; 8]);
+    put(&mut control, kind::RST_STREAM, 0, 1, b"\0\0\0\x08");
+    fuzz::target("http2", &[&requests, &control], |bytes| {
+        for size in [1, 13, usize::MAX] {
+            let mut client = Client::new();
+            let is_broken = bytes.chunks(size).any(|piece| {
+                let outcome = client.sends(piece);
+                answer_all(&mut client);
+                outcome.is_err()
+            });
+            assert!(client.server.is_done() || !is_broken);
+            assert!(client.server.unsent() <= 100 * client.server.streams() || is_broken);
+        }
+    });
+}
+
+/// Answers the new requests with 100 bytes. Every fourth answer breaks off.
+fn answer_all(client: &mut Client) {
+    for seen in std::mem::take(&mut client.seen) {
+        if let Seen::Request(stream, _, is_whole) = seen {
+            client.server.start(stream, Start::Grpc, false);
+            client.server.send(stream, Bytes::from_static(&[0; 100]));
+            if stream % 8 == 3 {
+                client.server.break_off(stream);
+            } else if is_whole {
+                client.server.end(stream, Bytes::new(), End::Success);
+            }
+        }
+    }
+    client.answers();
+}

@@ -363,7 +363,7 @@ mod tests {
             b"PUT /a HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n3;x\r\nabc\r\n0\r\nA: b\r\n\r\nGET",
             b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nA\r\n0123456789\r\n0\r\n\r\n",
         ];
-        crate::mutations::each(&samples, |data| {
+        fuzz::target("proxy-messages", &samples, |data| {
             let follow = |piece| {
                 let (framing, mut used) = match (Request::read(data), Response::read(data)) {
                     (Ok(Some((head, size))), _) => (head.framing(), size),

@@ -181,7 +181,7 @@ mod tests {
             ..txn.clone()
         };
         let samples = [&txn.encode_to_vec()[..], &outer.encode_to_vec()];
-        crate::mutations::each(&samples, |bytes| {
+        fuzz::target("txn", &samples, |bytes| {
             let nested = proto::nested::txn(Bytes::copy_from_slice(bytes));
             assert_eq!(nested, pb::TxnRequest::decode(bytes).ok());
         });

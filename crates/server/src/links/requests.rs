@@ -566,7 +566,7 @@ mod tests {
         let members =
             br#"[{"id":1,"peerURLs":["http://a:1"],"name":"a","clientURLs":["http://b:2"]}]"#;
         let hash = br#"{"header":{"revision":7},"hash":5,"compact_revision":3,"hash_revision":7}"#;
-        crate::mutations::each(&[members, hash], |body| {
+        fuzz::target("peer-answers", &[members, hash], |body| {
             let _ = (read_members(body), read_hash(body, 7));
         });
     }

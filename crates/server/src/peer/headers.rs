@@ -261,4 +261,25 @@ mod tests {
         headers.insert(SERVER_FROM, HeaderValue::from_static("0"));
         assert_eq!(sender(&headers), None);
     }
+
+    #[test]
+    fn changed_headers_never_panic() {
+        let mut good = HeaderMap::new();
+        own().introduce(&mut good, local());
+        let samples: Vec<&[u8]> = good.values().map(HeaderValue::as_bytes).collect();
+        fuzz::target("peer-headers", &samples, |value| {
+            let Ok(value) = HeaderValue::from_bytes(value) else {
+                return;
+            };
+            for name in good.keys() {
+                let mut headers = good.clone();
+                headers.insert(name, value.clone());
+                let _ = (
+                    own().check(&headers, local()),
+                    sender(&headers),
+                    program(&headers),
+                );
+            }
+        });
+    }
 }

@@ -336,7 +336,7 @@ mod tests {
 
     #[test]
     fn changed_rows_never_panic_and_mean_the_same_in_any_pieces() {
-        crate::mutations::each(&[&sent()], |bytes| {
+        fuzz::target("snapshot-rows", &[&sent()], |bytes| {
             let whole = taken(bytes, usize::MAX).ok();
             assert_eq!(taken(bytes, 1).ok(), whole);
             assert_eq!(taken(bytes, 13).ok(), whole);

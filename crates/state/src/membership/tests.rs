@@ -250,3 +250,19 @@ fn the_last_voter_stays() {
         }
     }
 }
+
+#[test]
+fn changed_members_are_refused_or_can_be_written_again() {
+    let samples: [&[u8]; 3] = [
+        br#"{"id":1,"peerURLs":["http://a:1"],"isLearner":true,"name":"a<","clientURLs":["b"],"isPromote":false}"#,
+        br#"{"voters":[1,2],"learners":[3],"auto_leave":false}"#,
+        br#"{"target-version":"3.6.0","enabled":true}"#,
+    ];
+    fuzz::target("member-json", &samples, |text| {
+        let _ = (json::read_conf_state(text), json::read_downgrade(text));
+        if let Ok(context) = json::read_context(text) {
+            let again = json::read_context(&json::write_member(&context.member, None));
+            assert_eq!(again.map(|again| again.member), Ok(context.member));
+        }
+    });
+}

@@ -209,7 +209,7 @@ mod tests {
     #[test]
     fn changed_messages_never_panic_or_grow_beyond_the_limit() {
         let samples = [&gzip(b"some text some text")[..], &gzip(&[0; 5000])];
-        crate::mutations::each(&samples, |data| {
+        fuzz::target("grpc-gzip", &samples, |data| {
             if let Ok(message) = decompress(data, 1000) {
                 assert!(message.len() <= 1000);
             }

@@ -290,7 +290,7 @@ mod tests {
     #[test]
     fn changed_bodies_never_panic_and_mean_the_same_in_any_pieces() {
         let sample = b"\0\0\0\0\x03abc\0\0\0\0\0\0\0\0\0\x08abcdefgh";
-        crate::mutations::each(&[sample], |data| {
+        fuzz::target("grpc-frames", &[sample], |data| {
             let read = |piece| {
                 let frame =
                     |part| Ok::<_, ()>(http_body::Frame::data(Bytes::copy_from_slice(part)));

@@ -170,7 +170,7 @@ mod tests {
     #[test]
     fn changed_headers_never_panic() {
         let samples: [&[u8]; 3] = [b"15S", b"99999999H", b"gzip, identity"];
-        crate::mutations::each(&samples, |value| {
+        fuzz::target("grpc-metadata", &samples, |value| {
             let Ok(value) = HeaderValue::from_bytes(value) else {
                 return;
             };

@@ -145,7 +145,7 @@ mod tests {
     #[test]
     fn changed_messages_never_panic() {
         let samples: [&[u8]; 2] = [b"50%25 f%C3%BCr%0A", b"%"];
-        crate::mutations::each(&samples, |text| {
+        fuzz::target("grpc-status", &samples, |text| {
             percent_decode(text);
         });
     }

@@ -297,7 +297,7 @@ mod tests {
             b"value=a%20b+c&ttl=5&prevExist=true",
             b"wait=true&waitIndex=7",
         ];
-        crate::mutations::each(&samples, |text| {
+        fuzz::target("v2-form", &samples, |text| {
             let mut form = Form::default();
             let _ = form.add(text);
             let _ = (form.flag("prevExist"), form.number("ttl"));

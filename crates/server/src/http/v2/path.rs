@@ -101,4 +101,18 @@ mod tests {
         let expected = "<a href=\"/v2/a%20b%25%3F%FF+;?x=1&amp;y\">Moved Permanently</a>.\n\n";
         assert_eq!(page, expected);
     }
+
+    #[test]
+    fn changed_paths_are_redirected_at_most_once() {
+        fuzz::target("v2-path", &[b"v2//keys/../a/./b c/"], |path| {
+            if let Some(clean) = moved(&[b"/", path].concat()) {
+                assert_eq!(moved(&clean), None);
+                assert!(
+                    redirect(&Method::GET, &clean, None)
+                        .status()
+                        .is_redirection()
+                );
+            }
+        });
+    }
 }

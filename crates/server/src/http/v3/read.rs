@@ -566,7 +566,7 @@ mod tests {
             br#"{ "failure" : [ { "request_put" : { "key" : "YQ\u003d=", "lease" : "9223372036854775807" } } ] }"#,
         ];
         let (mut good, mut bad) = (0, 0);
-        crate::mutations::each(&samples, |text| {
+        fuzz::target("gateway-json", &samples, |text| {
             let end = Scanner::default().read(text);
             let Ok(Some(end)) = end else {
                 return;

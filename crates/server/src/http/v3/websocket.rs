@@ -311,7 +311,7 @@ mod tests {
         let rest = [frame(FINAL | PING, b"hi"), frame(FINAL | CLOSE, &[3, 233])].concat();
         let long = frame(FINAL | BINARY, &[b'x'; 300]);
         let (sender, _) = mpsc::channel(1);
-        crate::mutations::each(&[&text, &rest, &long], |mut bytes| {
+        fuzz::target("websocket", &[&text, &rest, &long], |mut bytes| {
             let receive = async {
                 while let Ok(Received::Message | Received::Ping(_)) =
                     receive(&mut bytes, &sender).await

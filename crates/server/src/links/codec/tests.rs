@@ -229,10 +229,10 @@ fn any_bytes_are_read_or_refused() {
 
 #[test]
 fn changed_frames_never_panic_and_mean_the_same_in_any_pieces() {
-    for kind in Kind::ALL {
+    for (name, kind) in ["peer-appends", "peer-messages"].into_iter().zip(Kind::ALL) {
         let (long, short) = (some_appends(), [app(5, 4, 10, vec![entry(5, 11, "a")], 10)]);
         let samples = [&encoded(kind, &long)[..], &encoded(kind, &short)];
-        crate::mutations::each(&samples, |bytes| {
+        fuzz::target(name, &samples, |bytes| {
             let bytes = Bytes::copy_from_slice(bytes);
             let whole = decoded(kind, &bytes, usize::MAX);
             for size in [1, 13] {

@@ -337,7 +337,7 @@ mod tests {
     #[test]
     fn changed_tokens_never_panic_or_name_another_user() {
         let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P521_SHA512).expect("a key");
-        for method in ["HS256", "ES512"] {
+        for (name, method) in [("jwt-hs256", "HS256"), ("jwt-es512", "ES512")] {
             let option = format!("jwt,sign-method={method},priv-key=file");
             let file = |_: &str| match method {
                 "HS256" => Ok(b"key".to_vec()),
@@ -345,7 +345,7 @@ mod tests {
             };
             let jwt = Jwt::read_with(&option, file).expect("a key");
             let token = jwt.sign("ann", 7).expect("a token");
-            crate::mutations::each(&[token.as_bytes()], |changed| {
+            fuzz::target(name, &[token.as_bytes()], |changed| {
                 let user = jwt.verify(&String::from_utf8_lossy(changed));
                 assert!(user.is_none_or(|user| user == ("ann".into(), 7)));
             });

@@ -1,26 +1,16 @@
-//! Changes bytes at random, for tests of the decoders of what arrives from the network.
-//!
-//! Included by the tests of this crate and of others. The changes are the same in each run. With
-//! `QUORATE_MUTATIONS=1000000` there are more of them.
+//! Changes bytes at random.
 
-/// Changed texts of each call of [`each`].
-const ROUNDS: u64 = 3000;
 /// Bytes that mean something to many decoders.
 const MARKS: &[u8] = b"\0\x01\x7f\x80\xff\"\\{}[],:%&= \n0";
 
-/// Calls `decode` with changed copies of the samples. If it panics, prints the bytes.
-pub fn each(samples: &[&[u8]], mut decode: impl FnMut(&[u8])) {
-    let rounds = std::env::var("QUORATE_MUTATIONS");
-    let rounds = rounds.map_or(ROUNDS, |rounds| rounds.parse().expect("a number"));
-    for round in 0..rounds {
-        let mut dice = Dice(round);
-        let mut bytes = dice.of(samples).to_vec();
-        for _ in 0..=dice.below(4) {
-            dice.change(&mut bytes, samples);
-        }
-        let _shown = ShownAtPanic(&bytes);
-        decode(&bytes);
+/// A changed copy of one of the samples. The same seed gives the same bytes.
+pub fn changed(samples: &[&[u8]], seed: u64) -> Vec<u8> {
+    let mut dice = Dice(seed);
+    let mut bytes = dice.of(samples).to_vec();
+    for _ in 0..=dice.below(4) {
+        dice.change(&mut bytes, samples);
     }
+    bytes
 }
 
 /// SplitMix64.
@@ -69,16 +59,6 @@ impl Dice {
                 let end = at + high.len().min(rest);
                 bytes.splice(at..end, high);
             }
-        }
-    }
-}
-
-struct ShownAtPanic<'a>(&'a [u8]);
-
-impl Drop for ShownAtPanic<'_> {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            eprintln!("the bytes were b\"{}\"", self.0.escape_ascii());
         }
     }
 }

@@ -1,0 +1,42 @@
+#!/usr/bin/env bash
+# Fuzzes the decoders with libFuzzer, and adds the inputs that reach new code to crates/fuzz/corpus. It needs a C++ compiler.
+#
+#   scripts/fuzz.sh [SECONDS [TARGET...]]      (default: 60 seconds for each file of the corpus)
+#
+# An input that makes a target fail is added too, so the ordinary tests fail until the decoder is mended.
+set -euo pipefail
+shopt -s nullglob
+cd "$(dirname "$0")/.."
+
+corpus=crates/fuzz/corpus seconds=${1:-60} failed=0
+targets=${*:2}
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+
+tests=$(RUSTC_WORKSPACE_WRAPPER="$PWD/scripts/rustc-fuzz.sh" cargo test --locked --no-run --message-format json-render-diagnostics \
+    -p fuzz -p discovery -p http2 -p proxy -p server -p state -p transport --features fuzz/guided --lib --test v2 |
+    sed -n 's/.*"executable":"\([^"]*\)".*/\1/p')
+
+for target in ${targets:-$(basename -s .txt "$corpus"/*.txt)}; do
+    folder=$work/$target
+    mkdir "$folder"
+    # Without counters, an input is only new if it takes a new branch. That keeps the corpus small.
+    export QUORATE_FUZZ=$folder QUORATE_FUZZ_FLAGS="-max_total_time=$seconds -timeout=10 -use_counters=0 -artifact_prefix=$folder/new/"
+    for test in $tests; do
+        "$test" changed_ --nocapture --test-threads 1 >"$folder/log" 2>&1 || break
+        [[ ! -d $folder/new ]] || break
+    done
+    inputs=("$folder"/new/*)
+    for input in "${inputs[@]}"; do
+        base64 --wrap 0 "$input"
+        echo
+    done | LC_ALL=C sort --unique --output "$corpus/$target.txt" - "$corpus/$target.txt"
+    if runs=$(grep '^Done ' "$folder/log"); then
+        printf '%-20s %s, %d new inputs\n' "$target" "$runs" "${#inputs[@]}"
+    else
+        printf '%-20s FAILED\n' "$target"
+        grep -v '^#' "$folder/log" | tail -n 40
+        failed=1
+    fi
+done
+exit "$failed"
