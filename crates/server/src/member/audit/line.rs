@@ -30,11 +30,14 @@ pub struct Line {
 impl Line {
     /// Begins the line of a call.
     pub fn new(batch: &Rc<Batch>, api: Api, caller: &Rc<Caller>) -> Self {
+        // There is no spare memory while other calls wait. Growing step by step would be slow.
+        let mut fields = batch.spare.take();
+        fields.reserve(LINE_BYTES / 2);
         Line {
             batch: batch.clone(),
             caller: caller.clone(),
             api,
-            fields: batch.spare.take(),
+            fields,
             has_user: false,
             is_done: false,
         }
