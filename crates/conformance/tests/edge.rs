@@ -1,11 +1,14 @@
 //! Requests of real clients that a strict server would turn away, and that etcd answers.
 
 use conformance::ctl::Ctl;
-use conformance::need;
 use conformance::programs;
 use conformance::server::{Launch, Server, free_ports};
 use conformance::tls::World;
-use std::process::{Command, Output};
+use conformance::{allowed, need};
+use rustix::process::{Pid, Signal, geteuid, kill_process_group};
+use std::os::unix::process::CommandExt as _;
+use std::process::{Command, Output, Stdio};
+use std::time::Duration;
 
 /// etcdctl 3.4 names the server `http://127.0.0.1:2379` in these calls, with its scheme.
 #[test]
@@ -134,6 +137,38 @@ fn curl_gets_its_answer_whatever_it_sends_along() {
             "{path}: {shown}"
         );
     }
+}
+
+#[test]
+fn a_browser_writes_reads_and_watches_over_http_2() {
+    let suite = "Chromium";
+    let chromium = allowed!(suite, programs::peer("chromium", "bin/chromium"));
+    let program = need!(suite, programs::quorate());
+    let world = World::default();
+    let server = Launch::new(&program).https().flags(world.open()).start();
+    let page = programs::repository().join("crates/conformance/clients/browser/page.html");
+    let mut browser = Command::new(&chromium.path)
+        // The port keeps it running after the page has loaded.
+        .args(["--ignore-certificate-errors", "--remote-debugging-port=0"])
+        .args(geteuid().is_root().then_some("--no-sandbox"))
+        .arg(format!("--user-data-dir={}", world.folder.text("browser")))
+        .arg(format!(
+            "file://{}#https://{}",
+            page.display(),
+            server.socket()
+        ))
+        .stderr(Stdio::null())
+        .process_group(0)
+        .spawn()
+        .expect("the browser starts");
+    let result = (0..600).find_map(|_| {
+        std::thread::sleep(Duration::from_millis(200));
+        let reply = world.client().get(server.socket(), "/v3/text/result");
+        reply.ok().filter(|reply| reply.status == 200)
+    });
+    let _ = kill_process_group(Pid::from_child(&browser), Signal::KILL);
+    browser.wait().expect("it ends");
+    assert_eq!(result.expect("the page reports").body, "ok");
 }
 
 /// `0.0.0.0` and `[::]` both mean all addresses of both families; so a second listener on the same
