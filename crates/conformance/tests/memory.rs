@@ -7,7 +7,7 @@ use conformance::cluster::admin;
 use conformance::grpc::{self, Failure, Grpc};
 use conformance::need;
 use conformance::programs;
-use conformance::server::{Launch, Server};
+use conformance::server::Launch;
 use prost::Message as _;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
@@ -92,7 +92,7 @@ fn a_transaction_may_read_more_than_fits_into_memory() {
         success: vec![everything; 100],
         ..Default::default()
     };
-    let before = peak_kib(&server);
+    let before = server.peak_kib();
     let answer: pb::TxnResponse = grpc::block_on(async {
         let connection = Grpc::connect(server.socket()).await.expect("a connection");
         connection.call(grpc::TXN, &txn).await.expect("an answer")
@@ -104,19 +104,6 @@ fn a_transaction_may_read_more_than_fits_into_memory() {
             .iter()
             .all(|one| *one == answer.responses[0])
     );
-    let grown = peak_kib(&server).saturating_sub(before);
+    let grown = server.peak_kib().saturating_sub(before);
     assert!(grown < 32 << 10, "{grown} KiB more");
-}
-
-/// The most resident memory that the server has had.
-fn peak_kib(server: &Server) -> u64 {
-    let status = format!("/proc/{}/status", server.pid().expect("it runs"));
-    let status = std::fs::read_to_string(status).expect("its status");
-    let mut words = status
-        .split_whitespace()
-        .skip_while(|word| *word != "VmHWM:");
-    words
-        .nth(1)
-        .and_then(|kib| kib.parse().ok())
-        .expect("a number")
 }
