@@ -317,7 +317,7 @@ fn the_key_of_signed_tokens_changes_without_a_restart() {
 const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
 
 #[test]
-fn a_token_works_during_a_flood_of_wrong_passwords_and_ends_with_its_user() {
+fn cve_2020_15115_a_token_works_during_a_flood_of_wrong_passwords_and_ends_with_its_user() {
     let quorate = need!("wrong passwords", programs::quorate());
     let server = Server::start(&quorate);
     let ctl = Ctl::ours(&quorate, server.address());
@@ -526,7 +526,7 @@ fn files_with(folder: &Path, texts: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn no_password_or_token_gets_into_a_file_or_the_log() {
+fn ghsa_528j_9r78_wffx_no_password_or_token_gets_into_a_file_or_the_log() {
     let suite = "secrets in files";
     let quorate = need!(suite, programs::quorate());
     let server = Launch::new(&quorate).flags(["--log-level=debug"]).start();

@@ -161,7 +161,7 @@ fn what_ends_soon_is_told_in_the_log() {
 }
 
 #[test]
-fn handshakes_that_do_not_end_are_cut_and_hold_up_nobody_else() {
+fn ghsa_6vch_q96h_7gc3_handshakes_that_do_not_end_are_cut_and_hold_up_nobody_else() {
     let program = need!("slow handshakes", programs::quorate());
     let world = World::default();
     let server = Launch::new(&program).https().flags(world.closed()).start();

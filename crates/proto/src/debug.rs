@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn secrets_are_not_printed_not_even_inside_other_messages() {
+    fn cve_2021_28235_secrets_are_not_printed_not_even_inside_other_messages() {
         let secret = "hunter2".to_owned();
         let request = etcdserverpb::InternalRaftRequest {
             authenticate: Some(etcdserverpb::InternalAuthenticateRequest {

@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_gateway_to_itself_is_refused() {
+    async fn cve_2020_15114_a_gateway_to_itself_is_refused() {
         let records = [record_of("127.0.0.1:2379").expect("an endpoint")];
         for listen in ["127.0.0.1:2379", "0.0.0.0:2379", ":2379"] {
             let why = check_addresses(listen, &records).await.expect_err(listen);

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_must_be_listed_unless_all_are() {
+    fn cve_2018_1098_1099_5702_a_host_must_be_listed_unless_all_are() {
         let request = |host: &str| {
             Request::builder()
                 .header("host", host)

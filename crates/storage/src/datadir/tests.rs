@@ -140,7 +140,7 @@ fn a_directory_in_use_is_refused() {
 }
 
 #[test]
-fn a_directory_that_others_may_enter_is_refused_in_etcds_words() {
+fn cve_2020_15113_a_directory_that_others_may_enter_is_refused_in_etcds_words() {
     let disk = MemDisk::new();
     create(&disk, layout());
     disk.set_mode(Path::new("data"), 0o755).unwrap();

@@ -793,7 +793,7 @@ fn a_gap_in_the_log_is_a_mistake_of_the_caller() {
 }
 
 #[test]
-fn mutated_files_never_panic_and_never_loop() {
+fn cve_2020_15106_15112_mutated_files_never_panic_and_never_loop() {
     let disk = MemDisk::new();
     let mut wal = create(&disk);
     fill(&mut wal, 1, 7, 300);

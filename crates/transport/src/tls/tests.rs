@@ -232,7 +232,7 @@ async fn names_that_are_asked_for_are_asked_of_both_ends() {
 }
 
 #[tokio::test]
-async fn a_revoked_certificate_is_refused_on_both_ends() {
+async fn ghsa_3wh4_j44w_pg92_a_revoked_certificate_is_refused_on_both_ends() {
     let authority = Authority::new("one");
     let mut bench = Bench::new(&authority, &["127.0.0.1"]);
     let any = bench.side();
