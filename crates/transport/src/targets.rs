@@ -8,6 +8,8 @@
 pub enum Place {
     /// The first line up to the URL.
     Method,
+    /// Behind the blank that ends the method.
+    BeforeUrl,
     Url,
     #[default]
     Other,
@@ -19,6 +21,7 @@ impl Place {
     pub fn escape(&mut self, data: &[u8]) -> Option<Vec<u8>> {
         let begin = match self {
             Place::Method => self.pass_method(data)?,
+            Place::BeforeUrl => self.begin_url(data, 0)?,
             Place::Url => 0,
             Place::Other => return None,
         };
@@ -48,18 +51,21 @@ impl Place {
     fn pass_method(&mut self, data: &[u8]) -> Option<usize> {
         let length = data.iter().take_while(|byte| byte.is_ascii_uppercase());
         let length = length.count();
-        match data.get(length..) {
-            Some([]) => None,
-            // A path or a whole URL follows, or this is no request.
-            Some([b' ']) | Some([b' ', b'/' | b'h' | b'H', ..]) => {
-                *self = Place::Url;
-                Some(length + 1)
-            }
-            _ => {
-                *self = Place::Other;
-                None
-            }
+        if *data.get(length)? != b' ' {
+            *self = Place::Other;
+            return None;
         }
+        self.begin_url(data, length + 1)
+    }
+
+    /// Returns `at` if a path or a whole URL begins there. Anything else is no request.
+    fn begin_url(&mut self, data: &[u8], at: usize) -> Option<usize> {
+        *self = match data.get(at) {
+            None => Place::BeforeUrl,
+            Some(b'/' | b'h' | b'H') => Place::Url,
+            Some(_) => Place::Other,
+        };
+        (*self == Place::Url).then_some(at)
     }
 }
 
