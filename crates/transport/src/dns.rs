@@ -6,14 +6,19 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, SocketAddrV6};
+use std::time::Duration;
 
-use hickory_resolver::config::{LookupIpStrategy, ResolveHosts};
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use hickory_resolver::config::{LookupIpStrategy, ResolveHosts, ResolverConfig, ResolverOpts};
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::net::{DnsError, NetError};
 use hickory_resolver::proto::op::{Query, ResponseCode};
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
-use hickory_resolver::system_conf::{parse_resolv_conf, read_system_conf};
+use hickory_resolver::system_conf::parse_resolv_conf;
 use hickory_resolver::{Hosts, TokioResolver};
+
+/// Time for a name server to answer before the next one is asked, too.
+const HEAD_START: Duration = Duration::from_millis(400);
 
 /// Addresses of `host:port`, those of IPv4 first; never empty.
 ///
@@ -71,10 +76,10 @@ pub async fn lookup_host(host: &str) -> Result<Vec<IpAddr>, String> {
     let listed = in_hosts_file(&name, &[RecordType::A, RecordType::AAAA]);
     let mut found: Vec<IpAddr> = listed.iter().filter_map(RData::ip_addr).collect();
     if found.is_empty() {
-        let answer = ask(
-            host,
-            |resolver| async move { resolver.lookup_ip(name).await },
-        );
+        let name = &name;
+        let answer = ask(host, |resolver| async move {
+            resolver.lookup_ip(name.clone()).await
+        });
         found.extend(answer.await?.iter());
     }
     if found.is_empty() {
@@ -93,7 +98,7 @@ pub async fn lookup_names(address: IpAddr) -> Result<Vec<String>, String> {
     if found.is_empty() {
         let shown = name.to_ascii();
         let answer = ask(&shown, |resolver| async move {
-            resolver.reverse_lookup(name).await
+            resolver.reverse_lookup(address).await
         });
         found.extend(
             answer
@@ -124,22 +129,65 @@ fn in_hosts_file(name: &Name, kinds: &[RecordType]) -> Vec<RData> {
     found
 }
 
-/// Asks the servers of `/etc/resolv.conf`; without any, that on this machine. `name` is for errors.
+/// Asks the servers of `/etc/resolv.conf` in their order. `name` is for errors.
+///
+/// "No such host" counts only if all servers before have failed. The library would believe the
+/// fastest one, which may be a public fallback that lacks the internal names.
 async fn ask<T, F: Future<Output = Result<T, NetError>>>(
     name: &str,
-    question: impl FnOnce(TokioResolver) -> F,
+    question: impl Fn(TokioResolver) -> F,
 ) -> Result<T, String> {
-    let system = read_system_conf().or_else(|_| parse_resolv_conf("nameserver 127.0.0.1"));
-    let (config, mut options) = system.map_err(|why| format!("lookup {name}: {why}"))?;
+    let text = std::fs::read("/etc/resolv.conf").unwrap_or_default();
+    let (config, options) = settings(&text).map_err(|why| format!("lookup {name}: {why}"))?;
+    let servers = config.name_servers();
+    let mut asked = FuturesUnordered::new();
+    for (place, server) in servers.iter().enumerate() {
+        let (domain, search) = (config.domain().cloned(), config.search().to_vec());
+        let one = ResolverConfig::from_parts(domain, search, vec![server.clone()]);
+        let resolver = TokioResolver::builder_with_config(one, TokioRuntimeProvider::default());
+        let answer = resolver
+            .with_options(options.clone())
+            .build()
+            .map(&question);
+        asked.push(async move {
+            tokio::time::sleep(HEAD_START * place as u32).await;
+            (place, async { answer?.await }.await)
+        });
+    }
+    let mut failures = vec![None; servers.len()];
+    while let Some((place, answer)) = asked.next().await {
+        match answer {
+            Ok(found) => return Ok(found),
+            Err(why) => failures[place] = Some(why),
+        }
+        for (place, why) in failures.iter().map_while(Option::as_ref).enumerate() {
+            if why.is_no_records_found() || why.is_nx_domain() || place + 1 == servers.len() {
+                let server = servers[place].ip;
+                return Err(format!("lookup {name} on {server}:53: {}", reason(why)));
+            }
+        }
+    }
+    Err(format!("lookup {name}: no name server"))
+}
+
+/// Reads a `resolv.conf`, without the parts for which the library would refuse all of it. If it
+/// names no server, that on this machine is asked.
+fn settings(file: &[u8]) -> Result<(ResolverConfig, ResolverOpts), NetError> {
+    let mut text = String::new();
+    for line in String::from_utf8_lossy(file).lines() {
+        let line = line.split(['#', ';']).next().unwrap_or_default();
+        let has_names = line.starts_with("search") || line.starts_with("domain");
+        let is_usable = |word: &&str| !has_names || Name::from_str_relaxed(word).is_ok();
+        let words: Vec<&str> = line.split_whitespace().filter(is_usable).collect();
+        text += &(words.join(" ") + "\n");
+    }
+    let parsed = parse_resolv_conf(&text);
+    let (config, mut options) =
+        parsed.or_else(|_| parse_resolv_conf(text + "nameserver 127.0.0.1"))?;
     options.use_hosts_file = ResolveHosts::Never;
     options.ip_strategy = LookupIpStrategy::Ipv4AndIpv6;
-    let server = config.name_servers().first();
-    let server = server.map_or_else(String::new, |server| format!(" on {}:53", server.ip));
-    let failed = |why| format!("lookup {name}{server}: {}", reason(&why));
-    let resolver = TokioResolver::builder_with_config(config, TokioRuntimeProvider::default());
-    let resolver = resolver.with_options(options).build().map_err(failed)?;
-    // On the heap, because it would make every attempt to connect larger.
-    Box::pin(question(resolver)).await.map_err(failed)
+    options.timeout = options.timeout.max(Duration::from_secs(1));
+    Ok((config, options))
 }
 
 /// One host of a service. Source: RFC 2782.
@@ -244,6 +292,16 @@ mod tests {
             let found = first_address(host_port).map(|address| address.to_string());
             assert_eq!(found.as_deref(), expected, "{host_port}");
         }
+    }
+
+    #[test]
+    fn mistakes_in_resolv_conf_leave_the_rest_in_force() {
+        let file = b"search a..b t.test # \xe4\noptions timeout:0";
+        let (config, options) = settings(file).expect("usable");
+        let search: Vec<String> = config.search().iter().map(Name::to_ascii).collect();
+        assert_eq!(search, ["t.test"]);
+        assert!(config.name_servers()[0].ip.is_loopback());
+        assert_eq!(options.timeout, Duration::from_secs(1));
     }
 
     #[test]
