@@ -85,6 +85,8 @@ async fn answer(call: &Call, applied: Box<Applied>) -> Result<Answer, Status> {
         _ => {}
     }
     let view = call.member().view.load_full();
+    // The entry is applied, so the call must not be refused: without a turn it goes on anyway.
+    let _turn = call.session.long_ranges.take(1, || call.client()).await;
     let place = call.member().long_calls.range().await?;
     let (draft, view) = Box::pin(beside(place, move || {
         let mut drafter = Drafter::new(&view);
