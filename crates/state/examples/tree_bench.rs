@@ -3,7 +3,7 @@
 //!
 //! Each rate is for one thread that handles all keys in random order. There are two sets of 64-byte
 //! keys: `random` keys share no prefix; `registry` keys look like those of a Kubernetes API server.
-//! Values have 40 bytes, like the key index's.
+//! Values have 32 bytes, like the key index's.
 
 #![expect(
     clippy::disallowed_types,
@@ -18,7 +18,7 @@ use std::time::Instant;
 use state::mvcc::tree::{Change, End, Tree, Weight};
 
 #[derive(Clone, Copy)]
-struct Value([u64; 5]);
+struct Value([u64; 4]);
 
 impl Weight for Value {
     fn weight(&self) -> u64 {
@@ -96,7 +96,7 @@ fn bench(keys: &mut [[u8; 64]], seed: &mut u64) {
     let mut tree = Tree::new();
     rate("insert", || {
         for key in &*keys {
-            tree.insert(key, Value([1; 5]));
+            tree.insert(key, Value([1; 4]));
         }
         count
     });
@@ -181,7 +181,7 @@ fn rebuild(tree: &Tree<Value>, keys: &[[u8; 64]]) {
     let before = resident_bytes();
     let mut built = Tree::new();
     rate("from_sorted", || {
-        built = Tree::from_sorted(sorted.iter().map(|key| (key, Value([1; 5]))));
+        built = Tree::from_sorted(sorted.iter().map(|key| (key, Value([1; 4]))));
         sorted.len()
     });
     let own = built.memory_bytes() as f64 / sorted.len() as f64;
