@@ -135,13 +135,14 @@ async fn carry(mut client: listen::Stream, servers: &Servers) {
 
 async fn connect(address: &str) -> Result<TcpStream, String> {
     let failed = |why: &str| format!("dial tcp {address}: {why}");
-    let found = dns::addresses(address).await;
-    let found = found.map_err(|why| format!("dial tcp: {why}"))?;
-    let stream = match tokio::time::timeout(CONNECT_MAX, TcpStream::connect(&found[..])).await {
-        Ok(Ok(stream)) => stream,
-        Ok(Err(why)) => return Err(failed(&format!("connect: {}", go_errors::of_io(&why)))),
-        Err(_) => return Err(failed("i/o timeout")),
+    let dial = async {
+        let found = dns::addresses(address).await;
+        let found = found.map_err(|why| format!("dial tcp: {why}"))?;
+        let stream = TcpStream::connect(&found[..]).await;
+        stream.map_err(|why| failed(&format!("connect: {}", go_errors::of_io(&why))))
     };
+    let stream = tokio::time::timeout(CONNECT_MAX, dial).await;
+    let stream = stream.map_err(|_| failed("i/o timeout"))??;
     prepare(&stream).map_err(|why| failed(&why.to_string()))?;
     Ok(stream)
 }
