@@ -205,9 +205,9 @@ impl PeerQueues {
         self.lock().get(&id).and_then(|link| link.active_since)
     }
 
-    /// Whether this is a peer.
-    pub fn has(&self, id: u64) -> bool {
-        self.lock().contains_key(&id)
+    /// Ids of all peers.
+    pub fn ids(&self) -> Vec<u64> {
+        self.lock().keys().copied().collect()
     }
 
     /// Records whether a peer is Quorate.

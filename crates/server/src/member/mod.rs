@@ -306,6 +306,17 @@ impl Member {
         self.v2_watches_end.load(Ordering::Relaxed)
     }
 
+    /// Ids of the other members. One may connect before this member has applied its addition.
+    pub fn peers(&self) -> Vec<u64> {
+        let mut peers = self.links.ids();
+        for id in self.view.load().members().members.keys() {
+            if *id != self.member_id && !peers.contains(id) {
+                peers.push(*id);
+            }
+        }
+        peers
+    }
+
     /// Checks that keys of the v2 API may be written. A write would stop a member of etcd 3.6 for
     /// good, and newer members would not store it.
     ///
@@ -314,12 +325,8 @@ impl Member {
     pub fn may_write_v2(&self) -> Result<(), v2::Error> {
         let view = self.view.load();
         let cluster = view.cluster_version().version.map(Version::minor_only);
-        let mut peers = view
-            .members()
-            .members
-            .keys()
-            .filter(|id| **id != self.member_id);
-        let Some(cause) = peers.find_map(|id| self.programs.objection(*id, cluster)) else {
+        let mut peers = self.peers().into_iter();
+        let Some(cause) = peers.find_map(|id| self.programs.objection(id, cluster)) else {
             return Ok(());
         };
         let index = view.v2().index();

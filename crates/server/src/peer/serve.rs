@@ -93,10 +93,11 @@ fn note_program(member: &Arc<Member>, peer: u64, program: Program) {
     member
         .links
         .set_is_quorate(peer, program == Program::Quorate);
-    let view = member.view.load();
-    // A member that joins has peers before it has a list of members.
-    let is_peer = |id| view.members().members.contains_key(&id) || member.links.has(id);
-    if member.programs.note(peer, program, is_peer) {
+    let peers = member.peers();
+    if member
+        .programs
+        .note(peer, program, |id| peers.contains(&id))
+    {
         let member = member.clone();
         tokio::task::spawn_blocking(move || member.programs.save());
     }
