@@ -36,7 +36,7 @@ mod walk;
 pub use mvcc::compaction_hashes::{HashDone, HashJob};
 pub use mvcc::deferred::{Deferred, DeferredRange};
 pub use mvcc::hash::KvHash;
-pub use mvcc::read::{RangeResult, stops_at_limit};
+pub use mvcc::read::{RangeResult, reads_unsent_values, stops_at_limit};
 pub use mvcc::unread::Unread;
 pub use outcome::{Applied, Event, EventKind, Fact, ReadError, Rejected, Response, Token};
 pub use restore::{Importer, check_tables};

@@ -84,10 +84,10 @@ async fn answer(call: &Call, applied: Box<Applied>) -> Result<Answer, Status> {
         Response::Txn(txn) if deferred.is_empty() => return whole(txn),
         _ => {}
     }
-    let view = call.member().view.load_full();
     // The entry is applied, so the call must not be refused: without a turn it goes on anyway.
     let _turn = call.session.long_ranges.take(1, || call.client()).await;
     let place = call.member().long_calls.range().await?;
+    let view = call.member().view.load_full();
     let (draft, view) = Box::pin(beside(place, move || {
         let mut drafter = Drafter::new(&view);
         let draft = match response {

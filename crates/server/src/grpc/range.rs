@@ -10,7 +10,6 @@ use arc_swap::Guard;
 use bytes::Bytes;
 use proto::error;
 use proto::etcdserverpb as pb;
-use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use state::{ReadView, validate};
 
 use super::call::{Call, Work};
@@ -118,9 +117,7 @@ pub fn keys_visited(view: &ReadView, request: &pb::RangeRequest) -> i64 {
         return request.limit;
     }
     let all = keys_in(view, &request.key, &request.range_end);
-    let is_sorted = request.sort_target != SortTarget::Key as i32
-        || request.sort_order == SortOrder::Descend as i32;
-    if request.sort_target == SortTarget::Value as i32 || (request.keys_only && is_sorted) {
+    if state::reads_unsent_values(request) {
         // All values are read, and they may be large.
         return all.saturating_mul(1_000);
     }

@@ -13,7 +13,7 @@ use storage::segments::SegmentsView;
 
 use super::history::History;
 use super::old_versions::Queue;
-use super::read::{Keys, RangeResult, Reader};
+use super::read::{Keys, RangeResult, Reader, reads_unsent_values};
 use super::tree::Tree;
 use super::txn::response_of;
 use super::unread::Unread;
@@ -167,9 +167,7 @@ impl Reads {
             keys => reader.count(keys, reader.revision) as usize,
         };
         let cost = keys.saturating_mul(KEY_BYTES);
-        // To sort by value reads all values, whatever the size of the answer.
-        let is_by_value = request.sort_target == pb::range_request::SortTarget::Value as i32;
-        if cost < self.room && !is_by_value {
+        if cost < self.room && !reads_unsent_values(request) {
             let (result, unread) = reader.range_head(request, self.room)?;
             let bytes: usize = result.kvs.iter().map(Bytes::len).sum();
             self.room = self.room.saturating_sub(cost.max(bytes));

@@ -2,7 +2,7 @@
 //!
 //! The index alone decides which versions a range returns: filters, order and limit need only
 //! revisions and version numbers, which it has. Then only the values to be returned are read. The
-//! exception is sorting by value, which reads all of them. Source of the rules: upstream
+//! exceptions are in [`reads_unsent_values`]. Source of the rules: upstream
 //! `server/etcdserver/txn/range.go`, `server/storage/mvcc/kvstore_txn.go`.
 
 use std::cmp::Ordering;
@@ -339,6 +339,13 @@ fn is_key_order(request: &RangeRequest) -> bool {
 #[must_use]
 pub fn stops_at_limit(request: &RangeRequest) -> bool {
     request.limit > 0 && is_key_order(request) && !has_filters(request)
+}
+
+/// Whether a range may read far more than its answer has: to sort by value, or to find the keys of
+/// sorted versions.
+#[must_use]
+pub fn reads_unsent_values(request: &RangeRequest) -> bool {
+    request.sort_target == SortTarget::Value as i32 || (request.keys_only && !is_key_order(request))
 }
 
 /// Whether any of the four revision filters is set.
