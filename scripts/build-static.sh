@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the binary of the packages, the image and the published figures: target/static/quorate. It needs no library (decision 0012).
+# Builds the binary of the packages and the image: target/static/quorate. It needs no library (decision 0012).
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

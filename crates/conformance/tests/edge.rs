@@ -161,6 +161,7 @@ fn a_browser_writes_reads_and_watches_over_http_2() {
         .process_group(0)
         .spawn()
         .expect("the browser starts");
+    // The page reports by a key. A busy machine gets two minutes.
     let result = (0..600).find_map(|_| {
         std::thread::sleep(Duration::from_millis(200));
         let reply = world.client().get(server.socket(), "/v3/text/result");

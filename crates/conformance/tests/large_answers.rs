@@ -190,8 +190,10 @@ fn one_that_is_slow_to_send_has_a_line_in_the_log() {
     let request = b"GET /v3/text/?prefix HTTP/1.1\r\nHost: a\r\n\r\n";
     client.write_all(request).expect("sent");
     client.read_exact(&mut [0; 100]).expect("the answer begins");
+    // A slow client: the server warns after 300 ms.
     std::thread::sleep(Duration::from_millis(500));
     drop(client);
+    // The line is written when the server notices that the client has gone.
     let until = Instant::now() + Duration::from_secs(20);
     while !server.log().contains(r#""sending":"#) {
         assert!(Instant::now() < until, "no such line");
