@@ -11,6 +11,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures_util::lock::Mutex;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
+use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use sha1::{Digest, Sha1};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -32,9 +33,11 @@ const MASKED: u8 = 0x80;
 const CONTROL_BYTES_MAX: u64 = 125;
 /// Frames are passed on in pieces of this size, so that a large one needs no memory.
 const PIECE_BYTES: u64 = 16 << 10;
-/// Codes of a connection's end: as planned, and because the client breaks the rules.
+/// Codes of a connection's end: as planned, because the client breaks the rules, and because the
+/// answer breaks off.
 const DONE: u16 = 1000;
 const WRONG: u16 = 1002;
+const FAILED: u16 = 1011;
 /// What servers add to the client's key. Source: RFC 6455, section 1.3.
 const KEY_SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
@@ -97,37 +100,43 @@ pub async fn serve(
 ) {
     let (mut reader, writer) = tokio::io::split(socket);
     let writer = Rc::new(Mutex::new(writer));
-    let send = async |kind: u8, data: &[u8]| {
+    let send = async |first: u8, data: &[u8]| {
         let mut writer = writer.lock().await;
-        writer.write_all(&head(kind, data.len())).await?;
+        writer.write_all(&head(first, data.len())).await?;
         writer.write_all(data).await?;
         writer.flush().await
     };
     let answered = async {
         let mut body = answer.await.into_body();
-        // The head of a text has its length, so a line that arrives in parts is collected.
-        let mut line = Vec::new();
-        while let Some(Ok(frame)) = body.frame().await {
-            let data = frame.into_data().unwrap_or_default();
+        // A line that arrives in parts is sent in parts: it may be larger than the memory.
+        let mut kind = TEXT;
+        while let Some(frame) = body.frame().await {
+            let data = match frame {
+                Ok(frame) => frame.into_data().unwrap_or_default(),
+                Err(why) => return Ok((FAILED, why.to_string())),
+            };
             for part in data.split_inclusive(|byte| *byte == b'\n') {
-                let whole = part.strip_suffix(b"\n");
-                line.extend_from_slice(whole.unwrap_or(part));
-                if whole.is_some() && !line.is_empty() {
-                    send(TEXT, &std::mem::take(&mut line)).await?;
+                let end = part.strip_suffix(b"\n");
+                if let Some(end) = end.or(body.is_end_stream().then_some(part)) {
+                    send(FINAL | kind, end).await?;
+                    kind = TEXT;
+                } else {
+                    send(kind, part).await?;
+                    kind = CONTINUATION;
                 }
             }
         }
-        if !line.is_empty() {
-            send(TEXT, &line).await?;
+        if kind == CONTINUATION {
+            send(FINAL | kind, &[]).await?;
         }
-        io::Result::Ok(DONE)
+        io::Result::Ok((DONE, String::new()))
     };
     let received = async {
         loop {
             match receive(&mut reader, &requests).await? {
                 Received::Message => {}
-                Received::Ping(data) => send(PONG, &data).await?,
-                Received::End(code) => return io::Result::Ok(code),
+                Received::Ping(data) => send(FINAL | PONG, &data).await?,
+                Received::End(code) => return io::Result::Ok((code, String::new())),
             }
         }
     };
@@ -136,8 +145,15 @@ pub async fn serve(
         outcome = received => outcome,
     };
     // Otherwise the client is gone.
-    if let Ok(code) = outcome {
-        let _ = send(CLOSE, &code.to_be_bytes()).await;
+    if let Ok((code, mut why)) = outcome {
+        while why.len() + size_of_val(&code) > CONTROL_BYTES_MAX as usize {
+            why.pop();
+        }
+        let _ = send(
+            FINAL | CLOSE,
+            &[&code.to_be_bytes(), why.as_bytes()].concat(),
+        )
+        .await;
     }
 }
 
@@ -203,8 +219,8 @@ async fn receive(
     }
 }
 
-fn head(kind: u8, length: usize) -> Vec<u8> {
-    let mut head = vec![FINAL | kind];
+fn head(first: u8, length: usize) -> Vec<u8> {
+    let mut head = vec![first];
     match length {
         0..126 => head.push(length as u8),
         126..0x1_0000 => {
@@ -256,8 +272,7 @@ mod tests {
 
     /// A frame as clients send it, with a mask.
     fn frame(first: u8, data: &[u8]) -> Vec<u8> {
-        let mut frame = head(first & 0xf, data.len());
-        frame[0] = first;
+        let mut frame = head(first, data.len());
         frame[1] |= MASKED;
         frame.extend([1, 2, 3, 4]);
         frame.extend(
@@ -303,6 +318,28 @@ mod tests {
             text.extend(piece);
         }
         assert_eq!(text, [b"{\"a\":1}\n", &long[..], b"\n\n"].concat());
+    }
+
+    #[tokio::test]
+    async fn a_line_leaves_in_its_parts_and_a_failure_has_a_reason() {
+        let sent = async |last| {
+            let parts = [Ok("a\nb".into()), Ok("c".into())].into_iter().chain(last);
+            let body = Body::Parts(Box::pin(futures_util::stream::iter(parts)));
+            let (mut client, socket) = tokio::io::duplex(100);
+            serve(socket, mpsc::channel(1).0, async { Response::new(body) }).await;
+            let mut frames = Vec::new();
+            client.read_to_end(&mut frames).await.expect("frames");
+            frames
+        };
+        assert_eq!(
+            sent(None).await,
+            b"\x81\x01a\x01\x01b\0\x01c\x80\0\x88\x02\x03\xe8"
+        );
+        let failure = Some(Err(transport::grpc::status::Status::internal("why")));
+        assert_eq!(
+            sent(failure).await,
+            b"\x81\x01a\x01\x01b\0\x01c\x88\x05\x03\xf3why"
+        );
     }
 
     #[test]
