@@ -45,6 +45,14 @@ fn put(key: String, value: String) -> Request {
     })
 }
 
+fn replace(key: String) -> pb::PutRequest {
+    pb::PutRequest {
+        key: key.into(),
+        prev_kv: true,
+        ..Default::default()
+    }
+}
+
 /// Keys of 500 bytes. Their values differ only at the end, and have another order.
 fn fill(server: &Server, keys: usize, value_bytes: usize) {
     let pair = |number: usize| {
@@ -136,23 +144,75 @@ fn they_are_those_of_etcd() {
         assert!(text.len() > 10_000_000);
         serde_json::from_str::<Value>(&text).expect("JSON")["responses"].take()
     });
+    same(&servers, "previous pairs of puts", |server| {
+        for key in 0..5 {
+            run(
+                server,
+                [put(key.to_string(), key.to_string().repeat(700_000))],
+            );
+        }
+        let single: pb::PutResponse = call(server, grpc::PUT, &replace("0".into()));
+        let puts = (0..6).map(|key| Request::RequestPut(replace(key.to_string())));
+        (single.prev_kv, run(server, puts))
+    });
     same(&servers, "a deletion", |server| {
         let answer: pb::DeleteRangeResponse = call(server, grpc::DELETE_RANGE, &deletion("k", "l"));
         (answer.deleted, answer.prev_kvs)
     });
 }
 
+/// A member that has the keys, but whose peak of memory is not that of writing them.
+fn with_little_memory(program: &programs::Program, fill: impl FnOnce(&Server)) -> Server {
+    // The cache of blocks gets an eighth of the limit.
+    let mut server = Launch::new(program)
+        .flags(["--memory-limit=134217728"])
+        .start();
+    fill(&server);
+    server.stop(rustix::process::Signal::TERM).expect("it ends");
+    server.start_again().expect("it starts");
+    server
+}
+
+#[test]
+fn many_at_once_wait_for_each_other() {
+    let program = need!(SUITE, programs::quorate());
+    let server = with_little_memory(&program, |server| fill(server, 100, 20_000));
+    let before = server.peak_kib();
+    grpc::block_on(async {
+        let connection = Grpc::connect(server.socket()).await.expect("a connection");
+        let mut calls = tokio::task::JoinSet::new();
+        for _ in 0..200 {
+            let connection = connection.clone();
+            calls.spawn(async move {
+                let answer = connection.call(grpc::RANGE, &all(|_| ())).await;
+                let answer: pb::RangeResponse = answer.expect("an answer");
+                answer.kvs.len()
+            });
+        }
+        assert_eq!(calls.join_all().await, [100; 200]);
+    });
+    let grown = server.peak_kib().saturating_sub(before);
+    assert!(grown < 64 << 10, "{grown} KiB more");
+}
+
+#[test]
+fn previous_pairs_of_puts_need_little_memory() {
+    let keys = || (0..100).map(|key: u32| key.to_string());
+    let server = with_little_memory(&need!(SUITE, programs::quorate()), |server| {
+        keys().for_each(|key| drop(run(server, [put(key, "v".repeat(1_000_000))])));
+    });
+    let before = server.peak_kib();
+    let answers = run(&server, keys().map(replace).map(Request::RequestPut));
+    assert!(answers.iter().map(Message::encoded_len).sum::<usize>() > 100_000_000);
+    let grown = server.peak_kib().saturating_sub(before);
+    assert!(grown < 64 << 10, "{grown} KiB more");
+}
+
 /// They were built whole, so a request of 1 KB could make the kernel kill the member.
 #[test]
 fn they_may_be_larger_than_the_memory() {
     let program = need!(SUITE, programs::quorate());
-    // The cache of blocks gets an eighth of the limit.
-    let mut server = Launch::new(&program)
-        .flags(["--memory-limit=134217728"])
-        .start();
-    fill(&server, 4_000, 20_000);
-    server.stop(rustix::process::Signal::TERM).expect("it ends");
-    server.start_again().expect("it starts");
+    let server = with_little_memory(&program, |server| fill(server, 4_000, 20_000));
     let before = server.peak_kib();
     let check = |what: &str, bytes: usize| {
         let grown = server.peak_kib().saturating_sub(before);

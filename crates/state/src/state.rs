@@ -56,7 +56,7 @@ impl Default for Params {
             lease_checkpoint_persist: false,
             version: Version::new(3, 7, 1),
             quota_bytes: Some(2 << 30),
-            response_bytes: 1 << 20,
+            response_bytes: 64 << 10,
         }
     }
 }

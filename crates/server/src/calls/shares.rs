@@ -18,6 +18,7 @@ const NETWORK_BITS: u32 = 64;
 /// The whole, and the parts that are taken. Memory is bounded by the number of parts.
 #[derive(Debug)]
 pub struct Shares {
+    size: usize,
     state: Mutex<State>,
     /// Makes the numbers of users, whose names may be long.
     names: RandomState,
@@ -45,9 +46,15 @@ impl Shares {
             taken: BTreeMap::new(),
         };
         Arc::new(Shares {
+            size,
             state: Mutex::new(state),
             names: RandomState::new(),
         })
+    }
+
+    /// Size of the whole.
+    pub fn size(&self) -> usize {
+        self.size
     }
 
     /// Takes a part for a client that says it is `user`. `None`: the client has its share already.

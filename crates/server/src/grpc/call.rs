@@ -23,6 +23,7 @@ use super::metadata::Metadata;
 use super::session::Session;
 use super::spans::Trace;
 use super::status::Status;
+use crate::calls::shares::Share;
 use crate::calls::turns;
 use crate::member::Member;
 use crate::member::audit::Line;
@@ -49,6 +50,8 @@ pub struct Call {
     pub audit_line: RefCell<Option<Line>>,
     /// The call's span, if its trace is sampled.
     pub trace: Option<Box<Trace>>,
+    /// Memory for a large answer, see [`super::room`].
+    pub room: RefCell<Option<Box<Share>>>,
 }
 
 /// The work of a call, as far as it explains its duration.
@@ -56,6 +59,8 @@ pub struct Call {
 pub enum Work {
     #[default]
     Other,
+    /// A wait for the memory of a large answer, in vain.
+    NoRoom,
     /// An entry of the log.
     Write { index: u64 },
     /// Reading keys.
@@ -87,6 +92,7 @@ impl Call {
             user: None,
             audit_line: RefCell::new(None),
             trace: None,
+            room: RefCell::new(None),
         }
     }
 

@@ -13,8 +13,8 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::response_op::Response;
 use state::{Deferred, RangeResult, ReadView, Unread};
 
-use super::frame;
 use super::status::Status;
+use super::{frame, room};
 use crate::member::reads::read_failed;
 
 /// Larger answers are read while they are sent.
@@ -27,10 +27,13 @@ const LISTS_BYTES_MAX: usize = 64 << 20;
 /// The pairs in `RangeResponse` and in `DeleteRangeResponse`.
 const KVS: u32 = 2;
 const PREV_KVS: u32 = 3;
+/// The pair in `PutResponse`.
+const PREV_KV: u32 = 2;
 /// The results in `TxnResponse`.
 const RESPONSES: u32 = 3;
 /// Fields of `ResponseOp`.
 const RESPONSE_RANGE: u32 = 1;
+const RESPONSE_PUT: u32 = 2;
 const RESPONSE_DELETE_RANGE: u32 = 3;
 const RESPONSE_TXN: u32 = 4;
 /// The only field of `RangeStreamResponse`.
@@ -53,6 +56,15 @@ pub enum Part {
 }
 
 impl Draft {
+    /// About how much memory it needs until it is sent.
+    pub fn bytes(&self) -> usize {
+        let lists = self.parts.iter().map(|part| match part {
+            Part::Ready(_) => 0,
+            Part::Unread(unread, _) => unread.list_bytes(),
+        });
+        self.length.min(room::STREAMED_BYTES) + lists.sum::<usize>()
+    }
+
     fn of(message: &impl Message) -> Draft {
         let mut draft = Draft::default();
         draft.push(message.encode_to_vec().into());
@@ -85,15 +97,17 @@ pub struct Drafter<'a> {
     view: &'a ReadView,
     /// Bytes that may still be read.
     room: usize,
-    lists_bytes: usize,
+    /// Bytes that lists may still take.
+    lists_room: usize,
 }
 
 impl<'a> Drafter<'a> {
-    pub fn new(view: &'a ReadView) -> Self {
+    /// `share_max` comes from [`room::share_max`].
+    pub fn new(view: &'a ReadView, share_max: usize) -> Self {
         Drafter {
             view,
             room: WHOLE_BYTES,
-            lists_bytes: 0,
+            lists_room: share_max.min(LISTS_BYTES_MAX),
         }
     }
 
@@ -158,7 +172,10 @@ impl<'a> Drafter<'a> {
                 Some(Response::ResponseTxn(nested)) => {
                     self.txn(nested, deferred)?.into_field(RESPONSE_TXN)
                 }
-                Some(Response::ResponsePut(_)) | None => Draft::of(&operation),
+                Some(Response::ResponsePut(put)) => {
+                    self.put(&put, deferred)?.into_field(RESPONSE_PUT)
+                }
+                None => Draft::of(&operation),
             };
             draft.append(operation.into_field(RESPONSES));
             check_length(draft.length)?;
@@ -172,10 +189,27 @@ impl<'a> Drafter<'a> {
         response: &pb::DeleteRangeResponse,
         deferred: &mut Deferred,
     ) -> Result<Draft, Status> {
-        let mut draft = Draft::of(response);
+        self.with_previous(Draft::of(response), PREV_KVS, deferred)
+    }
+
+    /// The `PutResponse` of an entry, with the previous pair if it lacks it.
+    pub fn put(
+        &mut self,
+        response: &pb::PutResponse,
+        deferred: &mut Deferred,
+    ) -> Result<Draft, Status> {
+        self.with_previous(Draft::of(response), PREV_KV, deferred)
+    }
+
+    fn with_previous(
+        &mut self,
+        mut draft: Draft,
+        number: u32,
+        deferred: &mut Deferred,
+    ) -> Result<Draft, Status> {
         if let Some(range) = deferred.take_next() {
             let (result, unread) = range.head(self.room).map_err(read_failed)?;
-            self.add_pairs(&mut draft, PREV_KVS, &result.kvs, unread)?;
+            self.add_pairs(&mut draft, number, &result.kvs, unread)?;
         }
         Ok(draft)
     }
@@ -205,11 +239,11 @@ impl<'a> Drafter<'a> {
         if unread.is_empty() {
             return Ok(());
         }
-        if self.lists_bytes > LISTS_BYTES_MAX && unread.list_bytes() > 0 {
+        if self.lists_room == 0 && unread.list_bytes() > 0 {
             let why = "quorate: the answer has too many large sorted ranges; ask for them singly";
             return Err(Status::new(Code::ResourceExhausted, why));
         }
-        self.lists_bytes += unread.list_bytes();
+        self.lists_room = self.lists_room.saturating_sub(unread.list_bytes());
         let measured = self.view.measure(&unread, |length| {
             draft.pairs += 1;
             draft.length += field_bytes(length);

@@ -7,15 +7,14 @@ use bytes::Bytes;
 use prost::Message;
 use proto::error;
 use proto::etcdserverpb as pb;
-use state::{Applied, Response, quota, validate};
+use state::{Applied, Deferred, Response, quota, validate};
 
 use super::call::Call;
 use super::draft::{self, Drafter};
 use super::invoke::Answer;
 use super::status::Status;
-use super::{frame, large_range};
+use super::{frame, large_range, range, room};
 use crate::calls::turns::Turn;
-use crate::member::reads::beside;
 use crate::reserves;
 
 /// Bytes of a write that cost as much as the write itself.
@@ -28,77 +27,90 @@ async fn turn(call: &Call, cost: u64) -> Result<Turn, Status> {
     turn.map_err(Status::from)
 }
 
-pub async fn put(call: &Call, request: pb::PutRequest) -> Result<Bytes, Status> {
+pub async fn put(call: &Call, request: pb::PutRequest) -> Result<Answer, Status> {
     validate::put(&request)?;
     let cost = quota::put_cost(&request);
     need_room(call, cost).await?;
-    let _turn = turn(call, cost).await?;
+    let turn = turn(call, cost).await?;
     let request = pb::InternalRaftRequest {
         put: Some(request),
         ..Default::default()
     };
-    match call.response(request).await? {
-        Response::Put(mut response) => {
-            call.member().complete(&mut response.header);
-            Ok(frame::encode(&response))
-        }
-        other => Err(unexpected(&other)),
-    }
+    answer(call, call.propose(request).await?, turn).await
 }
 
 pub async fn delete_range(call: &Call, request: pb::DeleteRangeRequest) -> Result<Answer, Status> {
     validate::delete_range(&request)?;
-    let _turn = turn(call, 0).await?;
+    let turn = turn(call, 0).await?;
     let request = pb::InternalRaftRequest {
         delete_range: Some(request),
         ..Default::default()
     };
-    answer(call, call.propose(request).await?).await
+    answer(call, call.propose(request).await?, turn).await
 }
 
 /// Answers a valid transaction that may write.
 pub async fn txn(call: &Call, request: pb::TxnRequest) -> Result<Answer, Status> {
     let cost = quota::txn_cost(&request);
     need_room(call, cost).await?;
-    let _turn = turn(call, cost).await?;
+    let turn = turn(call, cost).await?;
     let request = pb::InternalRaftRequest {
         txn: Some(request),
         ..Default::default()
     };
-    answer(call, call.propose(request).await?).await
+    answer(call, call.propose(request).await?, turn).await
 }
 
-/// Answers a deletion or a transaction that was applied.
-async fn answer(call: &Call, applied: Box<Applied>) -> Result<Answer, Status> {
-    let mut deferred = applied.deferred;
-    let mut response = applied
-        .outcome
-        .map_err(|rejected| Status::from(rejected.0))?;
-    match &mut response {
-        Response::DeleteRange(deletion) => call.member().complete(&mut deletion.header),
-        Response::Txn(txn) => call.member().complete(&mut txn.header),
+/// Answers a write that was applied.
+async fn answer(call: &Call, mut applied: Box<Applied>, turn: Turn) -> Result<Answer, Status> {
+    // Other writes don't wait for a large answer.
+    drop(turn);
+    let response = applied.outcome.as_mut();
+    let response = response.map_err(|rejected| Status::from(rejected.0))?;
+    call.member().complete(match response {
+        Response::Put(put) => &mut put.header,
+        Response::DeleteRange(deletion) => &mut deletion.header,
+        Response::Txn(txn) => &mut txn.header,
         other => return Err(unexpected(other)),
+    });
+    match response {
+        _ if !applied.deferred.is_empty() => {
+            Box::pin(large(call, response.clone(), applied.deferred)).await
+        }
+        Response::Put(put) => Ok(Answer::Whole(frame::encode(put))),
+        Response::DeleteRange(deletion) => whole(deletion),
+        Response::Txn(txn) => whole(txn),
+        other => Err(unexpected(other)),
     }
-    match &response {
-        Response::DeleteRange(deletion) if deferred.is_empty() => return whole(deletion),
-        Response::Txn(txn) if deferred.is_empty() => return whole(txn),
-        _ => {}
-    }
-    // The entry is applied, so the call must not be refused: without a turn it goes on anyway.
-    let _turn = call.session.long_ranges.take(1, || call.client()).await;
-    let place = call.member().long_calls.range().await?;
-    let view = call.member().view.load_full();
-    let (draft, view) = Box::pin(beside(place, move || {
-        let mut drafter = Drafter::new(&view);
-        let draft = match response {
+}
+
+/// Answers a write whose response lacks large reads.
+async fn large(call: &Call, response: Response, mut deferred: Deferred) -> Result<Answer, Status> {
+    // The entry is applied. After "too many requests", a client would think that it is not.
+    let unknown = || Status::from(&error::TIMEOUT);
+    room::wait(call, room::STREAMED_BYTES)
+        .await
+        .map_err(|_| unknown())?;
+    let (view, share_max) = (call.member().view.load_full(), room::share_max(call));
+    let keys = if deferred.has_only_single_keys() {
+        1
+    } else {
+        i64::MAX
+    };
+    let draft = range::read_in_turn(call, &view, keys, move |view| {
+        let mut drafter = Drafter::new(view, share_max);
+        match response {
+            Response::Put(put) => drafter.put(&put, &mut deferred),
             Response::DeleteRange(deletion) => drafter.deletion(&deletion, &mut deferred),
             Response::Txn(txn) => drafter.txn(txn, &mut deferred),
             other => Err(unexpected(&other)),
-        };
-        (draft, view)
-    }))
-    .await?;
-    large_range::answer(call, view, draft?)
+        }
+    });
+    let draft = draft.await.map_err(|_| unknown())??;
+    room::wait(call, draft.bytes())
+        .await
+        .map_err(|_| unknown())?;
+    large_range::answer(call, view, draft)
 }
 
 fn whole(response: &impl Message) -> Result<Answer, Status> {

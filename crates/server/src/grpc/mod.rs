@@ -26,6 +26,7 @@ mod range_stream;
 mod read_only_txn;
 mod reflection;
 mod refused;
+pub mod room;
 mod route;
 pub mod serve;
 pub mod session;

@@ -16,8 +16,8 @@ use super::call::{Call, Work};
 use super::draft::{Draft, Drafter, RangeFields, WHOLE_BYTES};
 use super::frame::PREFIX_BYTES;
 use super::invoke::Answer;
-use super::large_range;
 use super::status::Status;
+use super::{large_range, room};
 use crate::member::reads::{beside, read_failed};
 use crate::metrics::RequestType;
 
@@ -55,18 +55,19 @@ async fn read_range(
     })?;
     let keys = keys_visited(&view, &request);
     let header = call.member().header(view.revision());
-    let read = read_in_turn(call, &view, keys, move |view| {
+    let share_max = room::share_max(call);
+    let read = read_with_room(call, &view, keys, move |view| {
         let (result, unread) = view
             .range_head(&request, WHOLE_BYTES)
             .map_err(read_failed)?;
         if unread.is_empty() {
             let framed = RangeFields::of(header, &result).frame();
-            return Ok(Read::Whole(framed, result.kvs.len()));
+            return Ok((framed.len(), Read::Whole(framed, result.kvs.len())));
         }
-        let draft = Drafter::new(view).range(header, &result, unread);
-        draft.map(Read::Begun)
+        let draft = Drafter::new(view, share_max).range(header, &result, unread)?;
+        Ok((draft.bytes(), Read::Begun(draft)))
     });
-    let (keys, answer) = match read.await?? {
+    let (keys, answer) = match read.await? {
         Read::Whole(framed, keys) => (keys, Answer::Whole(framed)),
         Read::Begun(draft) => {
             let view = Guard::into_inner(view);
@@ -88,6 +89,32 @@ enum Read {
     Begun(Draft),
 }
 
+/// Like [`read_in_turn`], for a read that returns the bytes of memory that its answer needs. Without
+/// [`room`] for them, the answer is dropped, and read again when there is some.
+pub async fn read_with_room<T: Send + 'static>(
+    call: &Call,
+    view: &Arc<ReadView>,
+    keys: i64,
+    mut read: impl Fn(&ReadView) -> Result<(usize, T), Status> + Send + 'static,
+) -> Result<T, Status> {
+    loop {
+        let outcome;
+        if keys <= LONG_KEYS {
+            outcome = read(view);
+        } else {
+            // On the heap, because it would make every call larger.
+            let long = Box::pin(read_in_turn(call, view, keys, |view| (read(view), read)));
+            (outcome, read) = long.await?;
+        }
+        let (bytes, answer) = outcome?;
+        if room::take(call, bytes) {
+            return Ok(answer);
+        }
+        drop(answer);
+        Box::pin(room::wait(call, bytes)).await?;
+    }
+}
+
 /// Runs a read that looks at this many keys. A long one waits for its turn, and runs on another
 /// thread.
 pub async fn read_in_turn<T: Send + 'static>(
@@ -102,7 +129,7 @@ pub async fn read_in_turn<T: Send + 'static>(
     let _turn = call.session.long_ranges.take(1, || call.client()).await?;
     let place = call.member().long_calls.range().await?;
     let view = view.clone();
-    Box::pin(beside(place, move || read(&view))).await
+    beside(place, move || read(&view)).await
 }
 
 /// About how many keys a range looks at.

@@ -42,10 +42,18 @@ pub async fn range_stream(call: Rc<Call>, mut messages: Messages) -> Result<Piec
     })?;
     call.session.metrics.ranges.inc();
     let keys = range::keys_visited(&view, &request);
-    let head = range::read_in_turn(&call, &view, keys, move |view| {
-        view.range_head(&request, MESSAGE_BYTES)
+    let head = range::read_with_room(&call, &view, keys, move |view| {
+        let (result, unread) = view
+            .range_head(&request, MESSAGE_BYTES)
+            .map_err(read_failed)?;
+        // The pairs, and the message that is made of them.
+        let bytes = match unread.is_empty() {
+            true => 2 * result.kvs.iter().map(Bytes::len).sum::<usize>(),
+            false => 2 * MESSAGE_BYTES + unread.list_bytes(),
+        };
+        Ok((bytes, (result, unread)))
     });
-    let (mut last, unread) = head.await?.map_err(read_failed)?;
+    let (mut last, unread) = head.await?;
     Ok(Box::pin(RangeStream {
         call,
         pairs: std::mem::take(&mut last.kvs).into_iter(),

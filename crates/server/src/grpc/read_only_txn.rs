@@ -11,9 +11,9 @@ use state::{ReadView, validate};
 use super::call::Call;
 use super::draft::Drafter;
 use super::invoke::Answer;
-use super::large_range;
 use super::range::{self, LONG_KEYS};
 use super::status::Status;
+use super::{large_range, room};
 use crate::metrics::RequestType;
 
 /// `request` must be valid and read-only.
@@ -35,8 +35,12 @@ async fn read(call: &Call, request: pb::TxnRequest) -> Result<Answer, Status> {
     })?;
     let header = call.member().header(view.revision());
     let keys = keys_visited(&view, &request);
-    let read = move |view: &ReadView| Drafter::new(view).read_only_txn(header, &request);
-    let draft = range::read_in_turn(call, &view, keys, read).await??;
+    let share_max = room::share_max(call);
+    let read = move |view: &ReadView| {
+        let draft = Drafter::new(view, share_max).read_only_txn(header, &request)?;
+        Ok((draft.bytes(), draft))
+    };
+    let draft = range::read_with_room(call, &view, keys, read).await?;
     large_range::answer(call, Guard::into_inner(view), draft)
 }
 

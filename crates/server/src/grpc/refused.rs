@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use proto::error;
 use proto::methods::Method;
 
-use super::call::Call;
+use super::call::{Call, Work};
 use super::status::Status;
 
 /// Time between two lines of a connection thread.
@@ -47,13 +47,19 @@ pub fn note(call: &Call, status: &Status) {
 fn reason(call: &Call) -> &'static str {
     let raft = call.member().raft.get();
     match call.method {
+        _ if matches!(call.work.get(), Work::NoRoom) => {
+            "clients have not read their earlier large answers, and there is no memory for more"
+        }
         Method::Authenticate | Method::UserAdd | Method::UserChangePassword => {
             "too many passwords wait to be checked, for all clients or for this one's address"
         }
         Method::Snapshot | Method::Hash | Method::HashKV | Method::Defragment => {
             "too many calls at once that read all data"
         }
-        Method::Range => "too many ranges over many keys wait, most of them of this client",
+        Method::Range | Method::RangeStream => {
+            "too many ranges over many keys wait, most of them of this client"
+        }
+        _ if call.member().settings().memory.is_short() => "memory is short",
         _ if raft.committed.saturating_sub(raft.applied) > APPLY_GAP => {
             "this member applies entries more slowly than the cluster commits them"
         }

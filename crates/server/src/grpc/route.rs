@@ -27,7 +27,7 @@ pub type Answering<'a> = Pin<Box<dyn Future<Output = Result<Answer, Status>> + '
 pub fn unary<'a>(call: &'a Call, message: Bytes) -> Answering<'a> {
     match call.method {
         Method::Range => Box::pin(async move { range::range(call, frame::decode(message)?).await }),
-        Method::Put => decoded(call, message, kv::put),
+        Method::Put => Box::pin(async move { kv::put(call, frame::decode(message)?).await }),
         Method::DeleteRange => {
             Box::pin(async move { kv::delete_range(call, frame::decode(message)?).await })
         }

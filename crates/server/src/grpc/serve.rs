@@ -18,6 +18,7 @@ use super::compression::{Compressor, Encoding};
 use super::frame::Messages;
 use super::invoke::{self, Answer};
 use super::metadata::Metadata;
+use super::room;
 use super::session::Session;
 use super::status::Status;
 
@@ -77,7 +78,7 @@ pub async fn serve(
                 Encoding::Identity => message,
                 Encoding::Gzip => Compressor::default().add(&message),
             };
-            encoded(Body::Unary(message), encoding)
+            encoded(Body::Unary(room::keep_for(&call, message)), encoding)
         }
         Err(status) => refuse(status),
     }

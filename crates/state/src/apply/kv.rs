@@ -40,8 +40,10 @@ pub(super) fn put(
     let segments = state.store.segments.view();
     txn::check_put(&state.store.reader(&segments), &state.leases, request)?;
     let mut writer = Writer::new(&mut state.store, &mut state.leases, &mut outputs.events);
-    let response = txn::put(&mut writer, request)?;
+    let mut reads = Reads::new(state.params.response_bytes);
+    let response = txn::put(&mut writer, &mut reads, request)?;
     writer.finish();
+    outputs.deferred = reads.finish();
     quota::answer(state, room, Response::Put(response), outputs)
 }
 

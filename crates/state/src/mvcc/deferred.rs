@@ -1,4 +1,4 @@
-//! Large reads of an entry that writes: ranges in a transaction, and the pairs before a deletion.
+//! Large reads of an entry that writes: ranges in a transaction, and previous pairs.
 //!
 //! They are left out of the entry's response. Each keeps the key space as it was at that moment,
 //! which takes O(1). Only the member with the client reads them, while it sends the answer. So they
@@ -19,8 +19,9 @@ use super::txn::response_of;
 use super::unread::Unread;
 use crate::outcome::{ReadError, Response, header};
 
-/// Cost of a key that a range looks at, in bytes of the response.
-const KEY_BYTES: usize = 128;
+/// Cost of a key that a range looks at, in bytes of the response. So a lock with thousands of
+/// waiters finds its owner at once.
+const KEY_BYTES: usize = 8;
 
 /// The key space in the middle of an entry.
 #[derive(Clone)]
@@ -63,7 +64,7 @@ impl fmt::Debug for Moment {
 /// A range that was left out of a response.
 #[derive(Debug)]
 pub struct DeferredRange {
-    /// Number of ranges and deletions before it in the response.
+    /// Number of ranges, puts and deletions before it in the response.
     place: usize,
     moment: Moment,
     request: pb::RangeRequest,
@@ -81,8 +82,8 @@ impl DeferredRange {
     }
 }
 
-/// Everything that was left out of one response. A range there has only its header, and a deletion
-/// has no previous pairs.
+/// Everything that was left out of one response. A range there has only its header, and a put or
+/// a deletion has no previous pairs.
 #[derive(Debug, Default)]
 pub struct Deferred {
     ranges: std::vec::IntoIter<DeferredRange>,
@@ -96,7 +97,14 @@ impl Deferred {
         self.ranges.len() == 0
     }
 
-    /// Call this once for each range and each deletion of the response, in their order. `None`: that
+    /// Whether no range has an end, so that all are soon read.
+    #[must_use]
+    pub fn has_only_single_keys(&self) -> bool {
+        let mut ranges = self.ranges.as_slice().iter();
+        ranges.all(|range| range.request.range_end.is_empty())
+    }
+
+    /// Call this once for each range, put and deletion of the response, in their order. `None`: that
     /// one is complete.
     pub fn take_next(&mut self) -> Option<DeferredRange> {
         let is_due = self.ranges.as_slice().first()?.place == self.place;
@@ -111,6 +119,7 @@ impl Deferred {
     pub fn fill(mut self, response: &mut Response) -> Result<(), ReadError> {
         match response {
             Response::DeleteRange(deletion) => self.read_next(|all| deletion.prev_kvs = all.kvs),
+            Response::Put(put) => self.read_next(|mut all| put.prev_kv = all.kvs.pop()),
             Response::Txn(txn) => self.fill_txn(txn),
             _ => Ok(()),
         }
@@ -124,7 +133,8 @@ impl Deferred {
                 self.read_next(|all| deletion.prev_kvs = all.kvs)
             }
             Some(Op::ResponseTxn(nested)) => self.fill_txn(nested),
-            Some(Op::ResponsePut(_)) | None => Ok(()),
+            Some(Op::ResponsePut(put)) => self.read_next(|mut all| put.prev_kv = all.kvs.pop()),
+            None => Ok(()),
         })
     }
 
@@ -171,7 +181,7 @@ impl Reads {
             let (result, unread) = reader.range_head(request, self.room)?;
             let bytes: usize = result.kvs.iter().map(Bytes::len).sum();
             self.room = self.room.saturating_sub(cost.max(bytes));
-            if unread.is_empty() {
+            if unread.is_empty() && self.room > 0 {
                 return Ok(response_of(result)?);
             }
         }
@@ -186,7 +196,7 @@ impl Reads {
         })
     }
 
-    /// Counts a deletion that reads nothing.
+    /// Counts a put or a deletion that reads nothing.
     pub(crate) fn skip(&mut self) {
         self.place += 1;
     }

@@ -173,7 +173,9 @@ pub(crate) fn execute(
             Some(Request::RequestRange(request)) => {
                 Response::ResponseRange(with_reader(writer, |reader| reads.range(reader, request))?)
             }
-            Some(Request::RequestPut(request)) => Response::ResponsePut(put(writer, request)?),
+            Some(Request::RequestPut(request)) => {
+                Response::ResponsePut(put(writer, reads, request)?)
+            }
             Some(Request::RequestDeleteRange(request)) => {
                 Response::ResponseDeleteRange(delete(writer, reads, request)?)
             }
@@ -199,10 +201,23 @@ pub(crate) fn execute(
 /// Executes a put that was checked.
 pub(crate) fn put(
     writer: &mut Writer<'_>,
+    reads: &mut Reads,
     request: &pb::PutRequest,
-) -> Result<pb::PutResponse, Fault> {
+) -> Result<pb::PutResponse, ReadError> {
+    let mut prev_kv = None;
+    if request.prev_kv {
+        let range = pb::RangeRequest {
+            key: request.key.clone(),
+            ..Default::default()
+        };
+        prev_kv = with_reader(writer, |reader| reads.range(reader, &range))?
+            .kvs
+            .pop();
+    } else {
+        reads.skip();
+    }
     let mut old = None;
-    if request.prev_kv || request.ignore_value || request.ignore_lease {
+    if request.ignore_value || request.ignore_lease {
         old = with_reader(writer, |reader| get(reader, &request.key))?;
     }
     let (mut value, mut lease) = (&request.value, request.lease);
@@ -221,7 +236,7 @@ pub(crate) fn put(
     writer.put(&request.key, value, lease);
     Ok(pb::PutResponse {
         header: header(writer.revision()),
-        prev_kv: old.filter(|_| request.prev_kv),
+        prev_kv,
     })
 }
 

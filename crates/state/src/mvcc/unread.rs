@@ -82,6 +82,12 @@ impl Unread {
         self.listed.len() == 0 && self.rest.is_none()
     }
 
+    /// Whether it keeps an old index and old files, because no view shows its range.
+    #[must_use]
+    pub fn keeps_files(&self) -> bool {
+        self.moment.is_some()
+    }
+
     /// Bytes of memory that its list takes.
     #[must_use]
     pub fn list_bytes(&self) -> usize {

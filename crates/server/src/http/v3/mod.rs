@@ -33,6 +33,7 @@ use transport::{Caller, Tunnel};
 use crate::grpc::call::Call;
 use crate::grpc::inner::Answers;
 use crate::grpc::invoke::{self, Answer};
+use crate::grpc::room;
 use crate::grpc::session::Session;
 use body::{Source, Values};
 use write::Writer;
@@ -213,7 +214,7 @@ async fn unary(call: &Call, mut values: Values, rest: &mut Option<Source>) -> Re
         Answer::Whole(answer) => {
             let mut text = Vec::new();
             convert(&mut text, &answer[PREFIX_BYTES..], schema)?;
-            Ok(Body::Full(Some(text.into())))
+            Ok(Body::Full(Some(room::keep_for(call, text.into()))))
         }
         Answer::Large(_, pieces) => Ok(Body::Parts(Box::pin(large(pieces, schema)))),
     });

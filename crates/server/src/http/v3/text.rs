@@ -12,12 +12,15 @@
 //! A key is the path behind `/v3/text/`, without escapes. An event has the revision as its id, so
 //! that a browser that connects again goes on where it was (`Last-Event-ID`).
 
+use std::future::ready;
 use std::rc::Rc;
 
 use bytes::Bytes;
 use client::turns::end_of_prefix;
 use futures_util::StreamExt as _;
-use http::{HeaderMap, HeaderValue, Method as HttpMethod, Request, Response, StatusCode, header};
+use http::{
+    HeaderMap, HeaderValue, Method as HttpMethod, Request, Response, StatusCode, Version, header,
+};
 use prost::Message;
 use proto::error::{self, Code};
 use proto::etcdserverpb as pb;
@@ -35,6 +38,7 @@ use super::super::{Query, arriving, with_type, wrong_method};
 use crate::grpc::call::Call;
 use crate::grpc::inner::Answers;
 use crate::grpc::invoke::{self, Answer};
+use crate::grpc::room;
 use crate::grpc::session::Session;
 
 /// What all paths begin with. The key follows.
@@ -46,6 +50,7 @@ struct Asked<'a> {
     session: &'a Rc<Session>,
     caller: &'a Rc<Caller>,
     headers: &'a HeaderMap,
+    version: Version,
     key: Bytes,
     /// Empty for one key.
     range_end: Bytes,
@@ -75,6 +80,7 @@ pub async fn answer(
         session,
         caller,
         headers: request.headers(),
+        version: request.version(),
         // Keys are never empty: with all of them, the first possible one is meant.
         key: if query.has("prefix") && key.is_empty() {
             Bytes::from_static(&[0])
@@ -136,7 +142,7 @@ impl Asked<'_> {
     ) -> Result<R, Status> {
         let call = self.begin(method)?;
         let answer = invoke::unary(&call, request.encode_to_vec().into()).await?;
-        let answer = R::decode(&answer[PREFIX_BYTES..]);
+        let answer = R::decode(room::keep_for(&call, answer).slice(PREFIX_BYTES..));
         answer.map_err(|why| Status::internal(why.to_string()))
     }
 
@@ -160,12 +166,24 @@ impl Asked<'_> {
     async fn list(&self, request: &pb::RangeRequest) -> Result<Response<Body>, Status> {
         let call = self.begin(Method::Range)?;
         let pieces = match invoke::answer(&call, request.encode_to_vec().into()).await? {
-            Answer::Whole(all) => return Ok(with_type(PLAIN, lines(all.slice(PREFIX_BYTES..))?)),
+            Answer::Whole(all) => {
+                let lines = lines(all.slice(PREFIX_BYTES..))?;
+                return Ok(with_type(PLAIN, room::keep_for(&call, lines)));
+            }
             Answer::Large(_, pieces) => pieces,
         };
         let mut prefix = PREFIX_BYTES;
         let parts =
             pieces.map(move |piece| lines(piece?.data.slice(std::mem::take(&mut prefix)..)));
+        // HTTP/1.0 ends every answer by closing the connection, so its client sees no break.
+        let needs_line = self.version == Version::HTTP_10;
+        let mut has_failed = false;
+        let parts = parts
+            .take_while(move |part| ready(!std::mem::replace(&mut has_failed, part.is_err())))
+            .map(move |part| match part {
+                Err(status) if needs_line => Ok(format!("error: {}\n", status.message).into()),
+                part => part,
+            });
         let mut response = with_type(PLAIN, "");
         *response.body_mut() = Body::Parts(Box::pin(parts));
         Ok(response)
@@ -289,11 +307,22 @@ fn lines(fields: Bytes) -> Result<Bytes, Status> {
     let mut lines = Vec::with_capacity(fields.len());
     let found: pb::RangeResponse = frame::decode(fields)?;
     for pair in found.kvs {
-        for part in [&pair.key[..], b"\t", &pair.value, b"\n"] {
-            lines.extend_from_slice(part);
-        }
+        escape(&pair.key, &mut lines);
+        lines.push(b'\t');
+        escape(&pair.value, &mut lines);
+        lines.push(b'\n');
     }
     Ok(lines.into())
+}
+
+/// Otherwise a value could look like the line of another key. `printf %b` undoes it.
+fn escape(text: &[u8], to: &mut Vec<u8>) {
+    for byte in text {
+        match byte {
+            b'\t' | b'\n' | b'\r' | b'\\' => to.extend(byte.escape_ascii()),
+            _ => to.push(*byte),
+        }
+    }
 }
 
 fn decode(answer: Result<Bytes, Status>) -> Result<pb::WatchResponse, Status> {
@@ -387,6 +416,20 @@ mod tests {
              event: delete\nid: 5\ndata: b\n\n\
              event: delete\nid: 6\ndata: c\n\n"
         );
+    }
+
+    #[test]
+    fn a_pair_is_one_line_with_one_tab() {
+        let found = pb::RangeResponse {
+            kvs: vec![KeyValue {
+                key: "a\tb".into(),
+                value: "\"ä\"\r\nc\t\\n".into(),
+                ..Default::default()
+            }],
+            ..Default::default()
+        };
+        let expected = [r"a\tb", "\t", r#""ä"\r\nc\t\\n"#, "\n"].concat();
+        assert_eq!(lines(found.encode_to_vec().into()), Ok(expected.into()));
     }
 
     #[test]
