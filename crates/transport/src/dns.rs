@@ -139,6 +139,15 @@ async fn ask<T, F: Future<Output = Result<T, NetError>>>(
 ) -> Result<T, String> {
     let text = std::fs::read("/etc/resolv.conf").unwrap_or_default();
     let (config, options) = settings(&text).map_err(|why| format!("lookup {name}: {why}"))?;
+    ask_servers(name, &config, &options, question).await
+}
+
+async fn ask_servers<T, F: Future<Output = Result<T, NetError>>>(
+    name: &str,
+    config: &ResolverConfig,
+    options: &ResolverOpts,
+    question: impl Fn(TokioResolver) -> F,
+) -> Result<T, String> {
     let servers = config.name_servers();
     let mut asked = FuturesUnordered::new();
     for (place, server) in servers.iter().enumerate() {
@@ -269,6 +278,10 @@ fn reason(why: &NetError) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::RefCell;
+
+    use hickory_resolver::net::NoRecords;
+
     use super::*;
 
     fn srv(priority: u16, target: &str) -> Srv {
@@ -302,6 +315,28 @@ mod tests {
         assert_eq!(search, ["t.test"]);
         assert!(config.name_servers()[0].ip.is_loopback());
         assert_eq!(options.timeout, Duration::from_secs(1));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_later_server_that_lacks_a_name_does_not_overrule_a_slow_one() {
+        let (config, options) =
+            settings(b"nameserver 10.0.0.1\nnameserver 10.0.0.2").expect("usable");
+        let missing = || Err(NoRecords::new(Query::new(), ResponseCode::NXDomain).into());
+        let ask = async |slow, fast| {
+            let answers = RefCell::new(vec![(Duration::ZERO, fast), (3 * HEAD_START, slow)]);
+            let question = |_| {
+                let (time, answer) = answers.borrow_mut().pop().expect("one for each server");
+                async move {
+                    tokio::time::sleep(time).await;
+                    answer
+                }
+            };
+            ask_servers("a", &config, &options, question).await
+        };
+        assert_eq!(ask(Ok(1), missing()).await, Ok(1));
+        assert_eq!(ask(Err(NetError::Timeout), Ok(2)).await, Ok(2));
+        let why = ask(Err(NetError::Timeout), missing()).await;
+        assert_eq!(why, Err("lookup a on 10.0.0.2:53: no such host".into()));
     }
 
     #[test]
