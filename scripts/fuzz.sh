@@ -23,7 +23,8 @@ for target in ${targets:-$(basename -s .txt "$corpus"/*.txt)}; do
     # Without counters, an input is only new if it takes a new branch. That keeps the corpus small.
     export QUORATE_FUZZ=$folder QUORATE_FUZZ_FLAGS="-max_total_time=$seconds -timeout=10 -use_counters=0 -artifact_prefix=$folder/new/"
     for test in $tests; do
-        "$test" changed_ --nocapture --test-threads 1 >"$folder/log" 2>&1 || break
+        # The other targets get no inputs, so their tests may fail.
+        "$test" changed_ --nocapture --test-threads 1 >"$folder/log" 2>&1 || true
         [[ ! -d $folder/new ]] || break
     done
     inputs=("$folder"/new/*)
