@@ -175,7 +175,10 @@ fn build_go() -> Result<PathBuf, String> {
     let found = Command::new("go").arg("version").output();
     let go = found.map_or("/usr/local/go/bin/go", |_| "go");
     let mut build = Command::new(go);
-    build.args(["build", "-mod=readonly", "-o"]).arg(&folder);
+    // With the flags of install-peers.sh, Go has its own libraries built already.
+    build
+        .args(["build", "-mod=readonly", "-trimpath", "-o"])
+        .arg(&folder);
     build
         .arg("./...")
         .current_dir(repository().join("examples/go"));

@@ -45,9 +45,12 @@ struct Args {
     /// Print the hash of the trace and nothing else.
     #[arg(long)]
     hash: bool,
-    /// The budget of a CI run, and some seeds twice.
+    /// Seeds of all themes, those that once found a bug, and some seeds twice.
     #[arg(long)]
     ci: bool,
+    /// With --ci, the simulated days.
+    #[arg(long, default_value_t = CI_DAYS)]
+    days: u64,
     /// With --ci, use new seeds instead of the fixed ones.
     #[arg(long)]
     fresh: bool,
@@ -77,7 +80,7 @@ const REGRESSIONS: [(Theme, u64); 21] = [
     (Theme::Any, 17_979_640_190_135),
     (Theme::Any, 17_979_743_950_781),
 ];
-/// Worlds of a CI run. With the regressions they simulate ten days. New seeds belong to `--fresh`,
+/// Worlds of `--ci`. With the regressions they simulate [`CI_DAYS`]. New seeds belong to `--fresh`,
 /// so that a change is judged by itself and not by bugs that a new seed finds elsewhere.
 const CI_SEEDS: [(Theme, u64); 4] = [
     (Theme::Any, 2_550),
@@ -85,8 +88,7 @@ const CI_SEEDS: [(Theme, u64); 4] = [
     (Theme::Snapshots, 600),
     (Theme::Leases, 300),
 ];
-/// Least simulated time of a CI run, in seconds.
-const CI_SIMULATED_S: u64 = 10 * 24 * 3600;
+const CI_DAYS: u64 = 10;
 /// Seeds run twice, and seeds run again in another process, to compare their traces.
 const CI_TWICE: u64 = 20;
 const CI_OTHER_PROCESS: u64 = 3;
@@ -140,6 +142,7 @@ fn ci(args: &Args) -> Result<(), String> {
     println!("seeds from {first}");
     let mut worlds = REGRESSIONS.to_vec();
     for (theme, count) in CI_SEEDS {
+        let count = count * args.days / CI_DAYS;
         worlds.extend((first..first + count).map(|seed| (theme, seed)));
     }
     let began = Instant::now();
@@ -165,9 +168,10 @@ fn ci(args: &Args) -> Result<(), String> {
         }
     }
     let seconds = totals.simulated_us / 1_000_000;
-    if seconds < CI_SIMULATED_S {
+    let wanted = args.days * 24 * 3600;
+    if seconds < wanted {
         return Err(format!(
-            "only {seconds} of {CI_SIMULATED_S} seconds were simulated; there must be more seeds"
+            "only {seconds} of {wanted} seconds were simulated; there must be more seeds"
         ));
     }
     let faults: Vec<String> = totals
