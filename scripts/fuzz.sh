@@ -27,6 +27,8 @@ for target in ${targets:-$(basename -s .txt "$corpus"/*.txt)}; do
         "$test" changed_ --nocapture --test-threads 1 >"$folder/log" 2>&1 || true
         [[ ! -d $folder/new ]] || break
     done
+    # Long inputs would fill the repository. Those that failed have a dash in their names.
+    find "$folder" -path "$folder/new/*" -size +1k ! -name '*-*' -delete
     inputs=("$folder"/new/*)
     for input in "${inputs[@]}"; do
         base64 --wrap 0 "$input"

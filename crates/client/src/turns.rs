@@ -115,7 +115,10 @@ impl Place {
             key: key.clone(),
             ..Default::default()
         };
-        let first = Request::RequestRange(oldest(&prefix));
+        let first = Request::RequestRange(RangeRequest {
+            keys_only: true,
+            ..oldest(&prefix)
+        });
         let put = PutRequest {
             key: key.clone(),
             value,
@@ -156,6 +159,7 @@ impl Place {
         let newest_older = RangeRequest {
             sort_order: SortOrder::Descend as i32,
             max_create_revision: self.created - 1,
+            keys_only: true,
             ..oldest(&self.prefix)
         };
         loop {
@@ -169,6 +173,7 @@ impl Place {
         // The lease may have ended meanwhile.
         let own = RangeRequest {
             key: self.key.clone(),
+            keys_only: true,
             ..Default::default()
         };
         let answer: RangeResponse = cluster.call(Method::Range, &own).await?;

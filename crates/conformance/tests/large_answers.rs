@@ -176,21 +176,56 @@ fn with_little_memory(program: &programs::Program, fill: impl FnOnce(&Server)) -
 #[test]
 fn many_at_once_wait_for_each_other() {
     let program = need!(SUITE, programs::quorate());
-    let server = with_little_memory(&program, |server| fill(server, 100, 20_000));
+    let server = with_little_memory(&program, |server| fill(server, 100, 25_000));
     let before = server.peak_kib();
     grpc::block_on(async {
         let connection = Grpc::connect(server.socket()).await.expect("a connection");
         let mut calls = tokio::task::JoinSet::new();
-        for _ in 0..200 {
+        for number in 0..200 {
+            let mut requests = vec![Request::RequestRange(all(|range| range.key = "k".into()))];
+            // Those that write once waited for each other's memory.
+            requests.extend((number % 2 == 0).then(|| put("a".into(), "b".into())));
             let connection = connection.clone();
             calls.spawn(async move {
-                let answer = connection.call(grpc::RANGE, &all(|_| ())).await;
-                let answer: pb::RangeResponse = answer.expect("an answer");
-                answer.kvs.len()
+                let answer = connection.call(grpc::TXN, &txn(requests)).await;
+                let answer: pb::TxnResponse = answer.expect("an answer");
+                answer.encoded_len() / 1_000_000
             });
         }
-        assert_eq!(calls.join_all().await, [100; 200]);
+        assert_eq!(calls.join_all().await, [2; 200]);
     });
+    let grown = server.peak_kib().saturating_sub(before);
+    assert!(grown < 64 << 10, "{grown} KiB more");
+}
+
+#[test]
+fn small_ones_that_many_connections_do_not_read_need_little_memory() {
+    let program = need!(SUITE, programs::quorate());
+    let server = with_little_memory(&program, |server| fill(server, 50, 600));
+    let before = server.peak_kib();
+    // Streams get no window, and each asks for all keys.
+    let mut frames =
+        b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\x06\x04\0\0\0\0\0\0\x04\0\0\0\0".to_vec();
+    let head = b"\x82\x86\x01\x01a\x04\x10/v3/text/?prefix";
+    for stream in (1..60).step_by(2) {
+        frames.extend([0, 0, head.len() as u8, 1, 5, 0, 0, 0, stream]);
+        frames.extend(head);
+    }
+    let ask = |_| {
+        let mut client = TcpStream::connect(server.socket()).expect("a connection");
+        client.write_all(&frames).expect("sent");
+        loop {
+            let mut head = [0; 9];
+            client.read_exact(&mut head).expect("a frame");
+            let mut rest = vec![0; u16::from_be_bytes([head[1], head[2]]).into()];
+            client.read_exact(&mut rest).expect("all of it");
+            if head[3] == 1 {
+                assert_eq!(rest[0], 0x88, "status 200");
+                return client;
+            }
+        }
+    };
+    let _clients: Vec<TcpStream> = (0..100).map(ask).collect();
     let grown = server.peak_kib().saturating_sub(before);
     assert!(grown < 64 << 10, "{grown} KiB more");
 }

@@ -72,6 +72,8 @@ pub struct Connection<T> {
     pub(crate) roomy: Vec<u32>,
     /// Bytes of all answers that wait in their streams.
     pub(crate) unsent: usize,
+    /// The part of them whose answers are complete.
+    pub(crate) unsent_complete: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -173,6 +175,7 @@ impl<T: Default> Connection<T> {
             ready: VecDeque::new(),
             roomy: Vec::new(),
             unsent: 0,
+            unsent_complete: 0,
         };
         connection.greet();
         connection
@@ -286,7 +289,10 @@ impl<T> Connection<T> {
             self.streams = BTreeMap::new();
         }
         self.give_back(stream.unread);
-        self.unsent -= stream.unsent.map_or(0, |unsent| unsent.bytes);
+        if let Some(unsent) = stream.unsent {
+            self.unsent -= unsent.bytes;
+            self.unsent_complete -= unsent.complete_bytes();
+        }
         Some(stream.own)
     }
 

@@ -81,6 +81,12 @@ pub(crate) struct Unsent {
     is_ready: bool,
 }
 
+impl Unsent {
+    pub(crate) fn complete_bytes(&self) -> usize {
+        if self.end.is_some() { self.bytes } else { 0 }
+    }
+}
+
 impl<T> Connection<T> {
     /// Begins an answer. `is_last`: it has neither data nor trailers.
     pub fn start(&mut self, id: u32, start: Start<'_>, is_last: bool) {
@@ -117,6 +123,7 @@ impl<T> Connection<T> {
             let unsent = stream.unsent.get_or_insert_default();
             unsent.bytes += data.len();
             self.unsent += data.len();
+            self.unsent_complete += unsent.end.as_ref().map_or(0, |_| data.len());
             unsent.data.push_back(data);
             self.go_on(id);
         }
@@ -145,6 +152,7 @@ impl<T> Connection<T> {
             return;
         }
         let unsent = stream.unsent.get_or_insert_default();
+        self.unsent_complete += unsent.bytes - unsent.complete_bytes() + data.len();
         unsent.bytes += data.len();
         self.unsent += data.len();
         if !data.is_empty() {
@@ -164,6 +172,11 @@ impl<T> Connection<T> {
     /// Bytes of all answers that wait for the client to open its windows.
     pub fn unsent(&self) -> usize {
         self.unsent
+    }
+
+    /// The part of [`Connection::unsent`] whose answers are complete, unlike that of a watch.
+    pub fn unsent_complete(&self) -> usize {
+        self.unsent_complete
     }
 
     /// A stream that has room for more data again.
@@ -211,7 +224,7 @@ impl<T> Connection<T> {
                 continue;
             }
             waiting = 0;
-            let before = unsent.bytes;
+            let (before, complete) = (unsent.bytes, unsent.complete_bytes());
             let is_over = step(
                 &mut self.output,
                 &mut self.encoder,
@@ -223,6 +236,7 @@ impl<T> Connection<T> {
             self.strikes.sent();
             let unsent = stream.unsent.as_mut().expect("as before");
             self.unsent -= before - unsent.bytes;
+            self.unsent_complete -= complete - unsent.complete_bytes();
             if is_over {
                 self.finish(id);
                 continue;

@@ -41,10 +41,16 @@ const UNSENT_MAX: usize = 1 << 20;
 /// With more bytes of answers that wait for the client's windows, its calls wait, too. A client that
 /// asks for much and reads nothing could otherwise fill the memory. Streams have a limit of their own.
 const ANSWERS_MAX: usize = 16 << 20;
+/// When all connections together have this many times as much in complete answers, a connection's
+/// calls wait until its own are sent. Open streams don't count: a client may leave a watch unread
+/// while it waits for a call.
+const FULL_CONNECTIONS_MAX: usize = 8;
 /// Reads of one connection before it is the turn of others.
 const READS_MAX: usize = 4;
 
 thread_local! {
+    /// Sum of all [`Backlog::bytes`].
+    static BACKLOG: Cell<usize> = const { Cell::new(0) };
     static MEMORY: RefCell<Memory> = RefCell::new(Memory {
         read: vec![0; READ_BYTES],
         write: Vec::new(),
@@ -55,6 +61,27 @@ thread_local! {
 struct Memory {
     read: Vec<u8>,
     write: Vec<u8>,
+}
+
+/// The complete answers of a connection that are not sent yet.
+struct Backlog {
+    bytes: usize,
+    /// For all connections of the thread, see [`FULL_CONNECTIONS_MAX`].
+    total_max: usize,
+}
+
+impl Backlog {
+    /// Returns whether the connection may add more.
+    fn set(&mut self, bytes: usize) -> bool {
+        BACKLOG.set(BACKLOG.get() - std::mem::replace(&mut self.bytes, bytes) + bytes);
+        bytes == 0 || BACKLOG.get() < self.total_max
+    }
+}
+
+impl Drop for Backlog {
+    fn drop(&mut self) {
+        self.set(0);
+    }
 }
 
 /// The state that a connection shares with its calls.
@@ -171,6 +198,8 @@ pub async fn serve<S: Socket, H: Handler>(
         is_head: head.method == Method::HEAD,
         response: handler.clone().handle(head, body, caller.clone()),
     };
+    // The limit on what arrives depends on the memory, too.
+    let answers_max = ANSWERS_MAX.min(options.receive_window as usize);
     let mut serving = Serving {
         stream,
         shared: shared.clone(),
@@ -180,8 +209,11 @@ pub async fn serve<S: Socket, H: Handler>(
         must_flush: false,
         begun: std::time::Instant::now(),
         keepalive: Keepalive::new(options),
-        // The limit on what arrives depends on the memory, too.
-        answers_max: ANSWERS_MAX.min(options.receive_window as usize),
+        answers_max,
+        backlog: Backlog {
+            bytes: 0,
+            total_max: FULL_CONNECTIONS_MAX * answers_max / options.threads.max(1),
+        },
     };
     let mut stop = pin!(stopped.wait_for(|stop| *stop));
     let mut is_stopping = false;
@@ -240,7 +272,7 @@ impl Future for Call {
     }
 }
 
-/// Sends the head of an answer, and its body if that is a single message. Returns other bodies.
+/// Sends the head of an answer, and its body if that is complete. Returns other bodies.
 fn start(shared: &Shared, stream: u32, is_head: bool, response: Response<Body>) -> Option<Body> {
     let (mut head, body) = response.into_parts();
     let mut connection = shared.connection.borrow_mut();
@@ -264,6 +296,10 @@ fn start(shared: &Shared, stream: u32, is_head: bool, response: Response<Body>) 
         _ if is_over => None,
         Body::Unary(message) => {
             connection.end(stream, message, End::Success);
+            None
+        }
+        Body::Full(Some(data)) => {
+            connection.end(stream, data, End::Plain);
             None
         }
         body => Some(body),
@@ -316,6 +352,7 @@ struct Serving<S, B> {
     begun: std::time::Instant,
     keepalive: Keepalive,
     answers_max: usize,
+    backlog: Backlog,
 }
 
 impl<S, B> Serving<S, B>
@@ -362,7 +399,7 @@ where
             while let Poll::Ready(Some(())) = self.bodies.poll_next_unpin(cx) {}
             let was_full = !self.has_room();
             self.write(cx)?;
-            if was_full && self.has_room() {
+            if self.has_room() && was_full {
                 continue;
             }
             {
@@ -386,8 +423,9 @@ where
     }
 
     /// Whether the client has read enough of the last answers to get more.
-    fn has_room(&self) -> bool {
-        self.shared.connection.borrow().unsent() < self.answers_max
+    fn has_room(&mut self) -> bool {
+        let connection = self.shared.connection.borrow();
+        self.backlog.set(connection.unsent_complete()) && connection.unsent() < self.answers_max
     }
 
     /// Writes until everything is sent or the socket is full.

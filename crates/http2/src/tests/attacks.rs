@@ -225,6 +225,7 @@ fn changed_bytes_never_panic_or_leave_an_answer_behind() {
                 outcome.is_err()
             });
             assert!(client.server.is_done() || !is_broken);
+            assert!(client.server.unsent_complete() <= client.server.unsent());
             assert!(client.server.unsent() <= 100 * client.server.streams() || is_broken);
         }
     });

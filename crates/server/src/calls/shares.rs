@@ -96,18 +96,25 @@ impl Share {
         self.size += more;
         true
     }
-}
 
-impl Drop for Share {
-    fn drop(&mut self) {
+    /// Gives back all but `size`.
+    pub fn shrink_to(&mut self, size: usize) {
+        let less = self.size.saturating_sub(size);
+        self.size -= less;
         let mut state = self.shares.state();
-        state.free += self.size;
+        state.free += less;
         if let Some(taken) = state.taken.get_mut(&self.client) {
-            *taken -= self.size;
+            *taken -= less;
             if *taken == 0 {
                 state.taken.remove(&self.client);
             }
         }
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        self.shrink_to(0);
     }
 }
 

@@ -211,7 +211,7 @@ fn log_slow(call: &Call, code: Code, (begun, took): (Instant, Duration), receive
     let (metrics, settings) = (&call.session.metrics, call.member().settings());
     if call.method == Method::Range {
         metrics.range_durations[usize::from(code == Code::Ok)].observe(took);
-        if took > settings.warning_apply {
+        if took > settings.warning_apply && code != Code::ResourceExhausted {
             tracing::warn!(
                 took = format!("{took:?}"),
                 "expected-duration" = format!("{:?}", settings.warning_apply),
@@ -294,6 +294,8 @@ fn cause_of_read(call: &Call, took: Duration) -> Option<String> {
                 )
             }
         }
+    } else if call.room.was_lacking.get() {
+        "many large answers at once: this one waited for memory".into()
     } else if keys > KEYS_SLOW || bytes > BYTES_SLOW {
         format!("this query: it reads {keys} keys, and the answer has {bytes} bytes")
     } else {

@@ -20,10 +20,10 @@ use transport::Caller;
 use super::audit;
 use super::frame::{self, Messages};
 use super::metadata::Metadata;
+use super::room::Room;
 use super::session::Session;
 use super::spans::Trace;
 use super::status::Status;
-use crate::calls::shares::Share;
 use crate::calls::turns;
 use crate::member::Member;
 use crate::member::audit::Line;
@@ -50,8 +50,8 @@ pub struct Call {
     pub audit_line: RefCell<Option<Line>>,
     /// The call's span, if its trace is sampled.
     pub trace: Option<Box<Trace>>,
-    /// Memory for a large answer, see [`super::room`].
-    pub room: RefCell<Option<Box<Share>>>,
+    /// Memory for a large answer.
+    pub room: Room,
 }
 
 /// The work of a call, as far as it explains its duration.
@@ -59,8 +59,6 @@ pub struct Call {
 pub enum Work {
     #[default]
     Other,
-    /// A wait for the memory of a large answer, in vain.
-    NoRoom,
     /// An entry of the log.
     Write { index: u64 },
     /// Reading keys.
@@ -92,7 +90,7 @@ impl Call {
             user: None,
             audit_line: RefCell::new(None),
             trace: None,
-            room: RefCell::new(None),
+            room: Room::default(),
         }
     }
 
@@ -115,6 +113,7 @@ impl Call {
     pub async fn only<M: Message + Default>(&self, messages: &mut Messages) -> Result<M, Status> {
         let message = messages.only().await?;
         self.metrics().received.inc();
+        self.room.received(&message);
         audit::begin(self, Some(&message));
         if let Some(trace) = &self.trace {
             trace.request(&message);

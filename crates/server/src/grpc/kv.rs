@@ -88,9 +88,9 @@ async fn answer(call: &Call, mut applied: Box<Applied>, turn: Turn) -> Result<An
 async fn large(call: &Call, response: Response, mut deferred: Deferred) -> Result<Answer, Status> {
     // The entry is applied. After "too many requests", a client would think that it is not.
     let unknown = || Status::from(&error::TIMEOUT);
-    room::wait(call, room::STREAMED_BYTES)
-        .await
-        .map_err(|_| unknown())?;
+    call.room.request_bytes.set(0);
+    let reserved = room::STREAMED_BYTES + deferred.list_bytes();
+    room::wait(call, reserved).await.map_err(|_| unknown())?;
     let (view, share_max) = (call.member().view.load_full(), room::share_max(call));
     let keys = if deferred.has_only_single_keys() {
         1
@@ -107,9 +107,8 @@ async fn large(call: &Call, response: Response, mut deferred: Deferred) -> Resul
         }
     });
     let draft = draft.await.map_err(|_| unknown())??;
-    room::wait(call, draft.bytes())
-        .await
-        .map_err(|_| unknown())?;
+    // This only gives back, so it succeeds.
+    room::take(call, draft.bytes().min(reserved));
     large_range::answer(call, view, draft)
 }
 

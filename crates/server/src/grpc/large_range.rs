@@ -30,7 +30,7 @@ const PIECE_BYTES: usize = 256 << 10;
 /// The view of the range is kept for this long. Later pieces come from newer views, so that a
 /// client that does not read keeps no old files and memory. The answer then breaks off if a
 /// compaction has passed its revision. The answer to a write can use no newer view: it breaks off
-/// if the client reads nothing for this long.
+/// if the client reads nothing during one such period.
 const VIEW_KEPT: Duration = Duration::from_secs(60);
 
 /// Frames a draft that was made of this view.
@@ -92,7 +92,7 @@ impl LargeRange {
         LargeRange {
             rest,
             letting_go,
-            _room: call.room.take(),
+            _room: call.room.share.take(),
         }
     }
 

@@ -12,6 +12,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use client::Error;
 use client::turns::{self, Cluster as _, Lost, Observer, Place};
+use futures_util::StreamExt as _;
 use proto::error::{self, Code};
 use proto::etcdserverpb as pb;
 use proto::methods::Method;
@@ -22,6 +23,7 @@ use super::body::{Piece, Pieces};
 use super::call::Call;
 use super::frame::{self, Messages};
 use super::inner::Inner;
+use super::room;
 use super::status::Status;
 
 /// Time to live of a lease for clients that bring none, in seconds. Nobody renews it.
@@ -109,14 +111,13 @@ pub async fn resign(call: &Call, request: election::ResignRequest) -> Result<Byt
 pub async fn observe(call: Rc<Call>, mut messages: Messages) -> Result<Pieces, Status> {
     let request: election::LeaderRequest = call.only(&mut messages).await?;
     let observer = Observer::new(Inner::of(&call), &request.name);
-    Ok(Box::pin(futures_util::stream::unfold(
-        observer,
-        |mut observer| async move {
-            let report = observer.next().await.ok()?;
-            let piece = Piece::one(frame::encode(&report));
-            Some((Ok(piece), observer))
-        },
-    )))
+    let reports = futures_util::stream::unfold(observer, async |mut observer| {
+        Some((observer.next().await.ok()?, observer))
+    });
+    Ok(Box::pin(reports.map(move |report| {
+        let report = room::need(&call, frame::encode(&report))?;
+        Ok(Piece::one(room::keep_for(&call, report)))
+    })))
 }
 
 /// The client's lease, or a new one.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use proto::error;
 use proto::methods::Method;
 
-use super::call::{Call, Work};
+use super::call::Call;
 use super::status::Status;
 
 /// Time between two lines of a connection thread.
@@ -25,7 +25,8 @@ pub struct Refusals {
 
 /// Notes a call that has failed with `status`.
 pub fn note(call: &Call, status: &Status) {
-    if status.message != error::TOO_MANY_REQUESTS.text {
+    let is_unanswered_write = call.room.was_lacking.get() && status.message == error::TIMEOUT.text;
+    if status.message != error::TOO_MANY_REQUESTS.text && !is_unanswered_write {
         return;
     }
     let Refusals { logged, count } = &*call.session.refusals;
@@ -47,7 +48,7 @@ pub fn note(call: &Call, status: &Status) {
 fn reason(call: &Call) -> &'static str {
     let raft = call.member().raft.get();
     match call.method {
-        _ if matches!(call.work.get(), Work::NoRoom) => {
+        _ if call.room.was_lacking.get() => {
             "clients have not read their earlier large answers, and there is no memory for more"
         }
         Method::Authenticate | Method::UserAdd | Method::UserChangePassword => {

@@ -3,57 +3,89 @@
 //! Such an answer holds a share ([`crate::calls::shares`]) until it is sent. Without one, its call
 //! waits. So a client that asks for much at once, or reads nothing, waits for itself.
 
+use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use proto::error::{self, RpcError};
 
-use super::call::{Call, Work};
+use super::call::Call;
 use crate::calls::shares::{Share, Shares};
 
-/// Smaller answers need no share. Each connection has a bound of its own for them.
+/// Smaller answers need no share. `transport` has a bound for them.
 const FREE_BYTES: usize = 64 << 10;
 /// Memory of an answer that is read while it is sent: its first MiB, as JSON, and the next piece.
 pub const STREAMED_BYTES: usize = 2 << 20;
+/// Memory of a call that waits, besides its request.
+const CALL_BYTES: usize = 4 << 10;
 /// Longest wait for a share.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Longest pause between two attempts. In a queue, a client that reads nothing would hold up those
 /// behind it.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// Makes the call's share at least this large. `false`: there is no room now.
+/// The memory that one call has for its answer.
+#[derive(Default)]
+pub struct Room {
+    pub share: RefCell<Option<Box<Share>>>,
+    /// Of the request, if the call keeps it while it waits.
+    pub request_bytes: Cell<u32>,
+    /// Whether the call has found no room at least once. For the log.
+    pub was_lacking: Cell<bool>,
+}
+
+impl Room {
+    pub fn received(&self, request: &Bytes) {
+        self.request_bytes
+            .set(request.len().try_into().unwrap_or(u32::MAX));
+    }
+}
+
+/// Gives the call a share of this size. `false`: there is no room now, and it has none. So no two
+/// calls can wait for each other.
 pub fn take(call: &Call, bytes: usize) -> bool {
+    let before = call.room.share.take();
     if bytes <= FREE_BYTES {
         return true;
     }
-    // A larger one could never be had.
+    // A larger one could hardly be had.
     let bytes = bytes.min(share_max(call));
-    match &mut *call.room.borrow_mut() {
-        Some(share) => bytes <= share.size() || share.grow(bytes - share.size()),
-        room => {
-            *room = share_of(&call.member().answers, call, bytes).map(Box::new);
-            room.is_some()
-        }
-    }
+    let share = before.filter(|share| share.size() >= bytes);
+    let share = share.or_else(|| share_of(&call.member().answers, call, bytes).map(Box::new));
+    let Some(mut share) = share else {
+        call.room.was_lacking.set(true);
+        return false;
+    };
+    share.shrink_to(bytes);
+    call.room.share.replace(Some(share));
+    true
+}
+
+/// Like [`take`], for an answer that is rarely large, so that its call does not wait.
+pub fn need(call: &Call, answer: Bytes) -> Result<Bytes, &'static RpcError> {
+    take(call, answer.len())
+        .then_some(answer)
+        .ok_or(&error::REQUEST_TOO_MANY_REQUESTS)
 }
 
 /// Bytes of the largest share.
 pub fn share_max(call: &Call) -> usize {
-    call.member().answers.size() / 4
+    call.member().answers.size() / 6
 }
 
 /// Waits until [`take`] succeeds.
 ///
 /// # Errors
-/// That takes too long, or too many calls of this client wait already.
+/// That takes too long, too many calls of this client wait already, or memory gets tight: a call that
+/// waits keeps an old view, whose size nobody knows.
 pub async fn wait(call: &Call, bytes: usize) -> Result<(), &'static RpcError> {
-    let mut place = None;
+    let (member, mut place) = (call.member(), None);
+    let own_bytes = CALL_BYTES + call.room.request_bytes.get() as usize;
     let (mut pause, mut waited) = (Duration::from_millis(1), Duration::ZERO);
     while !take(call, bytes) {
-        place = place.or_else(|| share_of(&call.member().waiting_answers, call, 1));
-        if place.is_none() || waited >= PATIENCE {
-            call.work.set(Work::NoRoom);
+        place = place.or_else(|| share_of(&member.waiting_answers, call, own_bytes));
+        if place.is_none() || waited >= PATIENCE || member.settings().memory.is_tight() {
             return Err(&error::REQUEST_TOO_MANY_REQUESTS);
         }
         tokio::time::sleep(pause).await;
@@ -72,7 +104,7 @@ fn share_of(shares: &Arc<Shares>, call: &Call, size: usize) -> Option<Share> {
 
 /// Keeps the call's share until these bytes of its answer are sent.
 pub fn keep_for(call: &Call, data: Bytes) -> Bytes {
-    match call.room.take() {
+    match call.room.share.take() {
         Some(share) => Bytes::from_owner(Counted {
             data,
             _share: share,
@@ -102,6 +134,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_call_waits_until_an_earlier_answer_is_sent_but_not_for_ever() {
         let call = call(Method::Range, &[]);
+        assert!(take(&call, usize::MAX));
+        let _other = keep_for(&call, "answer".into());
         assert!(take(&call, usize::MAX));
         let unsent = keep_for(&call, "answer".into()).slice(3..);
         assert!(take(&call, FREE_BYTES));

@@ -17,7 +17,7 @@ use super::status::Status;
 use super::{
     auth, cluster, health, keepalive, kv, lease, lock, maintenance, range_stream, reflection, watch,
 };
-use super::{range, read_only_txn};
+use super::{range, read_only_txn, room};
 
 /// The answer of a method. It is on the heap, so that a call is as large as its own method needs, and
 /// does not grow with the largest.
@@ -108,8 +108,15 @@ where
     F: AsyncFnOnce(&'a Call, Q) -> Result<Bytes, Status> + 'a,
 {
     Box::pin(async move {
-        let answer = handler(call, frame::decode(message)?).await;
-        answer.map(Answer::Whole)
+        let mut answer = handler(call, frame::decode(message)?).await?;
+        // They change nothing, so they can still be refused.
+        if matches!(
+            call.method,
+            Method::Leader | Method::LeaseTimeToLive | Method::LeaseLeases
+        ) {
+            answer = room::need(call, answer)?;
+        }
+        Ok(Answer::Whole(answer))
     })
 }
 

@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub struct Memory {
     limit: u64,
     is_short: AtomicBool,
+    is_tight: AtomicBool,
 }
 
 impl Memory {
@@ -23,6 +24,7 @@ impl Memory {
         Memory {
             limit: configured.unwrap_or_else(|| of_system(read)),
             is_short: AtomicBool::new(false),
+            is_tight: AtomicBool::new(false),
         }
     }
 
@@ -41,6 +43,11 @@ impl Memory {
         self.is_short.load(Ordering::Relaxed)
     }
 
+    /// Whether calls that wait for memory must give up, so that it does not get short.
+    pub fn is_tight(&self) -> bool {
+        self.is_tight.load(Ordering::Relaxed)
+    }
+
     /// Measures the use. Call this several times a second.
     pub fn look(&self) {
         if let Some(used) = std::fs::read_to_string("/proc/self/statm")
@@ -52,6 +59,8 @@ impl Memory {
     }
 
     fn note(&self, used: u64) {
+        self.is_tight
+            .store(used > self.limit / 4 * 3, Ordering::Relaxed);
         let was_short = self.is_short();
         // The difference keeps it from changing with each request.
         let parts = if was_short { 13 } else { 14 };
@@ -83,6 +92,7 @@ impl Default for Memory {
         Memory {
             limit: u64::MAX,
             is_short: AtomicBool::new(false),
+            is_tight: AtomicBool::new(false),
         }
     }
 }
@@ -172,7 +182,8 @@ mod tests {
             memory.note(used);
             memory.is_short()
         };
-        assert!(!short_at(1_400));
+        assert!(!short_at(1_200) && !memory.is_tight());
+        assert!(!short_at(1_400) && memory.is_tight());
         assert!(short_at(1_401));
         assert!(short_at(1_301));
         assert!(!short_at(1_300));

@@ -47,9 +47,6 @@ use crate::metrics::{Metrics, RequestType};
 use transport::counters::Counter;
 use transport::tls::TlsIdentities;
 
-/// Calls that may wait for the memory of a large answer. A single client gets a third.
-const WAITING_ANSWERS_MAX: usize = 6_000;
-
 /// Limits for clients.
 #[derive(Clone, Debug)]
 pub struct Limits {
@@ -220,7 +217,7 @@ pub struct Member {
     pub credentials: Credentials,
     /// Memory for bodies of HTTP requests that have not ended yet, in bytes.
     pub bodies: Arc<Shares>,
-    /// Memory for large answers that are not sent yet, and places for the calls that wait for it.
+    /// Memory for large answers that are not sent yet, and for the calls that wait for it.
     pub answers: Arc<Shares>,
     pub waiting_answers: Arc<Shares>,
     /// Queues for messages to the other members.
@@ -257,7 +254,7 @@ impl Member {
             started: SystemTime::now(),
             ids: parts.ids,
             answers: Shares::new(parts.settings.memory.share(4, u32::MAX.into()) as usize),
-            waiting_answers: Shares::new(WAITING_ANSWERS_MAX),
+            waiting_answers: Shares::new(parts.settings.memory.share(8, 64 << 20) as usize),
             bodies: Shares::new(parts.limits.bodies_bytes_max(&parts.settings.memory)),
             limits: parts.limits,
             v2_watchers: Mutex::new(v2_watch::Hub::new(parts.view.v2().clone())),

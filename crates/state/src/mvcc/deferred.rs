@@ -9,7 +9,7 @@ use std::fmt;
 use bytes::Bytes;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::response_op::Response as Op;
-use storage::segments::SegmentsView;
+use storage::segments::{Revision, SegmentsView};
 
 use super::history::History;
 use super::old_versions::Queue;
@@ -66,6 +66,8 @@ impl fmt::Debug for Moment {
 pub struct DeferredRange {
     /// Number of ranges, puts and deletions before it in the response.
     place: usize,
+    /// Keys in the range at that moment.
+    keys: usize,
     moment: Moment,
     request: pb::RangeRequest,
 }
@@ -95,6 +97,13 @@ impl Deferred {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.ranges.len() == 0
+    }
+
+    /// About the most memory that the lists of these ranges take, see [`Unread::list_bytes`].
+    #[must_use]
+    pub fn list_bytes(&self) -> usize {
+        let keys = self.ranges.as_slice().iter().map(|range| range.keys);
+        keys.sum::<usize>() * size_of::<Revision>()
     }
 
     /// Whether no range has an end, so that all are soon read.
@@ -187,6 +196,7 @@ impl Reads {
         }
         self.deferred.push(DeferredRange {
             place,
+            keys,
             moment: Moment::of(reader),
             request: request.clone(),
         });
