@@ -606,3 +606,27 @@ fn a_cluster_at_3_6_takes_no_v2_write_while_the_program_of_a_member_is_unknown()
         assert_eq!(reply.body.contains("may run etcd 3.6"), status == 500);
     }
 }
+
+/// The entries that expire keys would stop a member of etcd 3.6, like any other write.
+#[test]
+fn no_v2_key_expires_while_a_member_may_be_etcd_3_6() {
+    let quorate = need!("v2 beside etcd 3.6", programs::quorate());
+    let server = Launch::new(&quorate)
+        .flags(["--version-for-peers", "3.6"])
+        .start();
+    server.settle_v2();
+    let ask = |method, path: &str| http(server.socket(), method, path, "").expect("an answer");
+    let set = ask("PUT", "/v2/keys/a?value=1&ttl=4");
+    let index = set.header("x-etcd-index").expect("an index");
+    let next = index.parse::<u64>().expect("a number") + 1;
+    admin::member_add(server.socket(), "http://127.0.0.1:1", true).expect("a learner");
+    // Nothing must happen, so there is nothing to wait for.
+    std::thread::sleep(Duration::from_secs(6));
+    assert_eq!(ask("GET", "/v2/keys/a").status, 200);
+    assert!(server.log().contains("do not expire"), "{}", server.log());
+    let members = admin::member_list(server.socket()).expect("the members");
+    let learner = members.iter().find(|member| member.is_learner);
+    admin::member_remove(server.socket(), learner.expect("the learner").id).expect("removed");
+    let expiry = ask("GET", &format!("/v2/keys/a?wait=true&waitIndex={next}"));
+    assert!(expiry.body.contains("\"expire\""), "{}", expiry.body);
+}

@@ -106,6 +106,8 @@ pub enum Input {
     Resized { file_bytes: u64 },
     /// Use of the remaining times of leases in the log, from now on.
     LeaseCheckpoints(LeaseCheckpoints),
+    /// Whether all members can apply entries of the v2 API, from now on. At first they can.
+    V2Entries { are_allowed: bool },
     /// The checkpoint under way waits until the disk has room.
     CheckpointWaits,
     /// A checkpoint is durable. The log before it may be cut.

@@ -284,6 +284,7 @@ impl Replica {
             Input::Applied(done) => self.batch_applied(now, done, effects),
             Input::Resized { file_bytes } => self.duties.files_resized(file_bytes),
             Input::LeaseCheckpoints(wanted) => self.duties.set_lease_checkpoints(wanted),
+            Input::V2Entries { are_allowed } => self.duties.allow_v2_entries(are_allowed),
             Input::CheckpointWaits => self.checkpoint.waits_for_room = true,
             Input::Checkpointed(marker) => self.checkpointed(marker, effects),
             Input::SnapshotSent { to, is_sent } => self.snapshot_sent(to.0, is_sent),

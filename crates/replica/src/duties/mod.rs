@@ -153,6 +153,11 @@ impl Duties {
         self.v2_clock.is_needed = some_do;
     }
 
+    /// Sets whether the log may get entries of the v2 API. Without them, no v2 key expires.
+    pub fn allow_v2_entries(&mut self, are_allowed: bool) {
+        self.v2_clock.is_stopped = !are_allowed;
+    }
+
     /// Notes the size of the history in bytes.
     pub fn files_resized(&mut self, file_bytes: u64) {
         self.quota_alarm.resized(file_bytes);

@@ -17,13 +17,15 @@ const INTERVAL_US: u64 = 500_000;
 pub(super) struct V2Clock {
     /// Whether any key has a TTL.
     pub is_needed: bool,
+    /// Whether a member may be one that such an entry stops (decision 0011).
+    pub is_stopped: bool,
     due_us: u64,
 }
 
 impl V2Clock {
     /// The entry with the current time, if one is due. For the leader only.
     pub fn tick(&mut self, now: Now) -> Option<InternalRaftRequest> {
-        if !self.is_needed || now.monotonic_us < self.due_us {
+        if !self.is_needed || self.is_stopped || now.monotonic_us < self.due_us {
             return None;
         }
         self.due_us = now.monotonic_us + INTERVAL_US;
@@ -42,8 +44,8 @@ mod tests {
     #[test]
     fn the_time_is_written_twice_a_second_and_only_while_a_key_can_expire() {
         let mut clock = V2Clock::default();
-        let mut times = |is_needed| {
-            clock.is_needed = is_needed;
+        let mut times = |is_needed, is_stopped| {
+            (clock.is_needed, clock.is_stopped) = (is_needed, is_stopped);
             let ticks = (0..12).map(|tick| Now {
                 monotonic_us: tick * 100_000,
                 unix_ns: tick as i64,
@@ -52,7 +54,8 @@ mod tests {
             let times = due.map(|request| request.v2.expect("a v2 request").time());
             times.collect::<Vec<_>>()
         };
-        assert_eq!(times(false), [0; 0]);
-        assert_eq!(times(true), [0, 5, 10]);
+        assert_eq!(times(false, false), [0; 0]);
+        assert_eq!(times(true, true), [0; 0]);
+        assert_eq!(times(true, false), [0, 5, 10]);
     }
 }

@@ -136,6 +136,7 @@ impl ReplicaHandle {
         let mut next_tick = Instant::now() + tick;
         let mut inputs = Vec::new();
         let mut lease_checkpoints = LeaseCheckpoints::Keep;
+        let mut allows_v2 = true;
         // In its first step, the only member of a cluster elects itself without waiting.
         let mut wake = self.turn(&mut inputs);
         while !alarm.is_stopping() {
@@ -149,6 +150,7 @@ impl ReplicaHandle {
                 if wanted != std::mem::replace(&mut lease_checkpoints, wanted) {
                     inputs.push(Input::LeaseCheckpoints(wanted));
                 }
+                inputs.extend(self.look_at_v2(&mut allows_v2));
                 inputs.push(Input::Tick);
                 self.look_at_data(alarm);
                 self.look_at_memory();
@@ -189,6 +191,24 @@ impl ReplicaHandle {
             // It may have nothing else to do.
             apply.send(ApplyInput::Wake);
         }
+    }
+
+    /// The input for the replica if v2 keys may no longer be written, or may again. The entries that
+    /// expire them are writes, too.
+    fn look_at_v2(&self, were_allowed: &mut bool) -> Option<Input> {
+        let member = self.lock().as_ref()?.member.clone();
+        let refusal = member.may_write_v2().err();
+        let are_allowed = refusal.is_none();
+        if are_allowed == std::mem::replace(were_allowed, are_allowed) {
+            return None;
+        }
+        if let Some(refusal) = refusal
+            && member.view.load().v2().expiring() > 0
+        {
+            let reason = String::from_utf8_lossy(&refusal.cause);
+            tracing::warn!(%reason, "keys of the v2 API do not expire for the time being");
+        }
+        Some(Input::V2Entries { are_allowed })
     }
 
     /// Whether the log may have the remaining times of leases: if the feature gate wants them, or by
