@@ -211,6 +211,31 @@ fn essence(reply: &HttpReply) -> (u16, String, Vec<String>) {
     )
 }
 
+/// Members advertise `localhost:2379` by default. On another machine, that is the proxy itself.
+#[test]
+fn a_proxy_that_finds_itself_as_a_member_says_so() {
+    let ours = need!(SUITE, programs::quorate());
+    let mut both = Several::new(&ours, 2);
+    let [member, proxy] = [0, 1].map(|one| both.members[one].socket());
+    let cluster = format!("--initial-cluster=m0={}", both.members[0].peer_url());
+    both.start(
+        0,
+        &[&cluster, &format!("--advertise-client-urls=http://{proxy}")],
+    );
+    both.wait_ready(0);
+    both.start(1, &[&cluster, "--proxy=on"]);
+    let reply = until("the proxy knows an endpoint", || {
+        let reply = http_get(proxy, "/v2/keys/").ok();
+        reply.filter(|reply| reply.status != 503)
+    });
+    assert_eq!(reply.status, 508, "{}", reply.body);
+    assert!(reply.body.contains("--advertise-client-urls"));
+    assert_eq!(
+        http_get(member, "/v2/keys/").expect("an answer").status,
+        200
+    );
+}
+
 #[test]
 fn the_v2_proxy_answers_as_etcds_own() {
     let ours = need!(SUITE, programs::quorate());

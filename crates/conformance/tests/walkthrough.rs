@@ -126,6 +126,7 @@ fn two_machines_install_the_package_and_see_what_the_walkthrough_shows() {
     first.insist("systemctl restart etcd");
     assert_eq!(first.insist("etcdctl get k"), "k\nv\n");
 
+    a_proxy_reaches_the_members(first);
     a_mistake_in_the_file_is_named(first);
 
     // An upgrade restarts the service. A removal leaves the data.
@@ -135,6 +136,25 @@ fn two_machines_install_the_package_and_see_what_the_walkthrough_shows() {
     second.insist(
         "dpkg --remove quorate && test ! -e /usr/bin/etcd -a -d /var/lib/etcd/default.etcd/member",
     );
+}
+
+/// The members advertise `0.0.0.0`, which is of no use to a proxy on another machine.
+fn a_proxy_reaches_the_members(machine: &Machine) {
+    let [first, second] = ADDRESSES;
+    machine.insist(&format!(
+        "systemd-run --unit proxy -p Type=notify etcd --proxy on --data-dir /var/lib/proxy \
+         --listen-client-urls http://127.0.0.1:4001 --initial-cluster etcd1=http://{first}:2380"
+    ));
+    let ask = |path: &str| machine.insist(&format!("curl -fsS --retry 5 127.0.0.1:4001/v2/{path}"));
+    assert!(ask("keys/services").contains("\"dir\":true"));
+    let endpoints = ask("config/local/proxy");
+    for address in [first, second] {
+        assert!(
+            endpoints.contains(&format!("http://{address}:2379")),
+            "{endpoints}"
+        );
+    }
+    machine.insist("systemctl stop proxy");
 }
 
 /// What systemd makes of the remarks in the walkthrough's file.

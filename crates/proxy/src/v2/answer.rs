@@ -74,6 +74,7 @@ fn reason(status: u16) -> &'static str {
         501 => "Not Implemented",
         502 => "Bad Gateway",
         503 => "Service Unavailable",
+        508 => "Loop Detected",
         _ => "Internal Server Error",
     }
 }

@@ -41,6 +41,10 @@ const HOP: [&str; 9] = [
     "Upgrade",
 ];
 const FORWARDED_FOR: &str = "X-Forwarded-For";
+/// A request that has passed this many proxies goes in a circle.
+const HOPS_MAX: usize = 16;
+const CIRCLE: &str = "the request goes in a circle: a member advertises a client URL that leads to \
+                      a proxy; correct its --advertise-client-urls";
 
 /// Passes requests on. All connections share it.
 pub struct Forwarder {
@@ -112,6 +116,10 @@ impl Forwarder {
                 Own::text(format!("{}\n", serde_json::json!({ "endpoints": urls })))
             }
             ("/v2/config/local/proxy", _) => Own::only_get(),
+            _ if request.headers.words(FORWARDED_FOR).count() >= HOPS_MAX => {
+                tracing::warn!("{CIRCLE}");
+                Own::error(508, CIRCLE)
+            }
             _ => {
                 let request = outgoing(request, &body, remote);
                 drop(body);
