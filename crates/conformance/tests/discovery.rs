@@ -4,6 +4,8 @@
 
 mod several;
 
+use std::process::Command;
+
 use conformance::dns::Dns;
 use conformance::programs::{self, Program};
 use conformance::server::{Launch, http, http_get};
@@ -241,4 +243,43 @@ fn a_token_in_another_cluster_brings_members_together() {
         assert_eq!(several.wait_end(2), 1);
         assert!(why(&several, 2).contains("discovery: cluster is full"));
     }
+}
+
+#[test]
+fn both_etcdctls_and_a_proxy_find_the_cluster_by_srv_records() {
+    let ours = need!(SUITE, programs::quorate());
+    let theirs = need!(SUITE, programs::peer("etcd-3.4", "etcdctl"));
+    let mut several = Several::new(&ours, 1);
+    several.found(&[]);
+    let mut all = records("etcd-server", "a.test", &several);
+    let port = several.members[0].client;
+    all.push(format!(
+        "--srv-host=_etcd-client._tcp.a.test,m0.a.test,{port}"
+    ));
+    let dns = allowed!(SUITE, Dns::start(&all));
+    let run = |program: &Program, line: &str| {
+        let (variables, args): (Vec<_>, Vec<_>) = line
+            .split(' ')
+            .partition(|word| word.starts_with("ETCDCTL_"));
+        let mut command = Command::new("env");
+        command.args(variables).arg(dns.asked_by(program).path);
+        command.args((program.path == ours.path).then_some("etcdctl"));
+        let done = command.args(args).output().expect("it runs");
+        assert!(done.status.success(), "{line}: {done:?}");
+        String::from_utf8(done.stdout).expect("text")
+    };
+    for line in [
+        "ETCDCTL_API=3 -d a.test member list",
+        "ETCDCTL_API=2 -D a.test --insecure-discovery member list",
+        "ETCDCTL_API=2 ETCDCTL_DISCOVERY_SRV=a.test ETCDCTL_INSECURE_DISCOVERY=1 cluster-health",
+    ] {
+        assert_eq!(run(&ours, line), run(&theirs, line), "{line}");
+    }
+
+    let mut proxy = Several::new(&dns.asked_by(&ours), 1);
+    proxy.start(0, &["--proxy=on", "--discovery-srv=a.test"]);
+    proxy.wait_log(0, "endpoints found");
+    let members =
+        |of: &Several| http_get(of.members[0].socket(), "/v2/members").expect("an answer");
+    assert_eq!(members(&proxy).body, members(&several).body);
 }

@@ -180,7 +180,11 @@ impl Session {
     /// Checks the flags of every command.
     pub(super) fn new(given: &ArgMatches) -> Result<Self, Failure> {
         let printer = Printer::new(given.text("write-out"), given.is_on("hex"))?;
-        let mut endpoints = discovered(given)?;
+        let (domain, name) = (
+            given.text("discovery-srv"),
+            given.text("discovery-srv-name"),
+        );
+        let mut endpoints = discovered(domain, name, given.is_on("insecure-discovery"))?;
         if endpoints.is_empty() {
             let given = given.text("endpoints").split(',').map(Endpoint::parse);
             endpoints = given.collect::<Result<Vec<_>, _>>()?;
@@ -321,12 +325,14 @@ impl From<Error> for Failure {
 
 /// Endpoints by the SRV records of a domain, if one is given. Source: upstream
 /// `etcdctl/ctlv3/command/global.go`, `endpointsFromFlagValue`.
-fn discovered(given: &ArgMatches) -> Result<Vec<Endpoint>, Failure> {
-    let domain = given.text("discovery-srv");
+pub(super) fn discovered(
+    domain: &str,
+    name: &str,
+    is_insecure: bool,
+) -> Result<Vec<Endpoint>, String> {
     if domain.is_empty() {
         return Ok(Vec::new());
     }
-    let name = given.text("discovery-srv-name");
     let found = std::thread::scope(|scope| {
         // A thread of its own, because this one may run an event loop already. Nothing else is to
         // be done before the endpoints are known.
@@ -343,7 +349,7 @@ fn discovered(given: &ArgMatches) -> Result<Vec<Endpoint>, Failure> {
     })?;
     let mut endpoints = Vec::new();
     for found in found {
-        if !given.is_on("insecure-discovery") && !found.url.is_tls() {
+        if !is_insecure && !found.url.is_tls() {
             let url = go::quote(found.url.to_string().as_bytes());
             eprintln!("ignoring discovered insecure endpoint {url}");
             continue;

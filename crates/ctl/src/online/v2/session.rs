@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::members::Members;
 use crate::flags::{Given as _, duration, switch, text};
+use crate::online::session::discovered;
 use crate::{Failure, terminal};
 
 /// Exit codes. Source: upstream 3.4 `etcdctl/ctlv2/command/error.go`.
@@ -44,12 +45,21 @@ pub(super) fn flags() -> Vec<Arg> {
             "output cURL commands which can be used to reproduce the request",
         ),
         text(
+            "discovery-srv",
+            "domain name to query for SRV records describing cluster endpoints",
+        )
+        .short('D'),
+        text(
             "endpoint",
             "DEPRECATED - \"--endpoints\" should be used instead",
         ),
         text(
             "endpoints",
             "a comma-delimited list of machine addresses in the cluster (default: \"http://127.0.0.1:2379,http://127.0.0.1:4001\")",
+        ),
+        switch(
+            "insecure-discovery",
+            "accept insecure SRV records describing cluster endpoints",
         ),
         text("key-file", "identify HTTPS client using this SSL key file"),
         switch(
@@ -252,7 +262,14 @@ impl Session {
             }
         });
         let bare = |why: String| Failure::bare(why, BAD_ARGS);
-        let endpoints = endpoints.collect::<Result<Vec<_>, _>>().map_err(bare)?;
+        let is_insecure = given.is_on("insecure-discovery")
+            || std::env::var_os("ETCDCTL_INSECURE_DISCOVERY").is_some_and(|on| !on.is_empty());
+        let domain = value("discovery-srv", "ETCDCTL_DISCOVERY_SRV");
+        let name = std::env::var("ETCDCTL_DISCOVERY_SRV_NAME").unwrap_or_default();
+        let endpoints = match discovered(&domain, &name, is_insecure).map_err(bare)? {
+            found if found.is_empty() => endpoints.collect::<Result<_, _>>().map_err(bare)?,
+            found => found,
+        };
         let file = |flag: &str, variable: &str| {
             let path = value(flag, variable);
             (!path.is_empty()).then(|| PathBuf::from(path))
@@ -373,7 +390,7 @@ impl Session {
         let mut request = Request::new(Bytes::new());
         *request.uri_mut() = path.parse().map_err(|_| format!("invalid path {path}"))?;
         let answer = self.http.send(&endpoint, request).await;
-        answer.map_err(|why| format!("Get {url:?}: {}", why.text))
+        answer.map_err(|why| format!("Get \"{url}{path}\": {}", why.text))
     }
 }
 
