@@ -68,6 +68,8 @@ pub struct Connection<T> {
     pub(crate) client: Client,
     /// Streams that could send, if the connection could.
     pub(crate) ready: VecDeque<u32>,
+    /// Long answers whose turn came while the rest of the window was kept for short ones.
+    pub(crate) held_back: VecDeque<u32>,
     /// Streams that have room for more data again.
     pub(crate) roomy: Vec<u32>,
     /// Bytes of all answers that wait in their streams.
@@ -173,6 +175,7 @@ impl<T: Default> Connection<T> {
             encoder: Encoder::default(),
             client: Client::default(),
             ready: VecDeque::new(),
+            held_back: VecDeque::new(),
             roomy: Vec::new(),
             unsent: 0,
             unsent_complete: 0,
@@ -243,6 +246,11 @@ impl<T> Connection<T> {
         }
     }
 
+    /// Refuses new streams while this many are open, whatever limit the client has learned.
+    pub fn limit_streams(&mut self, streams_max: u32) {
+        self.limits.streams_max = streams_max;
+    }
+
     /// Sends a ping.
     pub fn ping(&mut self) {
         frame::put(self.output.own(), kind::PING, 0, 0, b"quorate?");
@@ -253,7 +261,7 @@ impl<T> Connection<T> {
         self.goaway(self.newest, broken.code, broken.why);
         self.phase = Phase::Over;
         self.streams.clear();
-        self.unsent = 0;
+        (self.unsent, self.unsent_complete) = (0, 0);
     }
 
     pub(crate) fn goaway(&mut self, newest: u32, code: Code, why: &str) {

@@ -53,7 +53,15 @@ impl Client {
     /// answers: a client that does not read long ones yet may wait for a short one first.
     fn open_for(&self, unsent: &Unsent, sent: u64) -> i64 {
         let is_short = sent + unsent.bytes as u64 <= PAYLOAD_MAX as u64;
-        if is_short || self.window_max < 8 * RESERVE {
+        if is_short {
+            self.window
+        } else {
+            self.open_for_long()
+        }
+    }
+
+    fn open_for_long(&self) -> i64 {
+        if self.window_max < 8 * RESERVE {
             self.window
         } else {
             self.window - RESERVE
@@ -77,7 +85,7 @@ pub(crate) struct Unsent {
     data: VecDeque<Bytes>,
     pub bytes: usize,
     end: Option<End>,
-    /// Whether the stream stands in `Connection::ready`.
+    /// Whether the stream stands in `Connection::ready` or `Connection::held_back`.
     is_ready: bool,
 }
 
@@ -193,9 +201,10 @@ impl<T> Connection<T> {
         {
             unsent.is_ready = true;
             queue(&mut self.ready, id, unsent);
-            if self.ready.len() > 2 * self.streams.len() + READY_SPARE {
+            if self.ready.len() + self.held_back.len() > 2 * self.streams.len() + READY_SPARE {
                 // Streams that are over, before one that waits for the connection's window.
                 self.ready.retain(|id| self.streams.contains_key(id));
+                self.held_back.retain(|id| self.streams.contains_key(id));
             }
             self.resume();
         }
@@ -203,12 +212,12 @@ impl<T> Connection<T> {
 
     /// Moves waiting data to the output, one frame of each stream in turn. The caller calls this
     /// after it has sent part of the output.
+    ///
+    /// It does not go through the streams that wait for the connection's window: there may be very
+    /// many, and this runs for each answer.
     pub fn resume(&mut self) {
-        // Streams in a row that wait for the connection's window.
-        let mut waiting = 0;
         while self.output.len() < OUTPUT_MAX
-            && waiting < self.ready.len()
-            && let Some(id) = self.ready.pop_front()
+            && let Some(id) = self.next_ready()
         {
             let Some(stream) = self.streams.get_mut(&id) else {
                 continue;
@@ -219,11 +228,13 @@ impl<T> Connection<T> {
                 .expect("streams that are ready have data");
             let open = self.client.open_for(unsent, stream.sent);
             if !unsent.data.is_empty() && open <= 0 {
-                self.ready.push_back(id);
-                waiting += 1;
+                if self.client.window <= 0 {
+                    // All streams behind it have data, too: see `queue`.
+                    return self.ready.push_front(id);
+                }
+                self.held_back.push_back(id);
                 continue;
             }
-            waiting = 0;
             let (before, complete) = (unsent.bytes, unsent.complete_bytes());
             let is_over = step(
                 &mut self.output,
@@ -252,6 +263,12 @@ impl<T> Connection<T> {
                 stream.unsent = None;
             }
         }
+    }
+
+    fn next_ready(&mut self) -> Option<u32> {
+        let has_window = self.client.open_for_long() > 0;
+        let long = has_window.then(|| self.held_back.pop_front());
+        long.flatten().or_else(|| self.ready.pop_front())
     }
 
     /// Opens the window of the connection. Returns whether it may become that large.

@@ -102,6 +102,31 @@ fn answers_that_wait_for_a_window_leave_nothing_behind_when_they_are_given_up() 
     );
 }
 
+/// Each new answer went through all that waited. That took minutes, and held up the whole thread.
+#[test]
+fn an_answer_costs_no_more_while_very_many_wait_for_the_window() {
+    const STREAMS: u32 = 200_000;
+    // Without a window, and with one whose rest is kept for short answers.
+    for window in [1_u32, 8 << 20] {
+        let mut client = Client::new();
+        client.server.limit_streams(STREAMS);
+        let opened = client.send(kind::WINDOW_UPDATE, 0, 0, &window.to_be_bytes());
+        opened.expect("allowed");
+        let long = Bytes::from(vec![0; 20_000]);
+        for stream in (1..2 * STREAMS).step_by(2) {
+            client.get(stream);
+            client.server.start(stream, Start::Grpc, false);
+            client.server.end(stream, long.clone(), End::Success);
+            client.answers();
+        }
+        let waiting = client.server.unsent();
+        let opened = client.send(kind::WINDOW_UPDATE, 0, 0, &50_000_u32.to_be_bytes());
+        opened.expect("allowed");
+        client.answers();
+        assert_eq!(client.server.unsent(), waiting - 50_000);
+    }
+}
+
 #[test]
 fn a_client_may_end_any_number_of_streams_that_have_lasted() {
     let mut client = Client::new();
