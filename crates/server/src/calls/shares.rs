@@ -79,6 +79,11 @@ impl Share {
         self.size
     }
 
+    /// The address that counts for it, and a number for its user.
+    pub fn client(&self) -> (Option<IpAddr>, u64) {
+        self.client
+    }
+
     /// Takes more. Returns `false`, and takes nothing, if the client has its share already.
     pub fn grow(&mut self, more: usize) -> bool {
         let mut state = self.shares.state();

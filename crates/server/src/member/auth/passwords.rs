@@ -3,18 +3,20 @@
 //! A password that was right is remembered, so a client that sends its credentials with each
 //! request, or logs in often, pays once. Two hashes are computed at a time, on threads of their own;
 //! some others wait, and any more are refused. The places are shared between addresses and between
-//! users, so a client that guesses passwords keeps nobody else out.
+//! users, and both take turns. So a client that guesses passwords keeps nobody else out.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
-use std::sync::{Arc, Mutex};
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, Weak};
 
 use proto::error::{self, RpcError};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
 use transport::listen::Remote;
 
-use crate::calls::shares::Shares;
+use crate::calls::shares::{Share, Shares};
 
 /// Hashes computed at the same time.
 const AT_ONCE: usize = 2;
@@ -38,6 +40,9 @@ pub struct Client<'a> {
     pub user: &'a str,
 }
 
+/// An address, and one of its users or all of them. See [`Share::client`].
+type Lane = (Option<IpAddr>, Option<u64>);
+
 /// Shared by all connection threads.
 pub struct Passwords {
     /// Cost of new hashes.
@@ -45,6 +50,9 @@ pub struct Passwords {
     permits: Arc<Semaphore>,
     /// One place for each hash that is computed or waits for its turn.
     places: Arc<Shares>,
+    /// Queues before `permits`, for each address and each of its users that has a place. They let
+    /// [`AT_ONCE`] hashes pass, so no client has more before those of another one.
+    lanes: Mutex<BTreeMap<Lane, Weak<Semaphore>>>,
     /// Makes the digests below worthless outside of this process.
     key: [u8; 32],
     /// Digests of hashes and the passwords that fit. Held only to look up or add.
@@ -58,6 +66,7 @@ impl Passwords {
             cost,
             permits: Arc::new(Semaphore::new(AT_ONCE)),
             places: Shares::new(PLACES),
+            lanes: Mutex::default(),
             key: random_key(),
             right: Mutex::default(),
         }
@@ -126,15 +135,40 @@ impl Passwords {
     ) -> Result<T, &'static RpcError> {
         let place = self.places.take(client.remote, client.user, 1);
         let place = place.ok_or(&error::TOO_MANY_REQUESTS)?;
-        let permit = self.permits.clone().acquire_owned().await;
-        let permit = permit.expect("nobody closes the semaphore");
-        let done = tokio::task::spawn_blocking(move || {
-            // Held until the end, even if the client goes away before.
-            let _held = (place, permit);
-            work()
+        let queues = self.queues(&place);
+        // A task of its own, because a paused call must not stand in a queue. It ends with the call.
+        let mut task = JoinSet::new();
+        task.spawn(async move {
+            let mut permits = Vec::new();
+            for queue in queues {
+                permits.push(queue.acquire_owned().await.expect("no queue is closed"));
+            }
+            let done = tokio::task::spawn_blocking(move || {
+                // Held until the end, even if the client goes away before.
+                let _held = (place, permits);
+                work()
+            });
+            done.await
         });
-        let done = done.await;
-        Ok(done.expect("bcrypt does not panic"))
+        let done = task.join_next().await.expect("one task");
+        // Tasks are cancelled when their thread ends.
+        done.flatten().map_err(|_| &error::STOPPED)
+    }
+
+    /// The queues that a hash passes: of its user, of its address, and of all.
+    fn queues(&self, place: &Share) -> [Arc<Semaphore>; 3] {
+        let lanes = self.lanes.lock();
+        let mut lanes = lanes.expect("no thread panics while it holds the lanes");
+        lanes.retain(|_, lane| lane.strong_count() > 0);
+        let (address, user) = place.client();
+        let [of_user, of_address] = [Some(user), None].map(|user| {
+            let known = lanes.entry((address, user)).or_default();
+            let lane = known.upgrade();
+            let lane = lane.unwrap_or_else(|| Arc::new(Semaphore::new(AT_ONCE)));
+            *known = Arc::downgrade(&lane);
+            lane
+        });
+        [of_user, of_address, self.permits.clone()]
     }
 
     fn digest(&self, hash: &str, password: &str) -> [u8; 32] {
@@ -161,6 +195,8 @@ fn random_key() -> [u8; 32] {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
     use super::*;
     use crate::calls::shares::tests::remote;
 
@@ -230,6 +266,25 @@ mod tests {
         let checks = futures_util::future::join_all(checks);
         let (answers, ()) = tokio::join!(checks, async { drop(permits) });
         assert_eq!(answers, [Ok(true), Ok(true)]);
+    }
+
+    #[tokio::test]
+    async fn another_address_or_user_overtakes_the_guesses_that_wait() {
+        for (address, name) in [("10.0.0.2", "ann"), ("10.0.0.1", "bob")] {
+            let passwords = Passwords::new(4);
+            let (bad, good) = (remote("10.0.0.1"), remote(address));
+            // One hash at a time, so that they begin in the order of the queue.
+            passwords.permits.forget_permits(AT_ONCE - 1);
+            let begun = Arc::new(AtomicUsize::new(0));
+            let hash = |client| {
+                let begun = begun.clone();
+                passwords.slow(client, move || begun.fetch_add(1, Ordering::Relaxed))
+            };
+            let mut all: Vec<_> = (0..20).map(|_| hash(user(&bad, "ann"))).collect();
+            all.push(hash(user(&good, name)));
+            let before = futures_util::future::join_all(all).await[20].expect("a place");
+            assert!(before <= 2 * AT_ONCE, "{before} guesses came first");
+        }
     }
 
     #[tokio::test]
