@@ -308,6 +308,11 @@ fn commands_of_the_v3_api_give_the_recorded_answers_of_etcd() {
     let quorate = need!(suite, programs::quorate());
     let ours = transcript(&quorate, |address| Ctl::ours(&quorate, address));
     let recorded = std::fs::read_to_string(recording()).expect("a recording");
+    // An intended difference: etcd's text shows that the user exists.
+    let recorded = recorded.replace(
+        "rpc error: code = Unknown desc = auth: authentication failed, password was given for no password user",
+        "etcdserver: authentication failed, invalid user ID or password",
+    );
     let recorded: Vec<&str> = recorded.split("\n\n").map(str::trim).collect();
     assert_eq!(
         ours.len(),

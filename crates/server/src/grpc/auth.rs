@@ -142,7 +142,8 @@ async fn check_password(call: &Call, request: &pb::AuthenticateRequest) -> Resul
         error = why.text,
         "invalid authentication was requested"
     );
-    Err(Status::from(why))
+    // The other text would show that the user exists.
+    Err(Status::from(&error::AUTH_FAILED))
 }
 
 fn client<'a>(call: &'a Call, user: &'a str) -> Client<'a> {
