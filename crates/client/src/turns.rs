@@ -115,10 +115,7 @@ impl Place {
             key: key.clone(),
             ..Default::default()
         };
-        let first = Request::RequestRange(RangeRequest {
-            keys_only: true,
-            ..oldest(&prefix)
-        });
+        let first = Request::RequestRange(oldest(&prefix));
         let put = PutRequest {
             key: key.clone(),
             value,
@@ -159,7 +156,6 @@ impl Place {
         let newest_older = RangeRequest {
             sort_order: SortOrder::Descend as i32,
             max_create_revision: self.created - 1,
-            keys_only: true,
             ..oldest(&self.prefix)
         };
         loop {

@@ -230,6 +230,103 @@ fn small_ones_that_many_connections_do_not_read_need_little_memory() {
     assert!(grown < 64 << 10, "{grown} KiB more");
 }
 
+/// A connection that makes this call many times, and reads nothing.
+fn mute(server: &Server, path: &str, request: &impl Message, count: u32) -> TcpStream {
+    let mut head = b"\x83\x86\x01\x01a\x04".to_vec();
+    head.extend([&[path.len() as u8], path.as_bytes()].concat());
+    head.extend(b"\x0f\x10\x10application/grpc");
+    let mut message = vec![0, 0, 0, 0, request.encoded_len() as u8];
+    message.extend(request.encode_to_vec());
+    let mut frames = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0".to_vec();
+    for stream in (1..2 * count).step_by(2) {
+        for (kind, flags, payload) in [(1, 4, &head), (0, 1, &message)] {
+            frames.extend([0, 0, payload.len() as u8, kind, flags]);
+            frames.extend(stream.to_be_bytes());
+            frames.extend(payload);
+        }
+    }
+    let mut client = TcpStream::connect(server.socket()).expect("a connection");
+    client.write_all(&frames).expect("sent");
+    client
+}
+
+/// Waits until the member no longer begins and ends calls, and returns both numbers.
+fn settled_calls(server: &Server) -> (u64, u64) {
+    let count = || {
+        let page = http(server.socket(), "GET", "/metrics", "").expect("the metrics");
+        ["grpc_server_started_total", "grpc_server_handled_total"].map(|name| {
+            let lines = page.body.lines().filter(|line| line.starts_with(name));
+            let values = lines.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok());
+            values.sum::<u64>()
+        })
+    };
+    let mut before = count();
+    loop {
+        std::thread::sleep(Duration::from_millis(500));
+        let now = count();
+        if now == std::mem::replace(&mut before, now) {
+            return now.into();
+        }
+    }
+}
+
+/// Its paused calls kept their turns, or got them, and never passed them on.
+#[test]
+fn a_client_that_reads_nothing_holds_up_no_other() {
+    let program = need!(SUITE, programs::quorate());
+    let server = with_little_memory(&program, |server| {
+        fill(server, 12_000, 1);
+        run(server, [put("big".into(), "v".repeat(60_000))]);
+    });
+    let big = Request::RequestRange(pb::RangeRequest {
+        key: "big".into(),
+        ..Default::default()
+    });
+    let write = txn([big, put("a".into(), "b".into())]);
+    let long = all(|range| {
+        range.sort_target = SortTarget::Mod as i32;
+        range.sort_order = SortOrder::Descend as i32;
+        range.limit = 100;
+    });
+    let huge = all(|_| ());
+    let before = server.peak_kib();
+    // Connections go to the threads in turn.
+    let threads = std::thread::available_parallelism().map_or(1, usize::from);
+    let mut clients = Vec::new();
+    clients.extend((0..threads).map(|_| mute(&server, grpc::RANGE, &huge, 10)));
+    clients.extend((0..threads).map(|_| mute(&server, grpc::TXN, &write, 2_000)));
+    clients.extend((0..threads).map(|_| mute(&server, grpc::RANGE, &long, 500)));
+    let (begun, ended) = settled_calls(&server);
+    assert!(begun > ended, "no call is paused");
+    let count = Request::RequestRange(all(|range| range.count_only = true));
+    for name in 0..threads {
+        assert_eq!(
+            run(&server, [put("c".into(), "d".into()), count.clone()]).len(),
+            2
+        );
+        let answer: pb::RangeResponse = call(&server, grpc::RANGE, &long);
+        assert_eq!(answer.kvs.len(), 100);
+        let lock = format!(r#"{{"name":"{name:04}"}}"#);
+        let lock = http(server.socket(), "POST", "/v3/lock/lock", &lock).expect("an answer");
+        assert_eq!(lock.status, 200, "{}", lock.body);
+    }
+    let grown = server.peak_kib().saturating_sub(before);
+    assert!(grown < 128 << 10, "{grown} KiB more");
+}
+
+#[test]
+fn the_paused_calls_of_a_connection_need_little_memory() {
+    let server = with_little_memory(&need!(SUITE, programs::quorate()), |server| {
+        run(server, [put("big".into(), "v".repeat(60_000))]);
+    });
+    let before = server.peak_kib();
+    let _client = mute(&server, grpc::RANGE, &all(|_| ()), 100_000);
+    let (begun, _) = settled_calls(&server);
+    assert!(begun > 0, "the requests are malformed");
+    let grown = server.peak_kib().saturating_sub(before);
+    assert!(grown < 64 << 10, "{grown} KiB more");
+}
+
 #[test]
 fn previous_pairs_of_puts_need_little_memory() {
     let keys = || (0..100).map(|key: u32| key.to_string());

@@ -48,4 +48,8 @@ impl Handler for Service {
     ) -> Option<SmallAnswer> {
         http::v2::small::answer(&self.session, caller, request)
     }
+
+    fn is_short_of_memory(&self) -> bool {
+        self.session.member.settings().memory.is_short()
+    }
 }

@@ -5,6 +5,7 @@
 //! write, and a connection without calls keeps no buffer: see [`Memory`].
 
 use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
 use std::error::Error;
 use std::future::Future;
 use std::io::{self, IoSlice};
@@ -38,13 +39,15 @@ const SLICES_MAX: usize = 64;
 /// With more unsent bytes nothing is read. So a client that does not read can't make us collect
 /// answers to its pings.
 const UNSENT_MAX: usize = 1 << 20;
-/// With more bytes of answers that wait for the client's windows, its calls wait, too. A client that
+/// With more bytes of answers that wait for the client's windows, its calls are paused. A client that
 /// asks for much and reads nothing could otherwise fill the memory. Streams have a limit of their own.
 const ANSWERS_MAX: usize = 16 << 20;
 /// When all connections together have this many times as much in complete answers, a connection's
-/// calls wait until its own are sent. Open streams don't count: a client may leave a watch unread
+/// calls are paused until its own are sent. Open streams don't count: a client may leave a watch unread
 /// while it waits for a call.
 const FULL_CONNECTIONS_MAX: usize = 8;
+/// Streams of one connection while memory is short. Clients may repeat a call that is refused.
+const STREAMS_SHORT_MAX: u32 = 256;
 /// Reads of one connection before it is the turn of others.
 const READS_MAX: usize = 4;
 
@@ -90,6 +93,7 @@ struct Shared {
     /// Wakes the connection when something outside of its task has produced output.
     task: Cell<Option<Waker>>,
     is_running: Cell<bool>,
+    caller: Rc<Caller>,
 }
 
 /// The state that a stream keeps for its call.
@@ -191,11 +195,13 @@ pub async fn serve<S: Socket, H: Handler>(
         connection: RefCell::new(Connection::new(limits(options))),
         task: Cell::new(None),
         is_running: Cell::new(false),
+        caller: caller.clone(),
     });
     let begin = |stream, head: Rc<Parts>, body| Call {
         shared: shared.clone(),
         stream,
         is_head: head.method == Method::HEAD,
+        must_run: false,
         response: handler.clone().handle(head, body, caller.clone()),
     };
     // The limit on what arrives depends on the memory, too.
@@ -204,6 +210,7 @@ pub async fn serve<S: Socket, H: Handler>(
         stream,
         shared: shared.clone(),
         calls: FuturesUnordered::new(),
+        paused: VecDeque::new(),
         bodies: FuturesUnordered::new(),
         begin,
         must_flush: false,
@@ -222,9 +229,16 @@ pub async fn serve<S: Socket, H: Handler>(
             is_stopping = true;
             shared.connection.borrow_mut().shut_down();
         }
+        let mut streams_max = options.streams_max;
+        if handler.is_short_of_memory() {
+            streams_max = streams_max.min(STREAMS_SHORT_MAX);
+        }
+        shared.connection.borrow_mut().limit_streams(streams_max);
         serving.poll(cx)
     })
     .await;
+    // Work that a call has left behind must not wait for this client.
+    caller.is_behind.set(false);
     // If we closed the connection while the client still sends, it would be reset, and the client
     // could not read why it ends.
     linger(&mut serving.stream).await;
@@ -252,23 +266,42 @@ pub async fn linger(stream: &mut impl Socket) {
     let _ = Box::pin(tokio::time::timeout(LINGER, read)).await;
 }
 
-/// A request that is not answered yet. Returns a body that is left to send, with its stream.
+/// A request that is not answered yet.
 struct Call {
     shared: Rc<Shared>,
     stream: u32,
     is_head: bool,
+    /// Whether it waits within [`Caller::unpaused`].
+    must_run: bool,
     response: Answering,
 }
 
-impl Future for Call {
-    type Output = Option<(u32, Body)>;
+/// The work that is left of a [`Call`].
+enum Rest {
+    Nothing,
+    Body(u32, Body),
+    Paused(Call),
+}
 
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+impl Future for Call {
+    type Output = Rest;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Rest> {
         let call = &mut *self;
-        let response = ready!(call.shared.poll(call.stream, call.response.as_mut(), cx));
-        let body =
-            response.and_then(|response| start(&call.shared, call.stream, call.is_head, response));
-        Poll::Ready(body.map(|body| (call.stream, body)))
+        let caller = &call.shared.caller;
+        if caller.is_behind() && !call.must_run {
+            return Poll::Ready(Rest::Paused(Call {
+                shared: call.shared.clone(),
+                response: std::mem::replace(&mut call.response, Box::pin(std::future::pending())),
+                ..*call
+            }));
+        }
+        caller.must_run.set(false);
+        let response = call.shared.poll(call.stream, call.response.as_mut(), cx);
+        call.must_run = caller.must_run.get();
+        let body = ready!(response)
+            .and_then(|response| start(&call.shared, call.stream, call.is_head, response));
+        Poll::Ready(body.map_or(Rest::Nothing, |body| Rest::Body(call.stream, body)))
     }
 }
 
@@ -342,6 +375,8 @@ struct Serving<S, B> {
     stream: S,
     shared: Rc<Shared>,
     calls: FuturesUnordered<Call>,
+    /// Calls that go on when the client has read enough. The limit on streams bounds their number.
+    paused: VecDeque<Call>,
     /// Answers that are being sent. They are not part of their calls, because streams last, and
     /// need less memory than the calls that have opened them.
     bodies: FuturesUnordered<Pin<Box<dyn Future<Output = ()>>>>,
@@ -388,18 +423,10 @@ where
 
     fn run(&mut self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<()>> {
         for _ in 0..READS_MAX {
-            while self.has_room()
-                && let Poll::Ready(Some(rest)) = self.calls.poll_next_unpin(cx)
-            {
-                if let Some((stream, body)) = rest {
-                    let body = send(self.shared.clone(), stream, body);
-                    self.bodies.push(Box::pin(body));
-                }
-            }
+            self.run_calls(cx);
             while let Poll::Ready(Some(())) = self.bodies.poll_next_unpin(cx) {}
-            let was_full = !self.has_room();
             self.write(cx)?;
-            if self.has_room() && was_full {
+            if self.has_room() && !self.paused.is_empty() {
                 continue;
             }
             {
@@ -422,10 +449,33 @@ where
         Poll::Pending
     }
 
-    /// Whether the client has read enough of the last answers to get more.
+    /// Polls the calls that can go on, and the paused ones as far as there is room for answers.
+    fn run_calls(&mut self, cx: &mut Context<'_>) {
+        loop {
+            let has_room = self.has_room();
+            match self.calls.poll_next_unpin(cx) {
+                Poll::Ready(Some(Rest::Nothing)) => {}
+                Poll::Ready(Some(Rest::Body(stream, body))) => {
+                    let body = send(self.shared.clone(), stream, body);
+                    self.bodies.push(Box::pin(body));
+                }
+                Poll::Ready(Some(Rest::Paused(call))) => self.paused.push_back(call),
+                _ if !has_room => return,
+                _ => match self.paused.pop_front() {
+                    Some(call) => self.calls.push(call),
+                    None => return self.paused.shrink_to_fit(),
+                },
+            }
+        }
+    }
+
+    /// Whether the client has read enough of the last answers to get more. Lets the calls know.
     fn has_room(&mut self) -> bool {
         let connection = self.shared.connection.borrow();
-        self.backlog.set(connection.unsent_complete()) && connection.unsent() < self.answers_max
+        let has_room = self.backlog.set(connection.unsent_complete())
+            && connection.unsent() < self.answers_max;
+        self.shared.caller.is_behind.set(!has_room);
+        has_room
     }
 
     /// Writes until everything is sent or the socket is full.
@@ -479,6 +529,8 @@ where
                     is_last: true,
                 }) = &event
                     && *id == stream
+                    // The body of a call that will be paused stays within the client's window.
+                    && !self.shared.caller.is_behind()
                 {
                     let body = Incoming::Whole(Bytes::copy_from_slice(data));
                     connection.read(stream, data.len());

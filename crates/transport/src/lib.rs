@@ -26,7 +26,7 @@ pub mod tls;
 pub mod unread;
 pub mod url;
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::error::Error;
 use std::future::Future;
 use std::io;
@@ -70,6 +70,9 @@ pub struct Caller {
     /// The client's address, and the names in its certificate.
     pub remote: Remote,
     address: OnceCell<Box<str>>,
+    is_behind: Cell<bool>,
+    /// Set by the call that was polled last, see [`Caller::unpaused`].
+    must_run: Cell<bool>,
 }
 
 impl Caller {
@@ -78,7 +81,25 @@ impl Caller {
             protocols,
             remote,
             address: OnceCell::new(),
+            is_behind: Cell::new(false),
+            must_run: Cell::new(false),
         }
+    }
+
+    /// Whether the client has left so many answers unread that its calls are paused. A paused call
+    /// is not polled, perhaps for ever.
+    pub fn is_behind(&self) -> bool {
+        self.is_behind.get()
+    }
+
+    /// Runs a part of a call that is never paused. Use it wherever a call holds something that other
+    /// clients wait for, or stands in a queue with them.
+    pub fn unpaused<F: Future + Unpin>(&self, mut part: F) -> impl Future<Output = F::Output> {
+        std::future::poll_fn(move |cx| {
+            let outcome = Pin::new(&mut part).poll(cx);
+            self.must_run.set(outcome.is_pending());
+            outcome
+        })
     }
 
     /// The client's address as etcd logs it: Go shows `@` for a client of a Unix socket.
@@ -122,6 +143,11 @@ pub trait Handler: 'static {
         _caller: &Rc<Caller>,
     ) -> Option<SmallAnswer> {
         None
+    }
+
+    /// Whether connections with many streams must not open more.
+    fn is_short_of_memory(&self) -> bool {
+        false
     }
 }
 

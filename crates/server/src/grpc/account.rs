@@ -227,6 +227,7 @@ fn log_slow(call: &Call, code: Code, (begun, took): (Instant, Duration), receive
         let split = split(call, begun);
         let show = |part: fn(&Split) -> Duration| split.map(|split| format!("{:?}", part(&split)));
         let cause = split.map(|split| split.cause());
+        let cause = lack_of_room(call).or(cause);
         tracing::warn!(
             "time spent" = format!("{took:?}"),
             remote = call.caller.address(),
@@ -273,6 +274,11 @@ fn waited(call: &Call) -> Option<String> {
 const KEYS_SLOW: usize = 10_000;
 const BYTES_SLOW: usize = 10 << 20;
 
+fn lack_of_room(call: &Call) -> Option<String> {
+    let cause = "many large answers at once: this one waited for memory";
+    call.room.was_lacking.get().then(|| cause.into())
+}
+
 fn cause_of_read(call: &Call, took: Duration) -> Option<String> {
     let Work::Read {
         waited,
@@ -294,8 +300,8 @@ fn cause_of_read(call: &Call, took: Duration) -> Option<String> {
                 )
             }
         }
-    } else if call.room.was_lacking.get() {
-        "many large answers at once: this one waited for memory".into()
+    } else if let Some(cause) = lack_of_room(call) {
+        cause
     } else if keys > KEYS_SLOW || bytes > BYTES_SLOW {
         format!("this query: it reads {keys} keys, and the answer has {bytes} bytes")
     } else {

@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,11 +25,14 @@ use super::room::Room;
 use super::session::Session;
 use super::spans::Trace;
 use super::status::Status;
-use crate::calls::turns;
+use crate::calls::turns::{self, Turn, Turns};
 use crate::member::Member;
 use crate::member::audit::Line;
 use crate::member::auth;
 use crate::metrics::MethodMetrics;
+
+/// Time after which the call of a client that is behind asks for a turn again.
+const BEHIND_PAUSE: Duration = Duration::from_millis(10);
 
 /// Context of a call. Handlers get it together with the decoded request.
 pub struct Call {
@@ -113,7 +117,7 @@ impl Call {
     pub async fn only<M: Message + Default>(&self, messages: &mut Messages) -> Result<M, Status> {
         let message = messages.only().await?;
         self.metrics().received.inc();
-        self.room.received(&message);
+        self.room.keeps(message.len());
         audit::begin(self, Some(&message));
         if let Some(trace) = &self.trace {
             trace.request(&message);
@@ -132,6 +136,24 @@ impl Call {
                 let outcome = tokio::time::timeout_at(deadline, work).await;
                 outcome.unwrap_or_else(|_| Err(Status::from(&error::CONTEXT_DEADLINE_EXCEEDED)))
             }
+        }
+    }
+
+    /// Waits for a turn, which the call must then hold only within [`Caller::unpaused`]. A client
+    /// that leaves its answers unread gets none.
+    ///
+    /// # Errors
+    /// Too many calls of this client wait already.
+    pub async fn turn(&self, turns: &Rc<Turns>, cost: usize) -> Result<Turn, Status> {
+        loop {
+            let taking = pin!(turns.take(cost, || self.client()));
+            let turn = self.caller.unpaused(taking).await?;
+            if !self.caller.is_behind() {
+                return Ok(turn);
+            }
+            drop(turn);
+            // The connection pauses the call here. On the heap, because it would make every call larger.
+            Box::pin(tokio::time::sleep(BEHIND_PAUSE)).await;
         }
     }
 

@@ -68,7 +68,7 @@ pub async fn unary(call: &Call, message: Bytes) -> Result<Bytes, Status> {
 pub async fn answer(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let account = Account::begin(call);
     account.received(&message);
-    call.room.received(&message);
+    call.room.keeps(message.len());
     audit::begin(call, Some(&message));
     let outcome = match access::admit(call) {
         Ok(()) if !access::is_authorized(call) => {

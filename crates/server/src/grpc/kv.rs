@@ -3,66 +3,58 @@
 //! Writes go on in turns ([`crate::calls::turns`]), so that a client with many of them does not hold
 //! up the others. Leases, locks and changes of members need no turn.
 
+use std::pin::pin;
+
 use bytes::Bytes;
 use prost::Message;
 use proto::error;
 use proto::etcdserverpb as pb;
-use state::{Applied, Deferred, Response, quota, validate};
+use state::{Deferred, Response, quota, validate};
 
 use super::call::Call;
 use super::draft::{self, Drafter};
 use super::invoke::Answer;
 use super::status::Status;
 use super::{frame, large_range, range, room};
-use crate::calls::turns::Turn;
 use crate::reserves;
 
 /// Bytes of a write that cost as much as the write itself.
 const COST_BYTES: u64 = 4 << 10;
 
-/// Waits until a write may go on.
-async fn turn(call: &Call, cost: u64) -> Result<Turn, Status> {
-    let cost = usize::try_from(1 + cost / COST_BYTES).unwrap_or(usize::MAX);
-    let turn = call.session.writes.take(cost, || call.client()).await;
-    turn.map_err(Status::from)
-}
-
 pub async fn put(call: &Call, request: pb::PutRequest) -> Result<Answer, Status> {
     validate::put(&request)?;
     let cost = quota::put_cost(&request);
-    need_room(call, cost).await?;
-    let turn = turn(call, cost).await?;
-    let request = pb::InternalRaftRequest {
-        put: Some(request),
-        ..Default::default()
-    };
-    answer(call, call.propose(request).await?, turn).await
+    write(call, cost, |entry| entry.put = Some(request)).await
 }
 
 pub async fn delete_range(call: &Call, request: pb::DeleteRangeRequest) -> Result<Answer, Status> {
     validate::delete_range(&request)?;
-    let turn = turn(call, 0).await?;
-    let request = pb::InternalRaftRequest {
-        delete_range: Some(request),
-        ..Default::default()
-    };
-    answer(call, call.propose(request).await?, turn).await
+    write(call, 0, |entry| entry.delete_range = Some(request)).await
 }
 
 /// Answers a valid transaction that may write.
 pub async fn txn(call: &Call, request: pb::TxnRequest) -> Result<Answer, Status> {
     let cost = quota::txn_cost(&request);
-    need_room(call, cost).await?;
-    let turn = turn(call, cost).await?;
-    let request = pb::InternalRaftRequest {
-        txn: Some(request),
-        ..Default::default()
-    };
-    answer(call, call.propose(request).await?, turn).await
+    write(call, cost, |entry| entry.txn = Some(request)).await
 }
 
-/// Answers a write that was applied.
-async fn answer(call: &Call, mut applied: Box<Applied>, turn: Turn) -> Result<Answer, Status> {
+/// Puts a write through the log when it has its turn, and answers it. `cost` is that for the quota.
+async fn write(
+    call: &Call,
+    cost: u64,
+    fill: impl FnOnce(&mut pb::InternalRaftRequest),
+) -> Result<Answer, Status> {
+    need_room(call, cost).await?;
+    let cost = usize::try_from(1 + cost / COST_BYTES).unwrap_or(usize::MAX);
+    let turn = call.turn(&call.session.writes, cost).await?;
+    let mut applied = {
+        let proposal = pin!({
+            let mut entry = pb::InternalRaftRequest::default();
+            fill(&mut entry);
+            call.propose(entry)
+        });
+        call.caller.unpaused(proposal).await?
+    };
     // Other writes don't wait for a large answer.
     drop(turn);
     let response = applied.outcome.as_mut();
@@ -73,48 +65,59 @@ async fn answer(call: &Call, mut applied: Box<Applied>, turn: Turn) -> Result<An
         Response::Txn(txn) => &mut txn.header,
         other => return Err(unexpected(other)),
     });
-    match response {
+    let answer = match response {
         _ if !applied.deferred.is_empty() => {
-            Box::pin(large(call, response.clone(), applied.deferred)).await
+            return Box::pin(large(call, response.clone(), applied.deferred)).await;
         }
-        Response::Put(put) => Ok(Answer::Whole(frame::encode(put))),
-        Response::DeleteRange(deletion) => whole(deletion),
-        Response::Txn(txn) => whole(txn),
-        other => Err(unexpected(other)),
+        Response::Put(put) => frame::encode(put),
+        Response::DeleteRange(deletion) => whole(deletion)?,
+        Response::Txn(txn) => whole(txn)?,
+        other => return Err(unexpected(other)),
+    };
+    drop(applied);
+    if !room::take(call, answer.len()) {
+        call.room.keeps(answer.len());
+        let waited = Box::pin(room::wait(call, answer.len())).await;
+        waited.map_err(|why| applied_anyway(why.into()))?;
     }
+    Ok(Answer::Whole(answer))
 }
 
 /// Answers a write whose response lacks large reads.
-async fn large(call: &Call, response: Response, mut deferred: Deferred) -> Result<Answer, Status> {
-    // The entry is applied. After "too many requests", a client would think that it is not.
-    let unknown = || Status::from(&error::TIMEOUT);
-    call.room.request_bytes.set(0);
-    let reserved = room::STREAMED_BYTES + deferred.list_bytes();
-    room::wait(call, reserved).await.map_err(|_| unknown())?;
+async fn large(call: &Call, response: Response, deferred: Deferred) -> Result<Answer, Status> {
+    call.room.keeps(deferred.read_bytes());
     let (view, share_max) = (call.member().view.load_full(), room::share_max(call));
     let keys = if deferred.has_only_single_keys() {
         1
     } else {
         i64::MAX
     };
-    let draft = range::read_in_turn(call, &view, keys, move |view| {
-        let mut drafter = Drafter::new(view, share_max);
-        match response {
-            Response::Put(put) => drafter.put(&put, &mut deferred),
-            Response::DeleteRange(deletion) => drafter.deletion(&deletion, &mut deferred),
-            Response::Txn(txn) => drafter.txn(txn, &mut deferred),
-            other => Err(unexpected(&other)),
-        }
+    let draft = range::read_with_room(call, &view, keys, move |view| {
+        let (mut drafter, deferred) = (Drafter::new(view, share_max), &mut deferred.clone());
+        let draft = match &response {
+            Response::Put(put) => drafter.put(put, deferred),
+            Response::DeleteRange(deletion) => drafter.deletion(deletion, deferred),
+            Response::Txn(txn) => drafter.txn(txn.clone(), deferred),
+            other => Err(unexpected(other)),
+        }?;
+        Ok((draft.bytes(), draft))
     });
-    let draft = draft.await.map_err(|_| unknown())??;
-    // This only gives back, so it succeeds.
-    room::take(call, draft.bytes().min(reserved));
-    large_range::answer(call, view, draft)
+    large_range::answer(call, view.clone(), draft.await.map_err(applied_anyway)?)
 }
 
-fn whole(response: &impl Message) -> Result<Answer, Status> {
+fn whole(response: &impl Message) -> Result<Bytes, Status> {
     draft::check_length(response.encoded_len())?;
-    Ok(Answer::Whole(frame::encode(response)))
+    Ok(frame::encode(response))
+}
+
+/// The error for a write that was applied. After "too many requests", a client would think that it
+/// was not.
+fn applied_anyway(why: Status) -> Status {
+    if why.message == error::REQUEST_TOO_MANY_REQUESTS.text {
+        Status::from(&error::TIMEOUT)
+    } else {
+        why
+    }
 }
 
 pub async fn compact(call: &Call, request: pb::CompactionRequest) -> Result<Bytes, Status> {

@@ -115,7 +115,8 @@ pub async fn observe(call: Rc<Call>, mut messages: Messages) -> Result<Pieces, S
         Some((observer.next().await.ok()?, observer))
     });
     Ok(Box::pin(reports.map(move |report| {
-        let report = room::need(&call, frame::encode(&report))?;
+        let report = frame::encode(&report);
+        room::need(&call, report.len())?;
         Ok(Piece::one(room::keep_for(&call, report)))
     })))
 }

@@ -1,5 +1,6 @@
 //! Answers `etcdserverpb.Maintenance`.
 
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
@@ -107,7 +108,8 @@ pub async fn defragment(call: &Call, _request: pb::DefragmentRequest) -> Result<
 
 /// Hashes all data. This takes long, so it does not run on the connection's thread.
 pub async fn hash(call: &Call, _request: pb::HashRequest) -> Result<Bytes, Status> {
-    let place = call.member().long_calls.hash().await?;
+    let place = pin!(call.member().long_calls.hash());
+    let place = call.caller.unpaused(place).await?;
     let view = call.member().view.load_full();
     let revision = view.revision();
     let begun = Instant::now();
@@ -121,7 +123,8 @@ pub async fn hash(call: &Call, _request: pb::HashRequest) -> Result<Bytes, Statu
 }
 
 pub async fn hash_kv(call: &Call, request: pb::HashKvRequest) -> Result<Bytes, Status> {
-    let hash = hash_of(call.member(), request.revision).await?;
+    let hash = pin!(hash_of(call.member(), request.revision));
+    let hash = call.caller.unpaused(hash).await?;
     Ok(frame::encode(&pb::HashKvResponse {
         header: call.member().header(hash.current_revision),
         hash: hash.hash,

@@ -3,6 +3,7 @@
 //! Long ranges go on in turns ([`crate::calls::turns`]), so that a client with many of them does not
 //! hold up the others.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -89,8 +90,8 @@ enum Read {
     Begun(Draft),
 }
 
-/// Like [`read_in_turn`], for a read that returns the bytes of memory that its answer needs. Without
-/// [`room`] for them, the answer is dropped, and read again when there is some.
+/// Runs a read that looks at this many keys, and returns the bytes of memory that its answer needs.
+/// Without [`room`] for them, the answer is dropped, and read again when there is some.
 pub async fn read_with_room<T: Send + 'static>(
     call: &Call,
     view: &Arc<ReadView>,
@@ -103,7 +104,7 @@ pub async fn read_with_room<T: Send + 'static>(
             outcome = read(view);
         } else {
             // On the heap, because it would make every call larger.
-            let long = Box::pin(read_in_turn(call, view, keys, |view| (read(view), read)));
+            let long = Box::pin(read_in_turn(call, view, |view| (read(view), read)));
             (outcome, read) = long.await?;
         }
         let (bytes, answer) = outcome?;
@@ -115,21 +116,19 @@ pub async fn read_with_room<T: Send + 'static>(
     }
 }
 
-/// Runs a read that looks at this many keys. A long one waits for its turn, and runs on another
-/// thread.
-pub async fn read_in_turn<T: Send + 'static>(
+/// Runs a long read on another thread, when it has its turn.
+async fn read_in_turn<T: Send + 'static>(
     call: &Call,
     view: &Arc<ReadView>,
-    keys: i64,
     read: impl FnOnce(&ReadView) -> T + Send + 'static,
 ) -> Result<T, Status> {
-    if keys <= LONG_KEYS {
-        return Ok(read(view));
-    }
-    let _turn = call.session.long_ranges.take(1, || call.client()).await?;
-    let place = call.member().long_calls.range().await?;
-    let view = view.clone();
-    beside(place, move || read(&view)).await
+    let _turn = call.turn(&call.session.long_ranges, 1).await?;
+    let reading = pin!(async {
+        let place = call.member().long_calls.range().await?;
+        let view = view.clone();
+        beside(place, move || read(&view)).await
+    });
+    call.caller.unpaused(reading).await
 }
 
 /// About how many keys a range looks at.

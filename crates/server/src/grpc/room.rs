@@ -15,6 +15,8 @@ use crate::calls::shares::{Share, Shares};
 
 /// Smaller answers need no share. `transport` has a bound for them.
 const FREE_BYTES: usize = 64 << 10;
+/// The same for a client that is past this bound. Its writes that are under way still get answers.
+const FREE_BYTES_BEHIND: usize = 1 << 10;
 /// Memory of an answer that is read while it is sent: its first MiB, as JSON, and the next piece.
 pub const STREAMED_BYTES: usize = 2 << 20;
 /// Memory of a call that waits, besides its request.
@@ -29,16 +31,16 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 #[derive(Default)]
 pub struct Room {
     pub share: RefCell<Option<Box<Share>>>,
-    /// Of the request, if the call keeps it while it waits.
-    pub request_bytes: Cell<u32>,
+    /// See [`Room::keeps`].
+    kept_bytes: Cell<u32>,
     /// Whether the call has found no room at least once. For the log.
     pub was_lacking: Cell<bool>,
 }
 
 impl Room {
-    pub fn received(&self, request: &Bytes) {
-        self.request_bytes
-            .set(request.len().try_into().unwrap_or(u32::MAX));
+    /// Notes the size of the request, or of other data that the call keeps while it waits.
+    pub fn keeps(&self, bytes: usize) {
+        self.kept_bytes.set(bytes.try_into().unwrap_or(u32::MAX));
     }
 }
 
@@ -46,7 +48,7 @@ impl Room {
 /// calls can wait for each other.
 pub fn take(call: &Call, bytes: usize) -> bool {
     let before = call.room.share.take();
-    if bytes <= FREE_BYTES {
+    if bytes <= FREE_BYTES_BEHIND || (bytes <= FREE_BYTES && !call.caller.is_behind()) {
         return true;
     }
     // A larger one could hardly be had.
@@ -63,9 +65,9 @@ pub fn take(call: &Call, bytes: usize) -> bool {
 }
 
 /// Like [`take`], for an answer that is rarely large, so that its call does not wait.
-pub fn need(call: &Call, answer: Bytes) -> Result<Bytes, &'static RpcError> {
-    take(call, answer.len())
-        .then_some(answer)
+pub fn need(call: &Call, bytes: usize) -> Result<(), &'static RpcError> {
+    take(call, bytes)
+        .then_some(())
         .ok_or(&error::REQUEST_TOO_MANY_REQUESTS)
 }
 
@@ -81,7 +83,7 @@ pub fn share_max(call: &Call) -> usize {
 /// waits keeps an old view, whose size nobody knows.
 pub async fn wait(call: &Call, bytes: usize) -> Result<(), &'static RpcError> {
     let (member, mut place) = (call.member(), None);
-    let own_bytes = CALL_BYTES + call.room.request_bytes.get() as usize;
+    let own_bytes = CALL_BYTES + call.room.kept_bytes.get() as usize;
     let (mut pause, mut waited) = (Duration::from_millis(1), Duration::ZERO);
     while !take(call, bytes) {
         place = place.or_else(|| share_of(&member.waiting_answers, call, own_bytes));

@@ -108,13 +108,13 @@ where
     F: AsyncFnOnce(&'a Call, Q) -> Result<Bytes, Status> + 'a,
 {
     Box::pin(async move {
-        let mut answer = handler(call, frame::decode(message)?).await?;
+        let answer = handler(call, frame::decode(message)?).await?;
         // They change nothing, so they can still be refused.
         if matches!(
             call.method,
             Method::Leader | Method::LeaseTimeToLive | Method::LeaseLeases
         ) {
-            answer = room::need(call, answer)?;
+            room::need(call, answer.len())?;
         }
         Ok(Answer::Whole(answer))
     })

@@ -158,6 +158,9 @@ pub(super) fn watch_limits(config: &Config, memory: &Memory) -> watch::Limits {
     }
 }
 
+/// Memory of a call that waits.
+const STREAM_BYTES: u64 = 2 << 10;
+
 pub(super) fn transport_options(
     config: &Config,
     threads: usize,
@@ -166,11 +169,13 @@ pub(super) fn transport_options(
 ) -> transport::Options {
     // The size up to which etcd's grows.
     let receive_window = memory.share(64, 16 << 20).max(64 << 10);
+    let streams_max = memory.share(8, u64::MAX) / STREAM_BYTES;
+    let streams_max = u32::try_from(streams_max).unwrap_or(u32::MAX);
     transport::Options {
         receive_window: u32::try_from(receive_window).unwrap_or(u32::MAX),
         threads,
         connections_max: connections_max(files),
-        streams_max: config.limits.concurrent_streams_max,
+        streams_max: config.limits.concurrent_streams_max.min(streams_max),
         keepalive_interval: config.keepalive.ping.map(|(interval, _)| interval),
         keepalive_timeout: config
             .keepalive

@@ -9,7 +9,7 @@ use std::fmt;
 use bytes::Bytes;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::response_op::Response as Op;
-use storage::segments::{Revision, SegmentsView};
+use storage::segments::SegmentsView;
 
 use super::history::History;
 use super::old_versions::Queue;
@@ -62,12 +62,10 @@ impl fmt::Debug for Moment {
 }
 
 /// A range that was left out of a response.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct DeferredRange {
     /// Number of ranges, puts and deletions before it in the response.
     place: usize,
-    /// Keys in the range at that moment.
-    keys: usize,
     moment: Moment,
     request: pb::RangeRequest,
 }
@@ -86,10 +84,11 @@ impl DeferredRange {
 
 /// Everything that was left out of one response. A range there has only its header, and a put or
 /// a deletion has no previous pairs.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Deferred {
     ranges: std::vec::IntoIter<DeferredRange>,
     place: usize,
+    read_bytes: usize,
 }
 
 impl Deferred {
@@ -99,11 +98,10 @@ impl Deferred {
         self.ranges.len() == 0
     }
 
-    /// About the most memory that the lists of these ranges take, see [`Unread::list_bytes`].
+    /// Bytes of the pairs that the response has already.
     #[must_use]
-    pub fn list_bytes(&self) -> usize {
-        let keys = self.ranges.as_slice().iter().map(|range| range.keys);
-        keys.sum::<usize>() * size_of::<Revision>()
+    pub fn read_bytes(&self) -> usize {
+        self.read_bytes
     }
 
     /// Whether no range has an end, so that all are soon read.
@@ -159,6 +157,7 @@ impl Deferred {
 pub(crate) struct Reads {
     /// Bytes that may still be read at once.
     room: usize,
+    read_bytes: usize,
     place: usize,
     deferred: Vec<DeferredRange>,
 }
@@ -167,6 +166,7 @@ impl Reads {
     pub(crate) fn new(room: usize) -> Reads {
         Reads {
             room,
+            read_bytes: 0,
             place: 0,
             deferred: Vec::new(),
         }
@@ -191,12 +191,12 @@ impl Reads {
             let bytes: usize = result.kvs.iter().map(Bytes::len).sum();
             self.room = self.room.saturating_sub(cost.max(bytes));
             if unread.is_empty() && self.room > 0 {
+                self.read_bytes += bytes;
                 return Ok(response_of(result)?);
             }
         }
         self.deferred.push(DeferredRange {
             place,
-            keys,
             moment: Moment::of(reader),
             request: request.clone(),
         });
@@ -215,6 +215,7 @@ impl Reads {
         Deferred {
             ranges: self.deferred.into_iter(),
             place: 0,
+            read_bytes: self.read_bytes,
         }
     }
 }
