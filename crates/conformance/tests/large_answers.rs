@@ -2,6 +2,7 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use conformance::grpc::{self, Grpc};
@@ -232,22 +233,29 @@ fn small_ones_that_many_connections_do_not_read_need_little_memory() {
 
 /// A connection that makes this call many times, and reads nothing.
 fn mute(server: &Server, path: &str, request: &impl Message, count: u32) -> TcpStream {
+    let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+    let frames = [preface, &calls(path, request, 0..count)[..]].concat();
+    let mut client = TcpStream::connect(server.socket()).expect("a connection");
+    client.write_all(&frames).expect("sent");
+    client
+}
+
+/// The frames of a connection's calls with these numbers.
+fn calls(path: &str, request: &impl Message, numbers: Range<u32>) -> Vec<u8> {
     let mut head = b"\x83\x86\x01\x01a\x04".to_vec();
     head.extend([&[path.len() as u8], path.as_bytes()].concat());
     head.extend(b"\x0f\x10\x10application/grpc");
     let mut message = vec![0, 0, 0, 0, request.encoded_len() as u8];
     message.extend(request.encode_to_vec());
-    let mut frames = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0".to_vec();
-    for stream in (1..2 * count).step_by(2) {
+    let mut frames = Vec::new();
+    for number in numbers {
         for (kind, flags, payload) in [(1, 4, &head), (0, 1, &message)] {
             frames.extend([0, 0, payload.len() as u8, kind, flags]);
-            frames.extend(stream.to_be_bytes());
+            frames.extend((2 * number + 1).to_be_bytes());
             frames.extend(payload);
         }
     }
-    let mut client = TcpStream::connect(server.socket()).expect("a connection");
-    client.write_all(&frames).expect("sent");
-    client
+    frames
 }
 
 /// Waits until the member no longer begins and ends calls, and returns both numbers.
@@ -325,6 +333,44 @@ fn the_paused_calls_of_a_connection_need_little_memory() {
     assert!(begun > 0, "the requests are malformed");
     let grown = server.peak_kib().saturating_sub(before);
     assert!(grown < 64 << 10, "{grown} KiB more");
+}
+
+/// Its paused call was never dropped, so its key would have got the lock.
+#[test]
+fn a_client_that_reads_nothing_can_give_up_its_wait_for_a_lock() {
+    let server = with_little_memory(&need!(SUITE, programs::quorate()), |server| {
+        run(server, [put("big".into(), "v".repeat(60_000))]);
+    });
+    let held = http(
+        server.socket(),
+        "POST",
+        "/v3/lock/lock",
+        r#"{"name":"bA=="}"#,
+    );
+    assert_eq!(held.expect("an answer").status, 200);
+    let until_there_are = |places| {
+        let (until, queue) = (
+            Instant::now() + Duration::from_secs(20),
+            all(|range| range.key = "l".into()),
+        );
+        while call::<pb::RangeResponse>(&server, grpc::RANGE, &queue).count != places {
+            assert!(Instant::now() < until, "not {places} places");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    };
+    let lock = proto::v3lockpb::LockRequest {
+        name: "l".into(),
+        lease: 0,
+    };
+    let mut client = mute(&server, "/v3lockpb.Lock/Lock", &lock, 1);
+    until_there_are(2);
+    let ranges = calls(grpc::RANGE, &all(|_| ()), 1..200);
+    client.write_all(&ranges).expect("sent");
+    settled_calls(&server);
+    // RST_STREAM for the first stream.
+    let reset = b"\0\0\x04\x03\0\0\0\0\x01\0\0\0\x08";
+    client.write_all(reset).expect("sent");
+    until_there_are(1);
 }
 
 #[test]

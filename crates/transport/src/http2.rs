@@ -5,7 +5,7 @@
 //! write, and a connection without calls keeps no buffer: see [`Memory`].
 
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::future::Future;
 use std::io::{self, IoSlice};
@@ -54,6 +54,8 @@ const READS_MAX: usize = 4;
 thread_local! {
     /// Sum of all [`Backlog::bytes`].
     static BACKLOG: Cell<usize> = const { Cell::new(0) };
+    /// Connections that wait until that sum falls, by the address of their state.
+    static HELD_UP: RefCell<BTreeMap<usize, Rc<Shared>>> = const { RefCell::new(BTreeMap::new()) };
     static MEMORY: RefCell<Memory> = RefCell::new(Memory {
         read: vec![0; READ_BYTES],
         write: Vec::new(),
@@ -68,22 +70,37 @@ struct Memory {
 
 /// The complete answers of a connection that are not sent yet.
 struct Backlog {
+    shared: Rc<Shared>,
     bytes: usize,
     /// For all connections of the thread, see [`FULL_CONNECTIONS_MAX`].
     total_max: usize,
 }
 
 impl Backlog {
-    /// Returns whether the connection may add more.
+    /// Returns whether the connection may add more. If not, it is woken when the others have less.
     fn set(&mut self, bytes: usize) -> bool {
-        BACKLOG.set(BACKLOG.get() - std::mem::replace(&mut self.bytes, bytes) + bytes);
-        bytes == 0 || BACKLOG.get() < self.total_max
+        let before = BACKLOG.get();
+        let total = before - std::mem::replace(&mut self.bytes, bytes) + bytes;
+        BACKLOG.set(total);
+        if total < self.total_max && self.total_max <= before {
+            HELD_UP.take().values().for_each(|shared| shared.wake());
+        }
+        let has_room = bytes == 0 || total < self.total_max;
+        if !has_room {
+            HELD_UP.with_borrow_mut(|held_up| held_up.insert(self.key(), self.shared.clone()));
+        }
+        has_room
+    }
+
+    fn key(&self) -> usize {
+        Rc::as_ptr(&self.shared).addr()
     }
 }
 
 impl Drop for Backlog {
     fn drop(&mut self) {
         self.set(0);
+        HELD_UP.with_borrow_mut(|held_up| held_up.remove(&self.key()));
     }
 }
 
@@ -210,7 +227,7 @@ pub async fn serve<S: Socket, H: Handler>(
         stream,
         shared: shared.clone(),
         calls: FuturesUnordered::new(),
-        paused: VecDeque::new(),
+        paused: BTreeMap::new(),
         bodies: FuturesUnordered::new(),
         begin,
         must_flush: false,
@@ -218,6 +235,7 @@ pub async fn serve<S: Socket, H: Handler>(
         keepalive: Keepalive::new(options),
         answers_max,
         backlog: Backlog {
+            shared: shared.clone(),
             bytes: 0,
             total_max: FULL_CONNECTIONS_MAX * answers_max / options.threads.max(1),
         },
@@ -237,8 +255,10 @@ pub async fn serve<S: Socket, H: Handler>(
         serving.poll(cx)
     })
     .await;
-    // Work that a call has left behind must not wait for this client.
-    caller.is_behind.set(false);
+    // They may hold something that other clients wait for.
+    serving.calls.clear();
+    serving.paused.clear();
+    serving.bodies.clear();
     // If we closed the connection while the client still sends, it would be reset, and the client
     // could not read why it ends.
     linger(&mut serving.stream).await;
@@ -289,7 +309,14 @@ impl Future for Call {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Rest> {
         let call = &mut *self;
         let caller = &call.shared.caller;
-        if caller.is_behind() && !call.must_run {
+        let is_wanted = || {
+            call.shared
+                .connection
+                .borrow_mut()
+                .stream(call.stream)
+                .is_some()
+        };
+        if caller.is_behind() && !call.must_run && is_wanted() {
             return Poll::Ready(Rest::Paused(Call {
                 shared: call.shared.clone(),
                 response: std::mem::replace(&mut call.response, Box::pin(std::future::pending())),
@@ -376,7 +403,7 @@ struct Serving<S, B> {
     shared: Rc<Shared>,
     calls: FuturesUnordered<Call>,
     /// Calls that go on when the client has read enough. The limit on streams bounds their number.
-    paused: VecDeque<Call>,
+    paused: BTreeMap<u32, Call>,
     /// Answers that are being sent. They are not part of their calls, because streams last, and
     /// need less memory than the calls that have opened them.
     bodies: FuturesUnordered<Pin<Box<dyn Future<Output = ()>>>>,
@@ -459,11 +486,12 @@ where
                     let body = send(self.shared.clone(), stream, body);
                     self.bodies.push(Box::pin(body));
                 }
-                Poll::Ready(Some(Rest::Paused(call))) => self.paused.push_back(call),
+                Poll::Ready(Some(Rest::Paused(call))) => _ = self.paused.insert(call.stream, call),
                 _ if !has_room => return,
-                _ => match self.paused.pop_front() {
-                    Some(call) => self.calls.push(call),
-                    None => return self.paused.shrink_to_fit(),
+                _ => match self.paused.pop_first() {
+                    Some((_, call)) => self.calls.push(call),
+                    // An empty map may keep memory.
+                    None => return self.paused.clear(),
                 },
             }
         }
@@ -570,7 +598,11 @@ where
                         slot.wake();
                     }
                 }
-                Some(Event::Gone { mut own, .. }) => own.wake(),
+                Some(Event::Gone { stream, mut own }) => {
+                    drop(connection);
+                    own.wake();
+                    self.paused.remove(&stream);
+                }
             }
         }
     }

@@ -33,6 +33,8 @@ pub struct Turns {
 struct State {
     /// Cost of the calls under way.
     cost: usize,
+    /// Calls that came since the queues were searched for cancelled ones.
+    since_search: usize,
     /// Calls by user, and then by connection.
     waiting: Round<Client, Round<usize, VecDeque<Waiting>>>,
 }
@@ -112,9 +114,16 @@ impl Turns {
         cost: usize,
         client: Client,
     ) -> Result<oneshot::Receiver<Turn>, &'static RpcError> {
-        let waiting = &mut self.state.borrow_mut().waiting;
-        if waiting.len() >= self.waiting_max / 2 {
+        let State {
+            since_search,
+            waiting,
+            ..
+        } = &mut *self.state.borrow_mut();
+        *since_search += 1;
+        // A search looks at all calls, so it must be rare.
+        if waiting.len() >= self.waiting_max / 2 && *since_search > waiting.len() / 64 {
             waiting.forget_cancelled();
+            *since_search = 0;
         }
         let connection = client.connection;
         let user = match client.user {

@@ -62,6 +62,11 @@ impl Inner {
     pub fn leave_behind<Q: Message>(&self, method: Method, request: &Q) {
         let (mut call, message) = (self.begin(method), request.encode_to_vec());
         call.user = self.user.as_ref().map(User::lasting);
+        // Not of the connection, so it gets its turn also if the client is behind.
+        call.caller = Rc::new(Caller::new(
+            self.caller.protocols,
+            self.caller.remote.clone(),
+        ));
         tokio::task::spawn_local(async move {
             // If it fails, the lease ends what was to be ended.
             let _ = route::unary(&call, message.into()).await;

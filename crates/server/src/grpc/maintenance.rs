@@ -102,7 +102,8 @@ pub async fn alarm(call: &Call, mut request: pb::AlarmRequest) -> Result<Bytes, 
 
 /// Frees disk space now. The response has no header, as in etcd.
 pub async fn defragment(call: &Call, _request: pb::DefragmentRequest) -> Result<Bytes, Status> {
-    defragment::defragment(call.member()).await?;
+    let done = pin!(defragment::defragment(call.member()));
+    call.caller.unpaused(done).await?;
     Ok(frame::encode(&pb::DefragmentResponse::default()))
 }
 

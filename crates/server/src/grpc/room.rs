@@ -4,6 +4,7 @@
 //! waits. So a client that asks for much at once, or reads nothing, waits for itself.
 
 use std::cell::{Cell, RefCell};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -90,7 +91,8 @@ pub async fn wait(call: &Call, bytes: usize) -> Result<(), &'static RpcError> {
         if place.is_none() || waited >= PATIENCE || member.settings().memory.is_tight() {
             return Err(&error::REQUEST_TOO_MANY_REQUESTS);
         }
-        tokio::time::sleep(pause).await;
+        // A paused call would keep its view for ever.
+        call.caller.unpaused(pin!(tokio::time::sleep(pause))).await;
         waited += pause;
         pause = PAUSE_MAX.min(pause * 2);
     }

@@ -282,7 +282,16 @@ mod tests {
             };
             let mut all: Vec<_> = (0..20).map(|_| hash(user(&bad, "ann"))).collect();
             all.push(hash(user(&good, name)));
-            let before = futures_util::future::join_all(all).await[20].expect("a place");
+            // None begins until all tasks have run, and stand in their queues.
+            let permit = passwords.permits.acquire().await;
+            let begin = async {
+                for _ in 0..10 {
+                    tokio::task::yield_now().await;
+                }
+                drop(permit);
+            };
+            let (all, ()) = tokio::join!(futures_util::future::join_all(all), begin);
+            let before = all[20].expect("a place");
             assert!(before <= 2 * AT_ONCE, "{before} guesses came first");
         }
     }
