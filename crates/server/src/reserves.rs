@@ -3,15 +3,22 @@
 //! Only the thread itself can return it. Together that can be 10 MiB and more, which a member with
 //! little memory can't spare: it went on rejecting puts although all keys had been deleted. So while
 //! memory is short, each thread returns its reserve before it sleeps, at most once a second.
+//!
+//! They also do so after a [`Burst`]. Memory that one thread has taken and another one has freed stays
+//! with the first one until it works again: that was up to 90 MiB on a member at rest.
 
 use std::cell::Cell;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::SystemTime;
+use std::time::{Duration, Instant, SystemTime};
+
+use tokio::sync::Notify;
 
 static RETURN: OnceLock<fn()> = OnceLock::new();
 /// The second in which the threads were last asked.
 static ASKED: AtomicU64 = AtomicU64::new(0);
+/// Wakes the threads that have an event loop.
+static ASKING: Notify = Notify::const_new();
 
 thread_local! {
     /// The value of [`ASKED`] when this thread last returned its reserve.
@@ -28,6 +35,15 @@ pub fn set_allocator(function: fn()) {
 pub fn ask() {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     ASKED.store(now.map_or(1, |now| now.as_secs()), Ordering::Relaxed);
+    ASKING.notify_waiters();
+}
+
+/// Runs beside the other tasks of a thread, and never returns.
+pub async fn give_when_asked() {
+    loop {
+        ASKING.notified().await;
+        give();
+    }
 }
 
 /// Returns the reserve of this thread if it was asked to since the last time.
@@ -40,9 +56,57 @@ pub fn give() {
     }
 }
 
+/// Growth of the used memory that counts as a burst.
+const BURST_BYTES: u64 = 8 << 20;
+/// Times after its end at which the threads are asked. Before the second one, a checkpoint has freed
+/// the last records.
+const ASKED_AFTER: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(7)];
+
+/// Notices when the used memory has grown, and grows no more. Returning reserves takes time on a
+/// large heap, so it is not done without a reason.
+#[derive(Default)]
+pub struct Burst {
+    /// The use when it last grew by [`BURST_BYTES`], or a lower one since.
+    level: u64,
+    grown: Option<Instant>,
+    /// How often the threads were asked since then.
+    asked: usize,
+}
+
+impl Burst {
+    /// Notes the bytes in use. Returns whether to [`ask`] now.
+    pub fn is_over(&mut self, used: u64, now: Instant) -> bool {
+        self.level = self.level.min(used);
+        if used >= self.level + BURST_BYTES {
+            (self.level, self.grown, self.asked) = (used, Some(now), 0);
+        }
+        let due = self.grown.zip(ASKED_AFTER.get(self.asked));
+        let is_due = due.is_some_and(|(grown, after)| now >= grown + *after);
+        self.asked += usize::from(is_due);
+        is_due
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn threads_are_asked_twice_after_a_burst_and_not_for_small_changes() {
+        let (mut burst, start) = (Burst::default(), Instant::now());
+        let used_mib = |second| match second {
+            0..5 => 20 * second,
+            5..30 => 40 + second % 4,
+            _ => 60,
+        };
+        let seconds = (0..60).filter(|second| {
+            burst.is_over(
+                used_mib(*second) << 20,
+                start + Duration::from_secs(*second),
+            )
+        });
+        assert_eq!(seconds.collect::<Vec<_>>(), [6, 11, 32, 37]);
+    }
 
     thread_local! {
         /// Threads of other tests give, too.

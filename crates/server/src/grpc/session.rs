@@ -21,6 +21,7 @@ use crate::calls::watching::{self, Streams};
 use crate::calls::{self, Calls};
 use crate::member::{Member, audit};
 use crate::metrics::{CallMetrics, RequestType};
+use crate::reserves;
 
 /// Cost of the writes under way on all threads. More of them would make the batches of the log no
 /// better, and a client that comes later would wait for all of them.
@@ -99,6 +100,7 @@ impl Session {
                 member.flush();
             }
         });
+        tokio::task::spawn_local(reserves::give_when_asked());
         let deliver = async {
             loop {
                 self.watches.deliver(deliveries.take().await);

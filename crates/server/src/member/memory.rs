@@ -48,14 +48,10 @@ impl Memory {
         self.is_tight.load(Ordering::Relaxed)
     }
 
-    /// Measures the use. Call this several times a second.
-    pub fn look(&self) {
-        if let Some(used) = std::fs::read_to_string("/proc/self/statm")
-            .ok()
-            .and_then(|statm| own_bytes(&statm))
-        {
-            self.note(used);
-        }
+    /// Measures the bytes in use. Call this several times a second.
+    pub fn look(&self) -> Option<u64> {
+        let statm = std::fs::read_to_string("/proc/self/statm").ok()?;
+        own_bytes(&statm).inspect(|used| self.note(*used))
     }
 
     fn note(&self, used: u64) {

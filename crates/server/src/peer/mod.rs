@@ -159,6 +159,7 @@ impl Peers {
             .name("peers".into())
             .spawn(move || {
                 let local = LocalSet::new();
+                local.spawn_local(crate::reserves::give_when_asked());
                 local.block_on(
                     &runtime,
                     run(options, (member, snapshots), listeners, stopped),

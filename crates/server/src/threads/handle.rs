@@ -30,7 +30,7 @@ use crate::links::codec;
 use crate::member::Member;
 use crate::member::events;
 use crate::member::stages::Stage;
-use crate::reserves;
+use crate::reserves::{self, Burst};
 
 /// Most bytes of peers' messages that may wait. More are dropped, and raft sends them again.
 const PEER_BYTES_MAX: usize = 64 << 20;
@@ -136,7 +136,7 @@ impl ReplicaHandle {
         let mut next_tick = Instant::now() + tick;
         let mut inputs = Vec::new();
         let mut lease_checkpoints = LeaseCheckpoints::Keep;
-        let mut allows_v2 = true;
+        let (mut allows_v2, mut burst) = (true, Burst::default());
         // In its first step, the only member of a cluster elects itself without waiting.
         let mut wake = self.turn(&mut inputs);
         while !alarm.is_stopping() {
@@ -153,7 +153,7 @@ impl ReplicaHandle {
                 inputs.extend(self.look_at_v2(&mut allows_v2));
                 inputs.push(Input::Tick);
                 self.look_at_data(alarm);
-                self.look_at_memory();
+                self.look_at_memory(&mut burst);
                 // After a pause of the process, don't make up for missed ticks.
                 next_tick = Instant::now() + tick;
             }
@@ -175,7 +175,7 @@ impl ReplicaHandle {
         }
     }
 
-    fn look_at_memory(&self) {
+    fn look_at_memory(&self, burst: &mut Burst) {
         let driver = self.lock();
         let parts = driver.as_ref().map(|driver| {
             (
@@ -185,8 +185,8 @@ impl ReplicaHandle {
         });
         drop(driver);
         let Some((memory, apply)) = parts else { return };
-        memory.look();
-        if memory.is_short() {
+        let used = memory.look();
+        if used.is_some_and(|used| burst.is_over(used, Instant::now())) || memory.is_short() {
             reserves::ask();
             // It may have nothing else to do.
             apply.send(ApplyInput::Wake);
