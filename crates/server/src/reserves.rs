@@ -5,7 +5,7 @@
 //! memory is short, each thread returns its reserve before it sleeps, at most once a second.
 //!
 //! They also do so after a [`Burst`]. Memory that one thread has taken and another one has freed stays
-//! with the first one until it works again: that was up to 90 MiB on a member at rest.
+//! with the first one until it works again: 10 to 20 MiB on a member at rest.
 
 use std::cell::Cell;
 use std::sync::OnceLock;
