@@ -47,11 +47,18 @@ fn compare_users(suite: &str, client: &str) {
         let server = Server::start(program);
         play(&Ctl::new(&etcdctl, server.address()), &server, AUTH)
     };
-    let (expected, actual) = std::thread::scope(|scope| {
+    let (mut expected, actual) = std::thread::scope(|scope| {
         let theirs = scope.spawn(|| on(&etcd));
         let ours = on(&quorate);
         (theirs.join().expect("etcd answers"), ours)
     });
+    // An intended difference: etcd's text shows that the user exists.
+    for answer in &mut expected {
+        answer.err = answer.err.replace(
+            "rpc error: code = Unknown desc = auth: authentication failed, password was given for no password user",
+            "etcdserver: authentication failed, invalid user ID or password",
+        );
+    }
     let mut wrong = Vec::new();
     for ((step, expected), actual) in AUTH.iter().zip(&expected).zip(&actual) {
         if without(DIFFERENCES, step.0, expected) != without(DIFFERENCES, step.0, actual) {
