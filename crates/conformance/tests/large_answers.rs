@@ -291,7 +291,9 @@ fn a_client_that_reads_nothing_holds_up_no_other() {
         ..Default::default()
     });
     let write = txn([big, put("a".into(), "b".into())]);
+    // Without the big value: a large answer may wait for those of its own address.
     let long = all(|range| {
+        range.key = "k".into();
         range.sort_target = SortTarget::Mod as i32;
         range.sort_order = SortOrder::Descend as i32;
         range.limit = 100;
