@@ -305,6 +305,10 @@ fn files_changed_at_random_are_read_or_refused_and_never_more() {
     let mut dice = Dice(seed);
     let sound = &s.sound[..s.sound.len() - 32];
     let used = used_pages(sound);
+    let timeout = Program {
+        name: "timeout".into(),
+        path: "timeout".into(),
+    };
     let mut refused = 0;
     for round in 0..rounds {
         let mut bytes = sound.to_vec();
@@ -315,8 +319,9 @@ fn files_changed_at_random_are_read_or_refused_and_never_more() {
         let [status, ..] = s.try_all(&file, &["--skip-hash-check"]);
         refused += u64::from(status.code == 1);
         // If both can read the file, both must read the same. Real etcdutl may crash on such a
-        // file; ours must not.
-        let real = Tool::real(&etcdutl).run(&["snapshot", "status", text(&file), "-w", "json"]);
+        // file, or go in a circle until the memory is full; ours must not.
+        let real = ["20", text(&etcdutl.path), "snapshot", "status", text(&file)];
+        let real = Tool::real(&timeout).run(&[&real[..], &["-w", "json"]].concat());
         if status.code == 0 && real.code == 0 {
             let ours = s.tool().status(&file);
             assert_eq!(
