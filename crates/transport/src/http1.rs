@@ -110,16 +110,11 @@ pub async fn serve<H: Handler>(
     Ok(done?)
 }
 
-/// Next step of a connection with small requests.
-enum Next {
-    Answer(SmallAnswer),
-    /// The library must read these bytes, and all that follow.
-    Other(Vec<u8>),
-    End,
-}
-
 /// Answers small requests until another one arrives, and returns the bytes of that. `None`: the
 /// connection is over.
+///
+/// All connections that have a request read first, then all answer, then all write. A system call
+/// pushes our code out of the processor's caches, so requests are cheaper without one between them.
 async fn serve_small<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     answer: impl Fn(SmallRequest<'_>) -> Option<SmallAnswer>,
@@ -134,27 +129,34 @@ async fn serve_small<S: AsyncRead + AsyncWrite + Unpin>(
     let mut alarm = pin!(sleep(patience));
     loop {
         let until = Instant::now() + patience;
-        let next = std::future::poll_fn(|cx| {
-            if let Poll::Ready(next) = poll_request(stream, cx, &answer) {
-                return Poll::Ready(next);
+        let received = std::future::poll_fn(|cx| {
+            if let Poll::Ready(received) = poll_received(stream, cx) {
+                return Poll::Ready(received);
             }
             if stopping.as_mut().poll(cx).is_ready() {
-                return Poll::Ready(Ok(Next::End));
+                return Poll::Ready(Ok(Vec::new()));
             }
             // Reset the timer only when it fires, not at each request.
             while alarm.as_mut().poll(cx).is_ready() {
                 if Instant::now() >= until {
-                    return Poll::Ready(Ok(Next::End));
+                    return Poll::Ready(Ok(Vec::new()));
                 }
                 alarm.as_mut().reset(until);
             }
             Poll::Pending
         });
-        let mut response = match next.await? {
-            Next::Answer(answer) => answer.await,
-            Next::Other(begin) => return Ok(Some(begin)),
-            Next::End => return Ok(None),
+        let received = received.await?;
+        if received.is_empty() {
+            return Ok(None);
+        }
+        let_others_run().await;
+        // The library finds out what is wrong, or waits for the rest.
+        let Some(response) = SmallRequest::read(&received).and_then(&answer) else {
+            return Ok(Some(received));
         };
+        drop(received);
+        let mut response = response.await;
+        let_others_run().await;
         let is_last = *stopped.borrow();
         if is_last {
             small::announce_end(&mut response);
@@ -167,36 +169,39 @@ async fn serve_small<S: AsyncRead + AsyncWrite + Unpin>(
     }
 }
 
+/// Goes on behind the tasks that are ready now. `yield_now` would ask the kernel for more first.
+async fn let_others_run() {
+    let mut has_waited = false;
+    let waiting = std::future::poll_fn(|cx| {
+        if std::mem::replace(&mut has_waited, true) {
+            return Poll::Ready(());
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    });
+    waiting.await;
+}
+
 thread_local! {
     /// Small requests are read here: an idle connection needs no buffer.
     static RECEIVED: RefCell<Vec<u8>> = RefCell::new(vec![0; small::BYTES_MAX]);
 }
 
-fn poll_request<S: AsyncRead + Unpin>(
+/// The bytes that have arrived, up to the size of a small request. None: the client has closed.
+fn poll_received<S: AsyncRead + Unpin>(
     stream: &mut S,
     cx: &mut Context<'_>,
-    answer: impl Fn(SmallRequest<'_>) -> Option<SmallAnswer>,
-) -> Poll<io::Result<Next>> {
+) -> Poll<io::Result<Vec<u8>>> {
     RECEIVED.with_borrow_mut(|received| {
         let mut buf = ReadBuf::new(received);
-        // The bytes that decided about the protocol arrive alone, so one read is not enough.
-        loop {
-            let before = buf.filled().len();
-            let read = Pin::new(&mut *stream).poll_read(cx, &mut buf);
-            if before == 0 {
-                ready!(read)?;
-                if buf.filled().is_empty() {
-                    return Poll::Ready(Ok(Next::End));
-                }
-            }
-            let data = buf.filled();
-            if let Some(answer) = SmallRequest::read(data).and_then(&answer) {
-                return Poll::Ready(Ok(Next::Answer(answer)));
-            }
-            // Nothing more is there, or no room. The library finds out what is wrong.
-            if data.len() == before || buf.remaining() == 0 {
-                return Poll::Ready(Ok(Next::Other(data.to_vec())));
-            }
+        ready!(Pin::new(&mut *stream).poll_read(cx, &mut buf))?;
+        // The bytes that decided about the protocol arrive alone, so one read is not enough. A read
+        // that finds nothing costs no system call. After an error, the write fails too.
+        let mut before = 0;
+        while before < buf.filled().len() && buf.remaining() > 0 {
+            before = buf.filled().len();
+            let _ = Pin::new(&mut *stream).poll_read(cx, &mut buf);
         }
+        Poll::Ready(Ok(buf.filled().to_vec()))
     })
 }
