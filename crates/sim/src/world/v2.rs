@@ -170,7 +170,7 @@ pub(super) fn outcome_of(result: Result<&Event, &Error>) -> Outcome {
         Ok(event) => V2Answer::Event {
             action: event.action.name(),
             key: event.node.key.clone().into(),
-            value: event.node.value.clone(),
+            value: event.node.value.as_deref().map(Bytes::copy_from_slice),
             index: event.node.modified,
             store_index: event.index,
         },
@@ -187,7 +187,7 @@ fn change_of(event: &Event, seen_us: u64) -> V2Change {
         seen_us,
         action: event.action.name(),
         key: event.node.key.clone().into(),
-        value: event.node.value.clone(),
+        value: event.node.value.as_deref().map(Bytes::copy_from_slice),
         expires_us: event.node.expiration_ns.map(true_us),
     }
 }

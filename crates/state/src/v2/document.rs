@@ -226,7 +226,7 @@ fn keep(node: Partial, nodes: &mut BTreeMap<Vec<u8>, Stored>) -> Result<(), Stri
         return Err(format!("\"{path}\" is no path of a node"));
     }
     let stored = Stored {
-        value: (!node.is_dir).then(|| node.value.into()),
+        value: (!node.is_dir).then(|| node.value.as_bytes().into()),
         expiration_ns: node.expiration_ns,
         modified: node.modified,
         created: node.created,
@@ -309,7 +309,7 @@ impl TheirEvent {
             });
             let node = Node {
                 key: node.key.into_bytes(),
-                value: node.value.map(Into::into),
+                value: node.value.map(|value| value.as_bytes().into()),
                 is_dir: node.dir,
                 expiration_ns,
                 modified: node.modified_index,

@@ -1,6 +1,6 @@
 //! Events: the result of a v2 request, and what watchers receive.
 
-use bytes::Bytes;
+use std::sync::Arc;
 
 /// The kind of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +51,7 @@ pub struct Node {
     /// The whole path, with the prefix `/1` of clients' keys. May not be UTF-8.
     pub key: Vec<u8>,
     /// The value. `None` for directories, and for the node of a deletion.
-    pub value: Option<Bytes>,
+    pub value: Option<Arc<[u8]>>,
     /// Whether it is a directory.
     pub is_dir: bool,
     /// Time of its expiry, in Unix nanoseconds.

@@ -302,7 +302,7 @@ mod tests {
     fn a_tree_is_nested_and_its_indexes_follow_the_children() {
         let node = |key: &str, value: Option<&str>, index| Node {
             key: key.into(),
-            value: value.map(|value| value.to_owned().into()),
+            value: value.map(|value| value.as_bytes().into()),
             is_dir: value.is_none(),
             modified: index,
             created: index,

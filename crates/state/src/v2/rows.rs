@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use prost::Message;
 use storage::catalog::{Op, Table};
 use storage::planted;
@@ -23,8 +22,8 @@ const TOTALS: &[u8] = b"t";
 
 #[derive(Clone, PartialEq, Message)]
 struct NodeRow {
-    #[prost(bytes = "bytes", optional, tag = "1")]
-    value: Option<Bytes>,
+    #[prost(bytes = "vec", optional, tag = "1")]
+    value: Option<Vec<u8>>,
     #[prost(sfixed64, optional, tag = "2")]
     expiration_ns: Option<i64>,
     #[prost(uint64, tag = "3")]
@@ -219,7 +218,7 @@ fn restore_row(
             path::from_slot(slot).ok_or("the key is not a path")?;
             let row = NodeRow::decode(value).map_err(text)?;
             let stored = Stored {
-                value: row.value,
+                value: row.value.map(Arc::from),
                 expiration_ns: row.expiration_ns,
                 modified: row.modified,
                 created: row.created,
@@ -249,7 +248,7 @@ fn totals_row(view: &View) -> Vec<u8> {
 
 fn node_row(stored: &Stored) -> NodeRow {
     NodeRow {
-        value: stored.value.clone(),
+        value: stored.value.as_deref().map(Vec::from),
         expiration_ns: stored.expiration_ns,
         modified: stored.modified,
         created: stored.created,
@@ -259,7 +258,7 @@ fn node_row(stored: &Stored) -> NodeRow {
 
 fn event_row(event: &Event) -> EventRow {
     let node = |node: &Node| NodeRow {
-        value: node.value.clone(),
+        value: node.value.as_deref().map(Vec::from),
         expiration_ns: node.expiration_ns,
         modified: node.modified,
         created: node.created,
@@ -280,7 +279,7 @@ fn event_row(event: &Event) -> EventRow {
 fn event_of(row: EventRow) -> Result<Event, String> {
     let node = |row: NodeRow| Node {
         key: row.path,
-        value: row.value,
+        value: row.value.map(Arc::from),
         is_dir: row.is_dir,
         expiration_ns: row.expiration_ns,
         modified: row.modified,

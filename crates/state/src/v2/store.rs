@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use proto::etcdserverpb::Request;
 use storage::planted;
 
@@ -170,7 +169,7 @@ impl Store {
         });
         self.view.counters.creates.add(result.is_ok());
         result?;
-        let value = (!request.dir()).then(|| copy(request.val()));
+        let value = (!request.dir()).then(|| request.val().into());
         self.create_dirs(&path);
         let node = self.write_new(&path, value, created_expiration(request));
         Ok(self.commit(Action::Create, node, None, request, None, changes))
@@ -185,7 +184,7 @@ impl Store {
         let value = match &previous {
             _ if request.dir() => None,
             Some(previous) if request.refresh() => previous.value.clone(),
-            _ => Some(copy(request.val())),
+            _ => Some(request.val().into()),
         };
         if previous.is_none() {
             self.create_dirs(&path);
@@ -346,7 +345,7 @@ impl Store {
         stored: Stored,
         condition: &Condition<'_>,
     ) -> Result<Stored, Error> {
-        let Some(value) = &stored.value else {
+        let Some(value) = stored.value.as_deref() else {
             return Err(self.error(error::NOT_FILE, path));
         };
         let value_matches = condition.value.is_empty() || condition.value == value;
@@ -379,7 +378,12 @@ impl Store {
     }
 
     /// Stores a node with a new creation index.
-    fn write_new(&mut self, path: &[u8], value: Option<Bytes>, expiration_ns: Option<i64>) -> Node {
+    fn write_new(
+        &mut self,
+        path: &[u8],
+        value: Option<Arc<[u8]>>,
+        expiration_ns: Option<i64>,
+    ) -> Node {
         let index = self.view.index + 1;
         let stored = Stored {
             value,
@@ -396,7 +400,7 @@ impl Store {
     fn rewrite(&mut self, path: &[u8], previous: &Stored, request: &Request) -> Node {
         let index = self.view.index + 1;
         let value = match &previous.value {
-            Some(_) if !request.refresh() => Some(copy(request.val())),
+            Some(_) if !request.refresh() => Some(request.val().into()),
             kept => kept.clone(),
         };
         let stored = Stored {
@@ -520,9 +524,4 @@ impl Store {
 /// The expiration of a node that is created or set.
 fn created_expiration(request: &Request) -> Option<i64> {
     Some(request.expiration()).filter(|expiration| *expiration >= EXPIRATION_MIN_NS)
-}
-
-/// Copies a value. As a slice, it would keep the whole entry in memory.
-fn copy(value: &[u8]) -> Bytes {
-    Bytes::copy_from_slice(value)
 }

@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use super::history::History;
 use super::{Action, Counters, Error, Event, Node, error, path};
 use crate::mvcc::tree::{End, Tree, Weight};
@@ -11,8 +9,8 @@ use crate::mvcc::tree::{End, Tree, Weight};
 /// A node as the tree has it. The key is in the tree.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Stored {
-    /// `None` for directories.
-    pub value: Option<Bytes>,
+    /// `None` for directories. `Bytes` would count its references in a second block of memory.
+    pub value: Option<Arc<[u8]>>,
     pub expiration_ns: Option<i64>,
     pub modified: u64,
     pub created: u64,
@@ -105,8 +103,8 @@ impl View {
 
     /// The value of a file at `path` (clean, with its prefix).
     #[must_use]
-    pub fn value(&self, path: &[u8]) -> Option<&Bytes> {
-        self.node(path)?.value.as_ref()
+    pub fn value(&self, path: &[u8]) -> Option<&[u8]> {
+        self.node(path)?.value.as_deref()
     }
 
     /// Reads a node. Of a directory, also its children, or with `recursive` everything below.

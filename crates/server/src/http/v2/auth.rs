@@ -96,7 +96,7 @@ fn entry(member: &Member, kind: &str, name: &str) -> Option<Vec<u8>> {
 fn read(member: &Member, path: &str) -> Option<Vec<u8>> {
     let path = format!("{DIR}/{path}");
     let view = member.view.load();
-    view.v2().value(path.as_bytes()).map(|value| value.to_vec())
+    view.v2().value(path.as_bytes()).map(Vec::from)
 }
 
 /// Names of all users or roles, in order.

@@ -91,7 +91,7 @@ pub fn body(event: &Event, with_nodes: bool) -> Vec<u8> {
     use v2::Action::{CompareAndSwap, Create, Set, Update};
     let hides_nodes = matches!(event.action, Set | CompareAndSwap | Create | Update);
     // Room for the names of the fields, so that the body of a single node is allocated once.
-    let size = |node: &v2::Node| node.key.len() + node.value.as_ref().map_or(0, bytes::Bytes::len);
+    let size = |node: &v2::Node| node.key.len() + node.value.as_deref().map_or(0, <[u8]>::len);
     let sizes = size(&event.node) + event.prev_node.as_ref().map_or(0, size);
     let mut body = Vec::with_capacity(256 + sizes);
     let with_nodes = with_nodes || !hides_nodes;
