@@ -198,6 +198,13 @@ fn proxy(program: &programs::Program, peers: &str, flags: &[&str]) -> Server {
     server
 }
 
+fn wait_for_a_member(proxy: &Server) {
+    until("the proxy knows a member", || {
+        let reply = http_get(proxy.socket(), "/v2/config/local/proxy").ok()?;
+        reply.body.contains("http://").then_some(())
+    });
+}
+
 /// Status, body and the headers that clients read, without what differs between two requests.
 fn essence(reply: &HttpReply) -> (u16, String, Vec<String>) {
     let headers = ["content-type", "x-etcd-cluster-id", "allow"];
@@ -253,12 +260,7 @@ fn the_v2_proxy_answers_as_etcds_own() {
             &[]
         };
         let proxies = [proxy(&ours, &peers, flags), proxy(&etcd, &peers, flags)];
-        for proxy in &proxies {
-            until("the proxy knows the member", || {
-                let reply = http_get(proxy.socket(), "/v2/config/local/proxy").ok()?;
-                reply.body.contains("http://").then_some(())
-            });
-        }
+        proxies.iter().for_each(wait_for_a_member);
         for (method, path) in [
             ("PUT", "/v2/keys/a?value=1"),
             ("GET", "/v2/keys/a"),
@@ -374,8 +376,11 @@ fn the_v2_proxy_says_that_its_members_are_gone_and_goes_on_with_new_ones() {
     });
 }
 
-/// A member that says who it is and holds every other request open.
-fn silent_member() -> (SocketAddr, std::sync::mpsc::Receiver<(String, TcpStream)>) {
+/// A member that says who it is and holds every other request open. `advertised`: another address
+/// for its clients.
+fn silent_member(
+    advertised: Option<SocketAddr>,
+) -> (SocketAddr, std::sync::mpsc::Receiver<(String, TcpStream)>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("an address");
     let (sender, held) = std::sync::mpsc::channel();
@@ -389,9 +394,9 @@ fn silent_member() -> (SocketAddr, std::sync::mpsc::Receiver<(String, TcpStream)
                 .take_while(|line| !line.is_empty());
             let head = head.collect::<Vec<_>>().join("\n");
             if head.starts_with("GET /members ") {
-                let url = format!("http://{address}");
+                let clients = advertised.unwrap_or(address);
                 let body = format!(
-                    r#"[{{"id":1,"name":"m","peerURLs":["{url}"],"clientURLs":["{url}"]}}]"#
+                    r#"[{{"id":1,"name":"m","peerURLs":["http://{address}"],"clientURLs":["http://{clients}"]}}]"#
                 );
                 let length = body.len();
                 let _ = write!(
@@ -409,12 +414,9 @@ fn silent_member() -> (SocketAddr, std::sync::mpsc::Receiver<(String, TcpStream)
 #[test]
 fn a_long_poll_passes_through_and_ends_with_its_client() {
     let ours = need!(SUITE, programs::quorate());
-    let (address, held) = silent_member();
+    let (address, held) = silent_member(None);
     let proxy = proxy(&ours, &format!("m=http://{address}"), &[]);
-    until("the proxy knows the member", || {
-        let reply = http_get(proxy.socket(), "/v2/config/local/proxy").ok()?;
-        reply.body.contains("http://").then_some(())
-    });
+    wait_for_a_member(&proxy);
     // Before the member answers, and in the middle of its answer.
     for answers in [false, true] {
         let mut client = TcpStream::connect(proxy.socket()).expect("connected");
@@ -450,4 +452,62 @@ fn a_long_poll_passes_through_and_ends_with_its_client() {
             "the request ends, answered: {answers}: {left:?}"
         );
     }
+}
+
+#[test]
+fn a_watch_whose_member_fails_ends_without_an_event_and_other_answers_break() {
+    let ours = need!(SUITE, programs::quorate());
+    let (address, held) = silent_member(None);
+    let proxy = proxy(&ours, &format!("m=http://{address}"), &[]);
+    wait_for_a_member(&proxy);
+    for (query, sent, added) in [
+        ("wait=true", "", "0\r\n\r\n"),
+        ("stream=true&wait=true", "3\r\n{}\n\r\n", "0\r\n\r\n"),
+        ("wait=true", "3\r\n{", ""),
+        ("wait=false", "", ""),
+    ] {
+        let mut client = TcpStream::connect(proxy.socket()).expect("connected");
+        let head = "HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n";
+        write!(client, "GET /v2/keys/a?{query} {head}").expect("sent");
+        let (_, mut member) = held.recv_timeout(PATIENCE).expect("the request arrives");
+        let head = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
+        write!(member, "{head}{sent}").expect("sent");
+        drop(member);
+        client.set_read_timeout(Some(PATIENCE)).expect("a limit");
+        let answer = std::io::read_to_string(client).expect("an end");
+        let (_, body) = answer.split_once("\r\n\r\n").expect("a head");
+        assert_eq!(body, format!("{sent}{added}"), "{query}");
+    }
+}
+
+#[test]
+fn each_time_limit_of_the_proxy_ends_a_request_to_a_member_that_hangs() {
+    let ours = need!(SUITE, programs::quorate());
+    // More than the buffers of a connection take.
+    let large = "x".repeat(9 << 20);
+    let (_held, full) = port_that_never_accepts();
+    for (limit, advertised, body) in [
+        ("--proxy-read-timeout=300", None, ""),
+        ("--proxy-write-timeout=300", None, large.as_str()),
+        ("--proxy-dial-timeout=300", Some(full), ""),
+    ] {
+        let (address, _requests) = silent_member(advertised);
+        // Of flags with one name the last counts, so only one limit can end the request.
+        let flags = ["--proxy-write-timeout=0", "--proxy-dial-timeout=0", limit];
+        let proxy = proxy(&ours, &format!("m=http://{address}"), &flags);
+        wait_for_a_member(&proxy);
+        let reply = http(proxy.socket(), "PUT", "/v2/keys/a", body).expect(limit);
+        assert_eq!(reply.status, 502, "{limit}: {}", reply.body);
+        assert!(proxy.log().contains("timeout"), "{limit}: {}", proxy.log());
+    }
+}
+
+/// A listener whose queue is full, as long as the sockets live. The kernel drops further attempts.
+fn port_that_never_accepts() -> ((TcpListener, Vec<TcpStream>), SocketAddr) {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    rustix::net::listen(&listener, 1).expect("a short queue");
+    let address = listener.local_addr().expect("an address");
+    let connect = || TcpStream::connect_timeout(&address, Duration::from_millis(300)).ok();
+    let queued = std::iter::from_fn(connect).collect();
+    ((listener, queued), address)
 }

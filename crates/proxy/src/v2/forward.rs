@@ -15,7 +15,7 @@ use transport::url::Url;
 
 use super::answer::Own;
 use super::endpoints::Endpoints;
-use super::message::{Framing, Headers, Request};
+use super::message::{Chunks, Framing, Headers, Request};
 use super::metrics::{Dropped, Metrics};
 use super::upstream::{Answer, Upstream};
 use super::wire::Wire;
@@ -59,6 +59,8 @@ struct Asked {
     method: String,
     is_http_1_1: bool,
     keeps_alive: bool,
+    /// It waits for a change of a key.
+    is_watch: bool,
 }
 
 /// The client has gone, or its connection is of no more use.
@@ -95,12 +97,13 @@ impl Forwarder {
         body: Vec<u8>,
         remote: &Remote,
     ) -> Result<(), Ended> {
+        let (path, query) = request.path.split_once('?').unwrap_or((&request.path, ""));
         let asked = Asked {
+            is_watch: query.split('&').any(waits),
             keeps_alive: request.keeps_alive(),
             is_http_1_1: request.is_http_1_1,
             method: request.method.clone(),
         };
-        let path = request.path.split('?').next().unwrap_or_default();
         let own = match (path, asked.method.as_str()) {
             ("/metrics", _) => Own::new(
                 200,
@@ -209,15 +212,30 @@ impl Forwarder {
                 answer.connection.skip(count);
                 continue;
             }
-            tokio::select! {
-                // An end before its time is one for the client, too.
-                more = answer.connection.more() => more.map_err(|_| Ended)?,
+            let more = tokio::select! {
+                more = answer.connection.more() => more,
                 () = has_left(client) => return Err(Ended),
+            };
+            if more.is_err() {
+                // Clients ask again after a watch without an event, and give up after one that
+                // broke. Any other answer must not look complete.
+                let is_between_chunks = answer.body == Framing::Chunked(Chunks::default());
+                if !asked.is_watch || is_plain || !is_between_chunks {
+                    return Err(Ended);
+                }
+                client.write(b"0\r\n\r\n").await.map_err(|_| Ended)?;
+                return if keeps_alive { Ok(()) } else { Err(Ended) };
             }
         }
         self.upstream.put_back(url, answer);
         if keeps_alive { Ok(()) } else { Err(Ended) }
     }
+}
+
+/// Whether this field of a query asks for a watch. Source: Go `strconv.ParseBool`.
+fn waits(field: &str) -> bool {
+    let value = field.strip_prefix("wait=");
+    matches!(value, Some("1" | "t" | "T" | "true" | "TRUE" | "True"))
 }
 
 /// Waits until the client is taken for gone.
