@@ -42,6 +42,8 @@ pub(super) enum Slip {
     Quote,
     /// The same, and the value took further lines with it, so variables are missing.
     Lines,
+    /// Quotes as a web page or a text program prints them.
+    Typographic,
     /// Not `NAME=value`, so systemd sets nothing.
     Ignored,
 }
@@ -54,6 +56,7 @@ impl Slip {
             }
             Slip::Quote => "a quote is missing, so the other one became part of the value",
             Slip::Lines => "a quote is missing, so the next lines became part of the value",
+            Slip::Typographic => "the quotes became part of the value; use straight ones: \"",
             Slip::Ignored => "not NAME=value, so it sets nothing",
         }
     }
@@ -163,14 +166,14 @@ pub(super) fn check(args: &[String], process: &Env<'_>) -> Outcome {
         }
     };
     let mut env = vec![(PATH.to_owned(), path.to_owned())];
-    let variables = parse(&text).into_iter().rev();
-    // An empty variable is no value, and common in these files.
-    let is_set = |line: &Assignment| line.name.starts_with("ETCD_") && !line.value.is_empty();
-    for line in variables.filter(is_set) {
-        if !env.iter().any(|(name, _)| *name == line.name) {
+    for line in parse(&text) {
+        if line.name.starts_with("ETCD_") {
+            env.retain(|(name, _)| *name != line.name);
             env.push((line.name, line.value));
         }
     }
+    // An empty variable is no value, and common in these files.
+    env.retain(|(_, value)| !value.is_empty());
     let there = Env {
         program: process.program.clone(),
         env,
@@ -202,10 +205,15 @@ pub(super) fn check(args: &[String], process: &Env<'_>) -> Outcome {
         }
         stdout.push('\n');
     }
-    let _ = match code {
-        0 => writeln!(stdout, "{path}: a member would start with it"),
-        _ => writeln!(stdout, "{path}: no member would start with it"),
+    // Only mistakes name a line of the file. One in the data directory would start an empty member.
+    let (code, verdict) = match code {
+        0 if stdout.contains(&format!(" of {path}")) => {
+            (1, "a member would start with it, but not as meant")
+        }
+        0 => (0, "a member would start with it"),
+        _ => (code, "no member would start with it"),
     };
+    let _ = writeln!(stdout, "{path}: {verdict}");
     Outcome::Exit(Exit {
         code,
         stdout,
@@ -345,6 +353,8 @@ fn slip_of(plain: &str, was_quoted: bool) -> Option<Slip> {
         Some(Slip::Remark)
     } else if plain.contains(['"', '\'']) {
         Some(Slip::Quote)
+    } else if plain.starts_with(['“', '”', '„', '‘', '’']) {
+        Some(Slip::Typographic)
     } else {
         None
     }
@@ -376,6 +386,7 @@ mod tests {
             ),
             ("A=\"b\" ##remark", "b##remark", Some(Slip::Remark)),
             ("A=b\"", "b\"", Some(Slip::Quote)),
+            ("A=“b”", "“b”", Some(Slip::Typographic)),
             ("A=\"b\nB=\"c\"", "b\nB=c\"", Some(Slip::Lines)),
             ("A=\"b", "b", Some(Slip::Lines)),
         ] {

@@ -23,7 +23,7 @@ pub enum Kind {
     Duration,
     /// URLs separated by commas, sorted and without duplicates. An empty text keeps the default.
     Urls,
-    /// Like `Urls`, or `*`, or empty: the origins of CORS.
+    /// Like `Urls`, but also without a port, `*`, or empty: the origins of CORS.
     Origins,
     /// Texts separated by commas, sorted and without duplicates.
     Strings,
@@ -216,8 +216,17 @@ fn read_origins(text: &str) -> Result<Value, String> {
     if text.is_empty() || text == "*" {
         return Ok(Value::List(vec![text.to_owned()]));
     }
-    let urls = url::read_list(text)?;
-    Ok(Value::List(urls.iter().map(Url::to_string).collect()))
+    let mut origins = Vec::new();
+    for origin in text.split(',').map(str::trim) {
+        // Browsers leave out the ports 80 and 443.
+        if origin == "*" || Url::parse(&format!("{origin}:80")).is_ok() {
+            origins.push(origin.to_owned());
+        } else {
+            origins.push(Url::parse(origin)?.to_string());
+        }
+    }
+    origins.sort();
+    Ok(Value::List(origins))
 }
 
 /// Splits a text at commas. An empty text has no parts.
@@ -238,6 +247,19 @@ fn split_sorted(text: &str) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_origin_may_be_written_as_browsers_send_it() {
+        let read = |text| read_origins(text).map(|value| value.to_string());
+        let listed = read("https://b.example, http://a:1,http://[::1],*");
+        assert_eq!(
+            listed.as_deref(),
+            Ok("*,http://[::1],http://a:1,https://b.example")
+        );
+        for wrong in ["b.example", "https://b.example/path", "http://a:1 # remark"] {
+            assert!(read(wrong).is_err(), "{wrong}");
+        }
+    }
 
     #[test]
     fn numbers_follow_go_notation() {

@@ -120,11 +120,17 @@ fn check_config_says_what_a_member_would_say() {
         code == 1 && text.contains("(line 2 of /etc/etcd/etcd.conf)"),
         "{text}"
     );
-    let (_, text) = check("export ETCD_NAME=a\n");
-    assert!(
-        text.contains("line 1 of /etc/etcd/etcd.conf: not NAME=value"),
-        "{text}"
-    );
+    for slip in [
+        "export ETCD_NAME=a",
+        "ETCD_DATA_DIR=\"/d\" # remark",
+        "ETCD_INITIAL_CLUSTER_TOKEN=“t”",
+        "ETCD_DATADIR=/d",
+    ] {
+        let (code, text) = check(slip);
+        assert!(text.contains("line 1 of /etc/etcd/etcd.conf"), "{text}");
+        assert!(code == 1 && text.ends_with("not as meant\n"), "{text}");
+    }
+    assert_eq!(check("ETCD_MAX_WALS=x\nETCD_MAX_WALS=\n").0, 0);
     let listed = "ETCD_INITIAL_CLUSTER=b=http://127.0.0.1:2380\nETCD_INITIAL_ADVERTISE_PEER_URLS=http://127.0.0.1:2380\nETCD_NAME=";
     let (code, text) = check(&format!("{listed}a\n"));
     assert!(
