@@ -3,11 +3,13 @@
 //!
 //! Also python-etcd, the client that most programs on v2 use.
 
-use conformance::cluster::admin;
+use conformance::cluster::{Plan, admin};
 use conformance::need;
 use conformance::programs::{self, repository};
 use conformance::server::{HttpReply, Launch, Server, http, http_get, http_with};
 use rustix::process::Signal;
+use serde_json::Value;
+use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::Command;
@@ -496,13 +498,81 @@ fn an_index_that_the_history_has_lost_is_refused() {
             send(&server, &format!("PUT /v2/keys/a value={n}"));
         }
         let requests = ["a?wait=true&waitIndex=11", "b?wait=true&waitIndex=1"];
-        requests.map(|path| shown(&send(&server, &format!("GET /v2/keys/{path}"))))
+        let answers = requests.map(|path| shown(&send(&server, &format!("GET /v2/keys/{path}"))));
+        let metrics = send(&server, "GET /metrics").body;
+        let failed = metrics
+            .lines()
+            .find(|line| line.starts_with("etcd_http_failed_total{"));
+        (answers, failed.map(str::to_owned))
     });
     assert_eq!(answers[0], answers[1]);
     assert!(
-        answers[0][0].contains("\\\"errorCode\\\":401"),
+        answers[0].0[0].contains("\\\"errorCode\\\":401"),
         "{answers:?}"
     );
+}
+
+#[test]
+fn the_store_counts_requests_as_etcds() {
+    let counted = need!("v2 counters", both()).map(|server| {
+        let stats = || {
+            let body = send(&server, "GET /v2/stats/store").body;
+            serde_json::from_str::<BTreeMap<String, u64>>(&body).expect("numbers by name")
+        };
+        let before = stats();
+        for request in KEYS.iter().filter(|request| !request.contains("wait=")) {
+            send(&server, request);
+        }
+        let mut more = stats();
+        for (name, count) in &mut more {
+            *count -= before[name];
+        }
+        // etcd reads a key of its own for each request, to learn whether it needs a password.
+        more.remove("getsFail");
+        more
+    });
+    assert_eq!(counted[0], counted[1]);
+}
+
+#[test]
+fn statistics_of_leader_and_follower_have_etcds_fields() {
+    let suite = "v2 statistics";
+    let ours = need!(suite, programs::quorate());
+    let theirs = need!(suite, programs::etcd("etcd-3.4"));
+    let [ours, theirs] = [ours, theirs].map(|program| {
+        let plan = Plan::new(&[program.clone(), program]);
+        let cluster = plan.flags(["--enable-v2"]).start().expect("a cluster");
+        let leader = cluster.leader().expect("a leader");
+        let written = http(cluster.address(1 - leader), "PUT", "/v2/keys/a?value=1", "");
+        assert_eq!(written.expect("an answer").status, 201);
+        [leader, 1 - leader].map(|member| {
+            ["/v2/stats/self", "/v2/stats/leader"].map(|path| {
+                let reply = http_get(cluster.address(member), path).expect("an answer");
+                let body = serde_json::from_str(&reply.body).expect("JSON");
+                (reply.status, shape(&body))
+            })
+        })
+    });
+    assert_eq!(ours, theirs);
+}
+
+/// The names and kinds of all fields, and the texts that every cluster has.
+fn shape(value: &Value) -> String {
+    match value {
+        Value::Object(fields) => {
+            // Rates are only there while messages flow.
+            let fields = fields.iter().filter(|(name, _)| !name.ends_with("Rate"));
+            let fields = fields.map(|(name, value)| match u64::from_str_radix(name, 16) {
+                Ok(_) => format!("ID: {}", shape(value)),
+                Err(_) if name == "state" || name == "message" => format!("{name}: {value}"),
+                Err(_) => format!("{name}: {}", shape(value)),
+            });
+            format!("{{{}}}", fields.collect::<Vec<_>>().join(", "))
+        }
+        Value::String(_) => "text".to_owned(),
+        Value::Number(_) => "number".to_owned(),
+        other => other.to_string(),
+    }
 }
 
 #[test]

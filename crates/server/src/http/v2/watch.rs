@@ -24,7 +24,8 @@ use crate::member::{Member, V2Outlet};
 
 pub fn answer(asked: &Asked, request: &pb::Request) -> Result<Response<Body>, Refusal> {
     let member = asked.member();
-    asked.session.metrics.v2.watch_requests.inc();
+    let metrics = &asked.session.metrics.v2;
+    metrics.watch_requests.inc();
     let wanted = Wanted {
         path: request.path(),
         is_recursive: request.recursive(),
@@ -34,7 +35,8 @@ pub fn answer(asked: &Asked, request: &pb::Request) -> Result<Response<Body>, Re
     let room = if wanted.is_stream { BUFFERED_MAX } else { 1 };
     let (sender, events) = mpsc::channel(room);
     let started = member.v2_watchers().watch(&wanted, V2Outlet(sender));
-    let started = started.map_err(Refusal::Rejected)?;
+    let started = started.map_err(Refusal::Rejected);
+    let started = started.inspect_err(|refusal| metrics.failed("GET", refusal.status()))?;
     let body = Events {
         member: member.clone(),
         past: started.past.into(),
