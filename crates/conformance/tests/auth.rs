@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use conformance::certs::Ask;
 use conformance::cluster::Plan;
 use conformance::ctl::Ctl;
-use conformance::ctl::lines::{AUTH, Difference, play, show, without};
+use conformance::ctl::lines::{AUTH, Difference, in_our_words, play, show, without};
 use conformance::grpc::{Grpc, block_on};
 use conformance::programs::{self, Program};
 use conformance::server::{Launch, Server};
@@ -52,12 +52,8 @@ fn compare_users(suite: &str, client: &str) {
         let ours = on(&quorate);
         (theirs.join().expect("etcd answers"), ours)
     });
-    // An intended difference: etcd's text shows that the user exists.
     for answer in &mut expected {
-        answer.err = answer.err.replace(
-            "rpc error: code = Unknown desc = auth: authentication failed, password was given for no password user",
-            "etcdserver: authentication failed, invalid user ID or password",
-        );
+        answer.err = in_our_words(&answer.err);
     }
     let mut wrong = Vec::new();
     for ((step, expected), actual) in AUTH.iter().zip(&expected).zip(&actual) {

@@ -9,7 +9,9 @@
 //! For the v2 API both tools run, each on a new server of etcd 3.4. And etcd's tools of 3.4 and 3.5
 //! run on that server and on ours.
 
-use conformance::ctl::lines::{AUTH, Difference, SCENARIOS, Step, play, show, without};
+use conformance::ctl::lines::{
+    AUTH, Difference, SCENARIOS, Step, in_our_words, play, show, without,
+};
 use conformance::ctl::{Answer, Ctl};
 use conformance::need;
 use conformance::programs::{self, Program};
@@ -308,11 +310,7 @@ fn commands_of_the_v3_api_give_the_recorded_answers_of_etcd() {
     let quorate = need!(suite, programs::quorate());
     let ours = transcript(&quorate, |address| Ctl::ours(&quorate, address));
     let recorded = std::fs::read_to_string(recording()).expect("a recording");
-    // An intended difference: etcd's text shows that the user exists.
-    let recorded = recorded.replace(
-        "rpc error: code = Unknown desc = auth: authentication failed, password was given for no password user",
-        "etcdserver: authentication failed, invalid user ID or password",
-    );
+    let recorded = in_our_words(&recorded);
     let recorded: Vec<&str> = recorded.split("\n\n").map(str::trim).collect();
     assert_eq!(
         ours.len(),
@@ -510,6 +508,50 @@ fn commands_of_the_v2_api_answer_as_etcds_tool() {
         };
         (ctl.api("2"), server)
     });
+}
+
+#[test]
+fn commands_of_the_v2_api_that_keep_running_print_what_etcds_tool_prints() {
+    const SHOW: &str =
+        "echo $ETCD_WATCH_MODIFIED_INDEX $ETCD_WATCH_ACTION $ETCD_WATCH_KEY $ETCD_WATCH_VALUE";
+    let suite = "our etcdctl, following the v2 API";
+    let theirs = need!(suite, programs::peer("etcd-3.4", "etcdctl"));
+    let ours = need!(suite, programs::quorate());
+    let server = Server::start(&ours);
+    let address = format!("http://{}", server.address());
+    let tools = [Ctl::ours(&ours, &address), Ctl::new(&theirs, &address)];
+    let tools = tools.map(|tool| tool.api("2"));
+    let change = |args: &[&str]| assert_eq!(tools[0].run(args).code, 0, "{args:?}");
+    // From the history. The others come while the commands run.
+    change(&["set", "/w/a", "one"]);
+    let past = ["--after-index", "1", "--recursive"];
+    let lines = [
+        ([&["watch", "--forever"][..], &past, &["/w"]].concat(), 6),
+        (
+            [&["exec-watch"][..], &past, &["/w", "--", "sh", "-c", SHOW]].concat(),
+            3,
+        ),
+        (vec!["cluster-health", "--forever"], 5),
+    ];
+    let running = lines.map(|(args, count)| {
+        let both = tools.each_ref().map(|tool| tool.follow(&args));
+        (args, count, both)
+    });
+    change(&["mkdir", "/w/dir"]);
+    change(&["update", "/w/a", "two words"]);
+    change(&["rm", "/w/a"]);
+    for (args, count, both) in running {
+        let [ours, theirs] = both.map(|tool| {
+            let mut lines = tool.lines(count);
+            // The commands of `exec-watch` run side by side.
+            if args[0] == "exec-watch" {
+                lines.sort();
+            }
+            lines
+        });
+        assert_eq!(theirs.len(), count, "{args:?}: {theirs:?}");
+        assert_eq!(ours, theirs, "{args:?}");
+    }
 }
 
 #[test]

@@ -437,6 +437,14 @@ pub fn without(differences: &[Difference], command: &str, answer: &Answer) -> An
     }
 }
 
+/// etcd's output with the one text that we change on purpose: etcd's shows that a user exists.
+pub fn in_our_words(output: &str) -> String {
+    output.replace(
+        "rpc error: code = Unknown desc = auth: authentication failed, password was given for no password user",
+        "etcdserver: authentication failed, invalid user ID or password",
+    )
+}
+
 /// An answer on one line.
 pub fn show(answer: &Answer) -> String {
     format!(

@@ -13,7 +13,7 @@ mod watch;
 
 use std::ffi::{OsStr, OsString};
 
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ErrorKind};
 use clap::{Arg, ArgMatches, Command};
 
 use crate::print::{say, show};
@@ -22,6 +22,8 @@ use crate::{Failure, flags, usage};
 
 /// Exit code for an unknown command.
 const EXIT_UNKNOWN: u8 = 3;
+const NO_BACKUP: &str = "backup copies files in etcd's format, and does not exist here. For the keys of v3, \
+    use \"ETCDCTL_API=3 etcdctl snapshot save FILE\". For those of v2 too, copy the data directory of a stopped member.";
 const VERSION: &str = "3.4.23";
 
 /// Commands that the v3 API does not have.
@@ -119,15 +121,25 @@ pub(super) fn commands_only_here() -> impl Iterator<Item = Command> {
 /// Runs the command named by `args`.
 pub(crate) fn run(args: &[OsString]) -> Result<(), Failure> {
     let table = table();
-    let args = with_two_dashes(&table, args);
+    let mut args = with_two_dashes(&table, args);
     let texts: Vec<String> = args
         .iter()
         .map(|arg| arg.to_string_lossy().into_owned())
         .collect();
-    let named = std::iter::once(OsString::from("etcdctl")).chain(args);
+    let named = std::iter::once(OsString::from("etcdctl")).chain(args.clone());
     let given = match table.clone().try_get_matches_from(named) {
         Ok(given) => given,
         Err(error) => {
+            let unknown = error.get(ContextKind::InvalidSubcommand);
+            let unknown = unknown.map(ToString::to_string).unwrap_or_default();
+            match (unknown.as_str(), args.iter().position(|arg| arg == "h")) {
+                ("h", Some(at)) => {
+                    args[at] = "help".into();
+                    return run(&args);
+                }
+                ("backup", _) => return Err(Failure::bare(NO_BACKUP, EXIT_UNKNOWN)),
+                _ => {}
+            }
             let answer = usage::answer(&table, GROUPS, &texts, &error);
             return match error.kind() {
                 ErrorKind::InvalidSubcommand => answer.map_err(|why| why.with_code(EXIT_UNKNOWN)),
@@ -244,6 +256,14 @@ mod tests {
             assert!(is_meant(line, "2").expect("a version"), "{line}");
         }
         assert!(is_meant("ls", "4").is_err());
+    }
+
+    #[test]
+    fn h_is_short_for_help() {
+        for line in ["h", "h set", "member h add", "user h"] {
+            assert!(run(&args(line)).is_ok(), "{line}");
+        }
+        assert!(run(&args("x")).is_err());
     }
 
     #[test]

@@ -9,9 +9,9 @@ use http::Method;
 use super::keys::path;
 use super::node::{Answer, Node};
 use super::session::{BAD_ARGS, Call, SERVER_ERROR, Session, wrong};
-use crate::Failure;
 use crate::flags::{Given as _, number, rest, switch};
 use crate::print::say;
+use crate::{Failure, os_error};
 
 pub(super) fn commands() -> [Command; 2] {
     let command = |name, usage: &str, about| {
@@ -92,15 +92,15 @@ async fn exec_watch(session: &Session, given: &ArgMatches) -> Result<(), Failure
             eprintln!("Ignored dir {key} change");
             continue;
         }
-        let mut program = Program::new(program);
-        program
+        let child = Program::new(program)
             .args(arguments)
             .env("ETCD_WATCH_ACTION", action)
             .env("ETCD_WATCH_MODIFIED_INDEX", modified_index.to_string())
             .env("ETCD_WATCH_KEY", key)
-            .env("ETCD_WATCH_VALUE", value);
-        let child = program.spawn();
-        let mut child = child.map_err(|why| Failure::bare(why.to_string(), BAD_ARGS))?;
+            .env("ETCD_WATCH_VALUE", value)
+            .spawn();
+        let failed = |why| Failure::bare(os_error("fork/exec", program.as_ref(), &why), BAD_ARGS);
+        let mut child = child.map_err(failed)?;
         // The next change does not wait for the command.
         std::thread::spawn(move || child.wait());
     }
