@@ -4,11 +4,13 @@
 
 mod several;
 
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
 
 use conformance::dns::Dns;
 use conformance::programs::{self, Program};
-use conformance::server::{Launch, http, http_get};
+use conformance::server::{Launch, Server, http, http_get};
 use conformance::suite::note;
 use conformance::{allowed, need};
 use several::Several;
@@ -119,7 +121,7 @@ fn records_that_do_not_fit_stop_a_member_with_etcds_words() {
 }
 
 /// Creates the list of a new cluster, as `discovery.etcd.io/new` does.
-fn create_list(service: &conformance::server::Server, token: &str, size: usize) -> String {
+fn create_list(service: &Server, token: &str, size: usize) -> String {
     let path = format!("/v2/keys/_etcd/registry/{token}");
     let size_path = format!("{path}/_config/size?value={size}");
     let reply = http(service.socket(), "PUT", &size_path, "").expect("an answer");
@@ -167,7 +169,7 @@ fn a_discovery_url_brings_members_together_and_the_last_one_becomes_a_proxy() {
 fn our_own_server_is_a_discovery_service() {
     let ours = need!(SUITE, programs::quorate());
     let etcd = need!(SUITE, programs::etcd("etcd-3.4"));
-    let service = conformance::server::Server::start(&ours);
+    let service = Server::start(&ours);
     let wrong = http_get(service.socket(), "/new?size=0").expect("an answer");
     assert_eq!(wrong.status, 400);
     let url = http_get(service.socket(), "/new?size=2")
@@ -180,6 +182,47 @@ fn our_own_server_is_a_discovery_service() {
     several.wait_ready(0);
     several.wait_ready(1);
     assert_eq!(names(&several, 1), ["m0", "m1"]);
+}
+
+/// The service has a name that only the HTTP proxy knows.
+#[test]
+fn a_discovery_url_is_reached_through_an_http_proxy() {
+    let ours = need!(SUITE, programs::quorate());
+    let service = Server::start(&ours);
+    let url = create_list(&service, "far", 2).replace(&service.address(), "far.invalid");
+    let proxy = format!("--discovery-proxy=http://{}", http_proxy(service.socket()));
+    let mut several = Several::new(&ours, 2);
+    for member in 0..2 {
+        several.start(member, &["--discovery", &url, &proxy]);
+    }
+    several.wait_ready(0);
+    several.wait_ready(1);
+    assert_eq!(names(&several, 1), ["m0", "m1"]);
+}
+
+/// Passes the connections that ask for a whole URL of `far.invalid` on to `server`.
+fn http_proxy(server: SocketAddr) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let address = listener.local_addr().expect("an address");
+    let pass_on = move |client: TcpStream| {
+        let (mut asked, mut line) = (BufReader::new(&client), String::new());
+        asked.read_line(&mut line)?;
+        let (method, rest) = line
+            .split_once("http://far.invalid:80")
+            .expect("a whole URL");
+        let upstream = TcpStream::connect(server)?;
+        write!(&upstream, "{method}{rest}")?;
+        std::thread::scope(|scope| {
+            scope.spawn(|| std::io::copy(&mut &upstream, &mut &client));
+            std::io::copy(&mut asked, &mut &upstream)
+        })
+    };
+    std::thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            std::thread::spawn(move || pass_on(client));
+        }
+    });
+    address
 }
 
 #[test]

@@ -2,12 +2,15 @@
 
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http1;
 use hyper::header::{self, HeaderValue};
 use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
+use percent_encoding::percent_decode_str;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use transport::dial::{Dialer, Io, Stream};
 use transport::go_errors;
@@ -72,6 +75,8 @@ pub struct Http {
     dialer: Dialer,
     connector: Connector,
     proxy: Option<Url>,
+    /// The user of the proxy, as it is sent.
+    authorization: Option<HeaderValue>,
 }
 
 /// An answer of any status.
@@ -84,16 +89,16 @@ pub struct Answer {
 }
 
 impl Http {
-    /// `proxy` is the URL of an HTTP proxy; `http://` may be left out.
+    /// `proxy` is the URL of an HTTP proxy; `http://` may be left out. `USER:PASSWORD@` may stand
+    /// before its host.
     ///
     /// # Errors
     /// The proxy's URL is none, or the system's authorities cannot be read.
     pub fn new(proxy: &str) -> Result<Self, String> {
-        let proxy = match proxy {
-            "" => None,
-            text if text.starts_with("http") && text.contains("://") => Some(Place::parse(text)),
-            text => Some(Place::parse(&format!("http://{text}"))),
-        };
+        let (scheme, rest) = proxy.split_once("://").unwrap_or(("http", proxy));
+        // First of all, so that no error has the password.
+        let (user, host) = rest.rsplit_once('@').unwrap_or(("", rest));
+        let proxy = (!proxy.is_empty()).then(|| Place::parse(&format!("{scheme}://{host}")));
         let proxy = proxy.transpose();
         let proxy = proxy.map_err(|why| format!("invalid proxy address {why}"))?;
         let connector = Connector::for_tool(&ToolOptions::default())?;
@@ -101,6 +106,7 @@ impl Http {
             dialer: Dialer::new(CONNECT_MAX, None, connector.clone()),
             connector,
             proxy: proxy.map(|place| place.server),
+            authorization: (!user.is_empty()).then(|| authorization(user)),
         })
     }
 
@@ -142,6 +148,9 @@ impl Http {
             .method(method)
             .uri(target)
             .header(header::HOST, server.host_port());
+        if let Some(user) = self.authorization.as_ref().filter(|_| passes_proxy) {
+            request = request.header(header::PROXY_AUTHORIZATION, user);
+        }
         if !form.is_empty() {
             let kind = HeaderValue::from_static("application/x-www-form-urlencoded");
             request = request.header(header::CONTENT_TYPE, kind);
@@ -178,7 +187,7 @@ impl Http {
         if !server.is_tls() {
             return Ok((stream, true));
         }
-        tunnel(&mut stream, server.host_port())
+        tunnel(&mut stream, server.host_port(), self.authorization.as_ref())
             .await
             .map_err(failed)?;
         let secured = self.connector.secure(server, stream).await;
@@ -187,9 +196,27 @@ impl Http {
     }
 }
 
+/// The header for `USER:PASSWORD`, as they stand in a URL. Source: RFC 7617.
+fn authorization(user: &str) -> HeaderValue {
+    let mut plain: Vec<u8> = percent_decode_str(user).collect();
+    plain.extend((!user.contains(':')).then_some(b':'));
+    let value = HeaderValue::try_from(format!("Basic {}", STANDARD.encode(plain)));
+    let mut value = value.expect("a header may have the letters of base64");
+    value.set_sensitive(true);
+    value
+}
+
 /// Asks a proxy to connect to `target` and to pass on bytes from then on.
-async fn tunnel(stream: &mut dyn Io, target: &str) -> Result<(), String> {
-    let request = format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n\r\n");
+async fn tunnel(
+    stream: &mut dyn Io,
+    target: &str,
+    user: Option<&HeaderValue>,
+) -> Result<(), String> {
+    let user = user.and_then(|user| user.to_str().ok());
+    let user = user.map_or(String::new(), |user| {
+        format!("Proxy-Authorization: {user}\r\n")
+    });
+    let request = format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n{user}\r\n");
     let sent = stream.write_all(request.as_bytes()).await;
     sent.map_err(|why| go_errors::of_io(&why))?;
     let mut answer = Vec::new();
@@ -236,6 +263,12 @@ mod tests {
         assert!(parse("http:///a").is_err());
     }
 
+    #[test]
+    fn a_wrong_proxy_is_named_without_its_password() {
+        let why = Http::new("http://al:secret@host?query").expect_err("a query");
+        assert!(why.contains("host") && !why.contains("secret"), "{why}");
+    }
+
     /// A proxy that passes on one connection after its `CONNECT`, and what it was asked.
     #[tokio::test]
     async fn a_proxy_gets_whole_urls_or_opens_a_tunnel() {
@@ -244,7 +277,7 @@ mod tests {
             .expect("a port");
         let address = listener.local_addr().expect("an address").to_string();
         let asked = async |url: &str, answer: &str| {
-            let http = Http::new(&address).expect("a proxy");
+            let http = Http::new(&format!("al:p%40ss@{address}")).expect("a proxy");
             let place = Place::parse(url).expect("a URL");
             let serve = async {
                 let (mut stream, _) = listener.accept().await.expect("a connection");
@@ -254,6 +287,10 @@ mod tests {
                 String::from_utf8_lossy(&request[..count]).into_owned()
             };
             let (answer, request) = tokio::join!(http.send(Method::GET, &place, ""), serve);
+            assert!(
+                request.contains("ation: Basic YWw6cEBzcw==\r\n"),
+                "{request}"
+            );
             (answer.map(|answer| answer.body), request)
         };
         let ok = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nhi";
