@@ -2,10 +2,11 @@
 //!
 //! Each thread owns its connections and waits for them with epoll. There is no async runtime, and
 //! no lock between threads during the measurement. When a connection has data, the thread reads it,
-//! lets the load react, and writes once.
+//! lets the load react, and writes once. Connections of HTTP/1.1 take each step together.
 //!
 //! Start with [`run`]. [`Client`] is the blocking counterpart, for set-up work.
 
+use crate::batch::{Batch, SOCKETS_MAX};
 use crate::load::keys::Keyspace;
 use crate::load::{Load, Shared, messages};
 pub use crate::stats::Nanos;
@@ -16,7 +17,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use rustix::event::{PollFd, PollFlags, Timespec, epoll};
 use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, mpsc};
 use std::thread::JoinHandle;
@@ -266,6 +267,10 @@ struct Worker<C> {
     turn: usize,
     schedule: Option<Schedule>,
     shared: Shared,
+    batch: Batch,
+    /// Room for the reads of a batch, shared evenly.
+    arrived: Vec<u8>,
+    /// Room for further reads of one connection.
     scratch: Vec<u8>,
 }
 
@@ -316,6 +321,8 @@ impl<C: Protocol> Worker<C> {
             turn: 0,
             schedule: None,
             shared,
+            batch: Batch::new(),
+            arrived: vec![0; READ_BYTES],
             scratch: vec![0; READ_BYTES],
         };
         for (number, load) in loads {
@@ -470,29 +477,52 @@ impl<C: Protocol> Worker<C> {
         let mut events = [epoll::Event {
             flags: epoll::EventFlags::empty(),
             data: epoll::EventData::new_u64(0),
-        }; 64];
+        }; SOCKETS_MAX];
         let count = match epoll::wait(&self.epoll, &mut events, Some(&timeout)) {
             Ok(count) => count,
             Err(rustix::io::Errno::INTR) => return Ok(()),
             Err(error) => return Err(error).context("epoll_wait"),
         };
-        for event in &events[..count] {
-            let (data, flags) = (event.data, event.flags);
-            self.serve(data.u64() as usize, flags.intersects(CLOSED));
+        for events in events[..count].chunks(if C::IS_SHARED { 1 } else { SOCKETS_MAX }) {
+            self.receive(events);
+            self.send(events);
         }
         Ok(())
     }
 
-    fn serve(&mut self, index: usize, is_closed: bool) {
-        let peer = &mut self.peers[index];
-        while !peer.dead {
-            match peer.read(&mut self.scratch, &mut self.shared) {
-                Ok(is_all) if is_all && !is_closed => break,
-                Ok(_) => {}
-                Err(why) => peer.die(&why, &mut self.shared),
+    fn receive(&mut self, events: &[epoll::Event]) {
+        let size = READ_BYTES / events.len();
+        let rooms = self.arrived.chunks_exact_mut(size).zip(events);
+        let reads = rooms.map(|(room, event)| (self.peers[index_of(event)].socket.as_fd(), room));
+        let counts = self.batch.receive(&mut reads.collect::<Vec<_>>());
+        let rooms = self.arrived.chunks_exact(size);
+        for ((event, room), count) in events.iter().zip(rooms).zip(counts) {
+            let peer = &mut self.peers[index_of(event)];
+            let is_closed = { event.flags }.intersects(CLOSED);
+            let mut is_all = peer.take(count, room, &mut self.shared);
+            while !peer.dead && (is_closed || !is_all) {
+                let count = peer.socket.read(&mut self.scratch);
+                is_all = peer.take(count, &self.scratch, &mut self.shared);
             }
         }
-        peer.flush(&self.epoll, index, &mut self.shared);
+    }
+
+    fn send(&mut self, events: &[epoll::Event]) {
+        let peers = events.iter().map(index_of);
+        let senders: Vec<_> = peers
+            .clone()
+            .filter(|at| !self.peers[*at].unsent().is_empty())
+            .collect();
+        let writes = senders.iter().map(|at| &self.peers[*at]);
+        let writes = writes.map(|peer| (peer.socket.as_fd(), peer.unsent()));
+        let counts = self.batch.send(&writes.collect::<Vec<_>>());
+        for (at, count) in senders.into_iter().zip(counts) {
+            // `flush` meets an error again, and handles it.
+            self.peers[at].written += count.unwrap_or(0);
+        }
+        for at in peers {
+            self.peers[at].flush(&self.epoll, at, &mut self.shared);
+        }
     }
 
     fn flush_dirty(&mut self) {
@@ -504,31 +534,51 @@ impl<C: Protocol> Worker<C> {
     }
 }
 
+fn index_of(event: &epoll::Event) -> usize {
+    { event.data }.u64() as usize
+}
+
 impl<C: Protocol> Peer<C> {
-    /// Reads once. Returns whether nothing more is there: epoll will report the next arrival.
-    fn read(&mut self, scratch: &mut [u8], shared: &mut Shared) -> Result<bool, String> {
-        let kept = self.partial.len();
-        scratch[..kept].copy_from_slice(&self.partial);
-        let count = match self.socket.read(&mut scratch[kept..]) {
-            Ok(0) => return Err("the server closed the connection".into()),
-            Ok(count) => count,
-            Err(e) if e.kind() == ErrorKind::WouldBlock => return Ok(true),
-            Err(e) if e.kind() == ErrorKind::Interrupted => return Ok(false),
-            Err(e) => return Err(e.to_string()),
+    /// Takes the result of a read into `room`. Returns whether nothing more is there: epoll will
+    /// report the next arrival.
+    fn take(&mut self, count: std::io::Result<usize>, room: &[u8], shared: &mut Shared) -> bool {
+        let why = match count {
+            _ if self.dead => return true,
+            Ok(0) => "the server closed the connection".to_owned(),
+            Ok(count) => match self.feed(&room[..count], shared) {
+                Ok(()) => return count < room.len(),
+                Err(broken) => broken.to_string(),
+            },
+            Err(e) if e.kind() == ErrorKind::WouldBlock => return true,
+            Err(e) if e.kind() == ErrorKind::Interrupted => return false,
+            Err(e) => e.to_string(),
         };
+        self.die(&why, shared);
+        true
+    }
+
+    fn feed(&mut self, bytes: &[u8], shared: &mut Shared) -> Result<(), Broken> {
         shared.now = now();
-        let bytes = &scratch[..kept + count];
         let mut relay = Relay {
             load: &mut *self.load,
             shared,
         };
-        let used = self
-            .conn
-            .feed(bytes, &mut relay)
-            .map_err(|e: Broken| e.to_string())?;
-        self.partial.clear();
-        self.partial.extend_from_slice(&bytes[used..]);
-        Ok(kept + count < scratch.len())
+        if self.partial.is_empty() {
+            let used = self.conn.feed(bytes, &mut relay)?;
+            self.partial.extend_from_slice(&bytes[used..]);
+        } else {
+            self.partial.extend_from_slice(bytes);
+            let used = self.conn.feed(&self.partial, &mut relay)?;
+            self.partial.drain(..used);
+        }
+        Ok(())
+    }
+
+    fn unsent(&self) -> &[u8] {
+        match self.dead {
+            true => &[],
+            false => &self.conn.out()[self.written..],
+        }
     }
 
     fn flush(&mut self, epoll: &OwnedFd, index: usize, shared: &mut Shared) {
@@ -542,7 +592,7 @@ impl<C: Protocol> Peer<C> {
         }
         let blocked = !self.dead && self.written < self.conn.out().len();
         if !blocked {
-            self.conn.out().clear();
+            self.conn.clear_out();
             self.written = 0;
         }
         if blocked != self.blocked && !self.dead {
@@ -574,7 +624,7 @@ impl<C: Protocol> Peer<C> {
             shared,
         };
         self.conn.lose(&mut relay);
-        self.conn.out().clear();
+        self.conn.clear_out();
     }
 }
 

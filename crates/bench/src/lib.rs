@@ -8,9 +8,10 @@
 //! Start with [`workload::run`] for one run ([`engine`] is its event loop), [`compare`] for two
 //! servers in turn, [`members`] for two clusters, and [`figures`] for the bars.
 
-#![forbid(unsafe_code)]
+#![deny(unsafe_code)]
 
 pub mod args;
+mod batch;
 pub mod cluster;
 pub mod compare;
 mod edge;

@@ -63,6 +63,8 @@ impl Conn {
 }
 
 impl Protocol for Conn {
+    const IS_SHARED: bool = false;
+
     fn new(authority: &str, _token: Option<&str>) -> Conn {
         Conn {
             out: Vec::with_capacity(1024),
@@ -75,8 +77,12 @@ impl Protocol for Conn {
         true
     }
 
-    fn out(&mut self) -> &mut Vec<u8> {
-        &mut self.out
+    fn out(&self) -> &[u8] {
+        &self.out
+    }
+
+    fn clear_out(&mut self) {
+        self.out.clear();
     }
 
     fn feed(&mut self, bytes: &[u8], events: &mut impl Events<Self>) -> Result<usize, Broken> {

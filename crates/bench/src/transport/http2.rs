@@ -171,6 +171,8 @@ pub struct Conn {
 }
 
 impl Protocol for Conn {
+    const IS_SHARED: bool = true;
+
     fn new(authority: &str, token: Option<&str>) -> Conn {
         let mut conn = Conn {
             out: Vec::with_capacity(4096),
@@ -202,8 +204,12 @@ impl Protocol for Conn {
         self.peer_ready
     }
 
-    fn out(&mut self) -> &mut Vec<u8> {
-        &mut self.out
+    fn out(&self) -> &[u8] {
+        &self.out
+    }
+
+    fn clear_out(&mut self) {
+        self.out.clear();
     }
 
     fn lose(&mut self, events: &mut impl Events) {

@@ -15,6 +15,9 @@ pub mod pb;
 
 /// A client connection as a state machine without socket and clock.
 pub trait Protocol: Sized + Send {
+    /// Whether a connection carries many requests at a time. Otherwise many are served together.
+    const IS_SHARED: bool;
+
     /// A connection to `authority` (host:port), for the user with this token. [`Protocol::out`]
     /// already has its first bytes, if there are any.
     fn new(authority: &str, token: Option<&str>) -> Self;
@@ -22,8 +25,11 @@ pub trait Protocol: Sized + Send {
     /// Whether the server has said what it allows, so that requests may begin.
     fn ready(&self) -> bool;
 
-    /// Bytes to write to the socket. The owner clears it after writing.
-    fn out(&mut self) -> &mut Vec<u8>;
+    /// Bytes to write to the socket.
+    fn out(&self) -> &[u8];
+
+    /// Forgets these bytes, when all are written.
+    fn clear_out(&mut self);
 
     /// Processes bytes from the socket and returns how many were used. The rest is the beginning of
     /// a frame or an answer: pass it again when more bytes have arrived.
