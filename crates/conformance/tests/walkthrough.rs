@@ -4,6 +4,7 @@
 //! On each machine `dpkg` and systemd are the real ones. `walkthrough/boot.sh` keeps them apart from this machine.
 
 use conformance::programs::{self, Program};
+use conformance::server::Launch;
 use conformance::{allowed, need};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -136,6 +137,37 @@ fn two_machines_install_the_package_and_see_what_the_walkthrough_shows() {
     second.insist(
         "dpkg --remove quorate && test ! -e /usr/bin/etcd -a -d /var/lib/etcd/default.etcd/member",
     );
+}
+
+/// No container engine is needed: the server sees only the files of the image, as the user of `Containerfile`.
+#[test]
+fn the_files_of_the_image_are_enough_for_a_server() {
+    let program = need!(SUITE, programs::quorate());
+    allowed!(SUITE, run(Command::new("chroot").args(["/", "true"])));
+    let folder = tempfile::tempdir().expect("a folder");
+    let root = folder.path().join("image");
+    let mut collect = Command::new(programs::repository().join("scripts/image-root.sh"));
+    run(collect.args([&program.path, &root])).expect("image-root.sh");
+    let root = root.to_str().expect("UTF-8");
+    let inside = |name: &str| {
+        [
+            "--userspec=10001:10001",
+            root,
+            &format!("/usr/local/bin/{name}"),
+        ]
+        .map(str::to_owned)
+    };
+    let chroot = Program {
+        name: "the image".into(),
+        path: "chroot".into(),
+    };
+    let launch = Launch::new(&chroot).before(inside("etcd"));
+    let server = launch.data_dir(Path::new("/var/lib/etcd/data")).start();
+    let mut put = Command::new(&chroot.path);
+    put.args(inside("etcdctl"));
+    put.args(["--endpoints", &server.address(), "put", "a", "1"]);
+    assert_eq!(insist("put", &put.output().expect("it runs")), "OK\n");
+    assert!(Path::new(root).join("var/lib/etcd/data/member").is_dir());
 }
 
 /// The members advertise `0.0.0.0`, which is of no use to a proxy on another machine.
