@@ -1,7 +1,7 @@
 //! HTTP/1 connections that carry one request after the other, as those of most clients do.
 
 use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
+use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
 
 use conformance::need;
@@ -101,5 +101,27 @@ fn a_client_whose_body_is_too_large_learns_that_the_connection_ends() {
             answer.contains("\r\nConnection: close\r\n"),
             "{head}: {answer}"
         );
+    }
+}
+
+/// As `nc` does in scripts that check a server's health.
+#[test]
+fn a_client_that_ends_its_side_behind_its_request_gets_the_answer() {
+    let program = need!("keep-alive", programs::quorate());
+    let server = Server::start(&program);
+    for request in [
+        "GET /health HTTP/1.0\r\n\r\n",
+        "GET /version HTTP/1.1\r\nHost: a\r\n\r\n",
+        "PUT /v2/keys/a?value=1 HTTP/1.0\r\n\r\n",
+        "POST /v3/kv/put HTTP/1.0\r\nContent-Length: 14\r\n\r\n{\"key\":\"YQ==\"}",
+    ] {
+        // The end and the answer race.
+        for _ in 0..10 {
+            let mut stream = connect(&server);
+            stream.write_all(request.as_bytes()).expect("sent");
+            stream.shutdown(Shutdown::Write).expect("ended");
+            let answer = std::io::read_to_string(stream).expect("an end");
+            assert_eq!(answer.get(8..11), Some(" 20"), "{request:?}: {answer}");
+        }
     }
 }

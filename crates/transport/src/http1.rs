@@ -54,8 +54,10 @@ pub async fn serve<H: Handler>(
     let tunnel = Rc::new(RefCell::new(None));
     let tunnels = tunnel.clone();
     let next = stream.next.clone();
+    let stream = stream.wrap(|stream| Watched::new(stream, caller.clone()));
     let service = service_fn(move |request: Request<_>| {
         let (head, body) = request.into_parts();
+        caller.must_stay.set(false);
         let left = Left::default();
         let body = Incoming::Http1(Returning::new(body, left.clone()));
         // A client that waits for permission to send its body does not get it any more.
@@ -84,8 +86,10 @@ pub async fn serve<H: Handler>(
         .header_read_timeout(patience)
         // As Go writes them: people and scripts look for `X-Etcd-Index`.
         .title_case_headers(true)
+        // `Watched` decides when a client has left.
+        .half_close(true)
         .max_buf_size(BUFFER_MAX)
-        .serve_connection(TokioIo::new(stream.wrap(Watched::new)), service);
+        .serve_connection(TokioIo::new(stream), service);
     let done = tokio::select! {
         biased;
         done = &mut connection => Some(done),

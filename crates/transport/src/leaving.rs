@@ -1,35 +1,41 @@
 //! Notices that an HTTP/1 client has left while its answer waits, for a lock or for an event.
 //!
 //! The HTTP library does so only while it holds no unread bytes. One byte behind the request, such
-//! as a newline, would let a lock go to a client that is gone. The library flushes before each
+//! as a newline, would let a lock go to a client that is gone. And it would give no answer to
+//! `echo 'GET /health …' | nc`, which ends its side and then reads. The library flushes before each
 //! wait, so a flush reads ahead to find the end of the connection.
 
 use std::io;
 use std::pin::Pin;
+use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
+use super::Caller;
+
 /// Most bytes that are read ahead. Further ones stay in the socket, and hide its end.
 const AHEAD_MAX: usize = 1 << 10;
 /// A client that has ended its side may still read. It gets the answers that follow each other
 /// within this time.
-const GRACE: Duration = Duration::from_millis(200);
+const GRACE: Duration = Duration::from_secs(1);
 
 /// A connection whose flush fails when the client has left.
 pub struct Watched<S> {
     stream: S,
+    caller: Rc<Caller>,
     ahead: Vec<u8>,
     /// Runs from the client's end, or from the last write after that.
     grace: Option<Pin<Box<Sleep>>>,
 }
 
 impl<S: AsyncRead + Unpin> Watched<S> {
-    pub fn new(stream: S) -> Self {
+    pub fn new(stream: S, caller: Rc<Caller>) -> Self {
         Watched {
             stream,
+            caller,
             ahead: Vec::new(),
             grace: None,
         }
@@ -52,7 +58,9 @@ impl<S: AsyncRead + Unpin> Watched<S> {
         let Some(grace) = &mut self.grace else {
             return Poll::Pending;
         };
-        ready!(grace.as_mut().poll(cx));
+        if !self.caller.must_stay.get() {
+            ready!(grace.as_mut().poll(cx));
+        }
         Poll::Ready(io::ErrorKind::ConnectionAborted.into())
     }
 }
@@ -114,13 +122,29 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
 
     use super::*;
+    use crate::Protocols;
+    use crate::listen::Remote;
+
+    fn caller() -> Rc<Caller> {
+        Rc::new(Caller::new(Protocols::Both, Remote::default()))
+    }
+
+    #[tokio::test]
+    async fn a_client_that_must_stay_is_given_up_at_once() {
+        let (mut client, server) = duplex(64);
+        let mut server = Watched::new(server, caller());
+        server.caller.must_stay();
+        server.flush().await.expect("it is there");
+        client.shutdown().await.expect("ended");
+        server.flush().await.expect_err("it has left");
+    }
 
     #[tokio::test]
     async fn bytes_that_are_read_ahead_are_bounded_and_none_is_lost() {
         let (mut client, server) = duplex(8 << 10);
         let sent: Vec<u8> = (0..=250).cycle().take(3 * AHEAD_MAX).collect();
         client.write_all(&sent).await.expect("sent");
-        let mut server = Watched::new(server);
+        let mut server = Watched::new(server, caller());
         for part in sent.chunks(100) {
             server.flush().await.expect("the client is there");
             assert!((1..=AHEAD_MAX).contains(&server.ahead.len()));
@@ -135,7 +159,7 @@ mod tests {
         let (mut client, server) = duplex(64);
         client.write_all(b"\n").await.expect("sent");
         client.shutdown().await.expect("ended");
-        let mut server = Watched::new(server);
+        let mut server = Watched::new(server, caller());
         server.flush().await.expect("it may still read");
         sleep(GRACE).await;
         server.write_all(b"answer").await.expect("written");

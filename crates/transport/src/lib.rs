@@ -73,6 +73,8 @@ pub struct Caller {
     is_behind: Cell<bool>,
     /// Set by the call that was polled last, see [`Caller::unpaused`].
     must_run: Cell<bool>,
+    /// Set for the present request of HTTP/1, see [`Caller::must_stay`].
+    must_stay: Cell<bool>,
 }
 
 impl Caller {
@@ -83,6 +85,7 @@ impl Caller {
             address: OnceCell::new(),
             is_behind: Cell::new(false),
             must_run: Cell::new(false),
+            must_stay: Cell::new(false),
         }
     }
 
@@ -100,6 +103,12 @@ impl Caller {
             self.must_run.set(outcome.is_pending());
             outcome
         })
+    }
+
+    /// Ends the present request of HTTP/1 as soon as its client ends its side of the connection.
+    /// Other requests go on for a moment, because the client may still read.
+    pub fn must_stay(&self) {
+        self.must_stay.set(true);
     }
 
     /// The client's address as etcd logs it: Go shows `@` for a client of a Unix socket.

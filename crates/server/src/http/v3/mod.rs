@@ -166,6 +166,10 @@ async fn respond(
         Ok(metadata) => metadata,
         Err(status) => return refuse(&status),
     };
+    if matches!(method, Method::Lock | Method::Campaign) {
+        // Or it might go to a client that is gone, until its lease ends.
+        caller.must_stay();
+    }
     let call = Call::new(session.clone(), caller.clone(), *method, metadata);
     let call = call.traced(asked.headers);
     let values = Values::new(source.take(), &call);
