@@ -95,7 +95,9 @@ impl Http {
     /// # Errors
     /// The proxy's URL is none, or the system's authorities cannot be read.
     pub fn new(proxy: &str) -> Result<Self, String> {
-        let (scheme, rest) = proxy.split_once("://").unwrap_or(("http", proxy));
+        let parts = proxy.split_once("://");
+        let parts = parts.filter(|(scheme, _)| scheme.bytes().all(|b| b.is_ascii_alphanumeric()));
+        let (scheme, rest) = parts.unwrap_or(("http", proxy));
         // First of all, so that no error has the password.
         let (user, host) = rest.rsplit_once('@').unwrap_or(("", rest));
         let proxy = (!proxy.is_empty()).then(|| Place::parse(&format!("{scheme}://{host}")));
@@ -265,7 +267,7 @@ mod tests {
 
     #[test]
     fn a_wrong_proxy_is_named_without_its_password() {
-        let why = Http::new("http://al:secret@host?query").expect_err("a query");
+        let why = Http::new("al:secret://more@host?query").expect_err("a query");
         assert!(why.contains("host") && !why.contains("secret"), "{why}");
     }
 

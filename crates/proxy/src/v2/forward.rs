@@ -99,7 +99,7 @@ impl Forwarder {
     ) -> Result<(), Ended> {
         let (path, query) = request.path.split_once('?').unwrap_or((&request.path, ""));
         let asked = Asked {
-            is_watch: query.split('&').any(waits),
+            is_watch: path.starts_with("/v2/keys") && query.split('&').any(waits),
             keeps_alive: request.keeps_alive(),
             is_http_1_1: request.is_http_1_1,
             method: request.method.clone(),

@@ -219,8 +219,9 @@ fn read_origins(text: &str) -> Result<Value, String> {
     let mut origins = Vec::new();
     for origin in text.split(',').map(str::trim) {
         // Browsers leave out the ports 80 and 443.
-        if origin == "*" || Url::parse(&format!("{origin}:80")).is_ok() {
-            origins.push(origin.to_owned());
+        let with_port = Url::parse(&format!("{origin}:80"));
+        if origin == "*" || with_port.is_ok_and(|url| !url.hostname().is_empty()) {
+            origins.push(origin.to_ascii_lowercase());
         } else {
             origins.push(Url::parse(origin)?.to_string());
         }
@@ -251,12 +252,17 @@ mod tests {
     #[test]
     fn an_origin_may_be_written_as_browsers_send_it() {
         let read = |text| read_origins(text).map(|value| value.to_string());
-        let listed = read("https://b.example, http://a:1,http://[::1],*");
+        let listed = read("HTTPS://B.example, http://a:1,http://[::1],*");
         assert_eq!(
             listed.as_deref(),
             Ok("*,http://[::1],http://a:1,https://b.example")
         );
-        for wrong in ["b.example", "https://b.example/path", "http://a:1 # remark"] {
+        for wrong in [
+            "b.example",
+            "http://",
+            "https://b.example/path",
+            "http://a:1 # remark",
+        ] {
             assert!(read(wrong).is_err(), "{wrong}");
         }
     }

@@ -137,7 +137,9 @@ pub(crate) fn run(args: &[OsString]) -> Result<(), Failure> {
                     args[at] = "help".into();
                     return run(&args);
                 }
-                ("backup", _) => return Err(Failure::bare(NO_BACKUP, EXIT_UNKNOWN)),
+                ("backup", _) if !args.iter().any(|arg| table.find_subcommand(arg).is_some()) => {
+                    return Err(Failure::bare(NO_BACKUP, EXIT_UNKNOWN));
+                }
                 _ => {}
             }
             let answer = usage::answer(&table, GROUPS, &texts, &error);

@@ -17,7 +17,7 @@ pub(super) const ACCEPTED: &[Row] = &[
     Row::new("discovery", Text, "", "256", Works,
         "v2 discovery URL of the cluster to found."),
     Row::new("discovery-proxy", Text, "", "256", Works,
-        "HTTP proxy for v2 discovery."),
+        "HTTP proxy for v2 discovery: [user:password@]host:port.").secret(),
     Row::new("proxy", Choice(&["off", "readonly", "on"]), "off", "25", Works,
         "Run as a proxy for the v2 API instead of as a member: off, readonly or on."),
     Row::new("proxy-failure-wait", Uint, "5000", "25", Works,

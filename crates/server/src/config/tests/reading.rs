@@ -190,6 +190,7 @@ fn secrets_stay_out_of_notes() {
         "--discovery-password",
         "hunter2",
         "--discovery-user=u:hunter2",
+        "--discovery-proxy=u:hunter2@h:1",
     ];
     let notes = match read_in(&args, &[("ETCD_NAME", "a")], None) {
         Outcome::Run(_, notes) | Outcome::Exit(Exit { notes, .. }) => notes,
