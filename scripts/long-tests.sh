@@ -31,7 +31,10 @@ for part in ${*:-v2 v3 lost decoders simulator packages}; do
             QUORATE_MUTATIONS=1000000 cargo test --locked -p discovery -p http2 -p transport -p server -p proxy -p state changed_
             scripts/fuzz.sh
             ;;
-        simulator) target/release/quorate-sim --ci --fresh ;;
+        simulator)
+            target/release/quorate-sim --ci --fresh
+            scripts/planted-defects.sh --search
+            ;;
         packages)
             env -u QUORATE_BIN scripts/package.sh
             cp target/release/quorate-bench target/static/

@@ -1,7 +1,11 @@
 //! Checks that the simulator notices known mistakes. It plants one defect at a time in the
-//! production code and looks for the first seed that reveals it.
+//! production code and looks for a seed that reveals it.
 //!
-//! This is a program, not a list of tests. `scripts/planted-defects.sh [NAME..]` builds it with
+//! It begins with the seed in `planted_seeds.txt`, which revealed the defect last time. A change of
+//! the simulator gives these seeds other worlds, and the search takes a quarter of an hour again.
+//! `--search` forgets the seeds, searches, and writes the file anew.
+//!
+//! This is a program, not a list of tests. `scripts/planted-defects.sh [--search | NAME..]` builds it with
 //! `--cfg planted` and runs it. Without that option, as in `cargo test`, it prints that it is
 //! skipped.
 //!
@@ -41,8 +45,12 @@ mod hunt {
     /// Seeds, from 1 on, within which a defect must be noticed.
     const SEEDS_MAX: u64 = 1_000;
     /// Seeds that must find nothing without a defect. This build has overflow checks, unlike a
-    /// release build.
+    /// release build. Each seed that reveals a defect runs without it, too.
     const SEEDS_UNPLANTED: u64 = 100;
+    /// The same without `--search`.
+    const SEEDS_UNPLANTED_SHORT: u64 = 10;
+    /// Lines with the name of a defect and a seed.
+    const KNOWN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/planted_seeds.txt");
 
     /// Texts that prove a defect: the beginning of a violation, or a part of a message from the
     /// world, from a member at its start, or from an assertion. Other findings are not enough,
@@ -151,7 +159,15 @@ mod hunt {
     }
 
     fn check() -> Result<(), String> {
-        let wanted: Vec<String> = std::env::args().skip(1).collect();
+        let mut wanted: Vec<String> = std::env::args().skip(1).collect();
+        let is_search = wanted == ["--search"];
+        let (known, unplanted) = if is_search {
+            wanted.clear();
+            (String::new(), SEEDS_UNPLANTED)
+        } else {
+            let known = std::fs::read_to_string(KNOWN).map_err(|why| format!("{KNOWN}: {why}"))?;
+            (known, SEEDS_UNPLANTED_SHORT)
+        };
         let names = Defect::ALL.map(name);
         if let Some(unknown) = wanted.iter().find(|wanted| !names.contains(wanted)) {
             return Err(format!(
@@ -163,7 +179,7 @@ mod hunt {
             *LAST_PANIC.lock().unwrap_or_else(PoisonError::into_inner) = info.to_string();
         }));
         let began = Instant::now();
-        for seed in 1..=SEEDS_UNPLANTED {
+        for seed in 1..=unplanted {
             if let Some(found) = judge(seed, Theme::Any).first() {
                 return Err(format!(
                     "seed {seed} finds fault with the member as it should be: {found}"
@@ -171,28 +187,41 @@ mod hunt {
             }
         }
         println!(
-            "{SEEDS_UNPLANTED} seeds find no fault with the member as it should be ({:.0} s)",
+            "{unplanted} seeds find no fault with the member as it should be ({:.0} s)",
             began.elapsed().as_secs_f64()
         );
-        let mut missed = Vec::new();
+        let (mut missed, mut seeds) = (Vec::new(), String::new());
         for defect in Defect::ALL {
             let is_wanted = wanted.is_empty() || wanted.contains(&name(defect));
             if !is_wanted || expected(defect).is_empty() {
                 continue;
             }
             let began = Instant::now();
-            let told = hunt(defect);
-            if told.is_err() {
-                missed.push(name(defect));
-            }
+            let name = name(defect);
+            let first = known
+                .lines()
+                .find_map(|line| line.strip_prefix(&name)?.strip_prefix(' ')?.parse().ok());
+            let told = match hunt(defect, first) {
+                Ok((seed, found)) => {
+                    seeds += &format!("{name} {seed}\n");
+                    let is_new = !is_search && first != Some(seed);
+                    let advice = if is_new { " (new: run --search)" } else { "" };
+                    format!("seed {seed:>3}{advice}: {found}")
+                }
+                Err(why) => {
+                    missed.push(name.clone());
+                    why
+                }
+            };
             println!(
-                "{:<28} {:>4.1} s  {}",
-                name(defect),
-                began.elapsed().as_secs_f64(),
-                told.unwrap_or_else(|why| why)
+                "{name:<28} {:>4.1} s  {told}",
+                began.elapsed().as_secs_f64()
             );
         }
         println!("{:.0} s in all", began.elapsed().as_secs_f64());
+        if is_search && missed.is_empty() {
+            std::fs::write(KNOWN, seeds).map_err(|why| format!("{KNOWN}: {why}"))?;
+        }
         if missed.is_empty() {
             Ok(())
         } else {
@@ -200,11 +229,11 @@ mod hunt {
         }
     }
 
-    /// Runs seeds until one reveals the defect.
-    fn hunt(defect: Defect) -> Result<String, String> {
+    /// Runs seeds until one reveals the defect. Returns it and what it found.
+    fn hunt(defect: Defect, first: Option<u64>) -> Result<(u64, String), String> {
         let mut otherwise: Option<(u64, String)> = None;
         let theme = theme(defect);
-        for seed in 1..=SEEDS_MAX {
+        for seed in first.into_iter().chain(1..=SEEDS_MAX) {
             choose(Some(defect));
             let found = judge(seed, theme);
             choose(None);
@@ -217,7 +246,7 @@ mod hunt {
                 if let Some(found) = judge(seed, theme).first() {
                     return Err(format!("seed {seed} finds fault without it: {found}"));
                 }
-                return Ok(format!("seed {seed:>3}: {}", shorten(found)));
+                return Ok((seed, shorten(found)));
             }
             if let Some(found) = found.first() {
                 otherwise.get_or_insert((seed, shorten(found)));
