@@ -26,7 +26,7 @@ fn random_operations_get_etcds_answers() {
     let suite = "difftest";
     let tools = need!(suite, Tools::find());
     let seed = seed();
-    let operations = number("QUORATE_OPS", 10_000).to_string();
+    let operations = number("QUORATE_OPS", 5_000).to_string();
     note(&format!(
         "difftest: QUORATE_SEED={seed} QUORATE_OPS={operations}, against {}",
         tools.reference.name

@@ -269,13 +269,15 @@ fn settled_calls(server: &Server) -> (u64, u64) {
         })
     };
     let mut before = count();
-    loop {
+    for _ in 0..240 {
+        // Long enough for a busy member to begin or end at least one call.
         std::thread::sleep(Duration::from_millis(500));
         let now = count();
         if now == std::mem::replace(&mut before, now) {
             return now.into();
         }
     }
+    panic!("after two minutes calls still begin and end: {before:?}");
 }
 
 /// Its paused calls kept their turns, or got them, and never passed them on.

@@ -208,7 +208,8 @@ impl Mixed {
         self.check(&format!("{member} has restarted"));
     }
 
-    /// Writes until the log is so long that a new member needs a snapshot.
+    /// Writes until the log is so long that a new member needs a snapshot. The clients alone would
+    /// take half a minute, so keys of the v2 API help. They are no part of the history.
     fn many_entries(&mut self) {
         let index = |mixed: &Mixed| {
             let address = mixed.cluster.address(mixed.voters[0]);
@@ -216,9 +217,17 @@ impl Mixed {
             ok(status.map_err(|failure| failure.to_string())).raft_index
         };
         let (from, until) = (index(self), Instant::now() + RECOVERY);
+        let address = self.cluster.address(self.voters[0]);
         while index(self) < from + SNAPSHOT_COUNT + 500 {
             assert!(Instant::now() < until, "too few writes in {RECOVERY:?}");
-            std::thread::sleep(Duration::from_millis(50));
+            std::thread::scope(|scope| {
+                for writer in 0..16 {
+                    let path = format!("/v2/keys/filler/{writer}?value=x");
+                    // Only the length of the log counts, not which writes succeed.
+                    let write = move |_| drop(http(address, "PUT", &path, ""));
+                    scope.spawn(move || (0..20).for_each(write));
+                }
+            });
         }
         self.check("thousands of entries later");
     }
