@@ -30,6 +30,11 @@ Against all releases, for differences that docs/compat.md explains:
 - With authentication, etcd cannot remove the key of a client that stops waiting for a lock, because the removal has no user. One user makes all requests
   about a lock or an election, so that nobody waits.
 
+The compaction between two episodes has a hash, which the next episode may ask for. It covers the episode before and its clean-up:
+
+- The clean-up revokes the leases in the order of their list. etcd lists them by time left, Quorate by id. They are revoked by id.
+- If the servers have chosen lease ids, a second clean-up follows, whose hash does not cover these ids.
+
 What the tester remembers of a watch, to judge the order of its events, is forgotten when the stream makes a new watch with that id. An
 id is free again once its watch is cancelled, and the new watch begins wherever it is told to, so it may well repeat older revisions.
 
@@ -171,6 +176,19 @@ class WStream(difftest.WStream):
         super().on(answer)
 
 
+class Side(difftest.Side):
+    def call(self, short, *args, **options):
+        answer = super().call(short, *args, **options)
+        if short == "leases":  # only the clean-up asks this way
+            answer.get("leases", []).sort(key=lambda lease: lease.get("ID", 0))
+        return answer
+
+    def reset(self):
+        if getattr(self, "autos", None):
+            super().reset()
+        super().reset()
+
+
 class Tester(difftest.Tester):
     def unary(self, op, timeout=5):
         answers = super().unary(op, timeout)
@@ -182,6 +200,7 @@ class Tester(difftest.Tester):
 
 
 gen.Gen = Gen
+difftest.Side = Side
 difftest.Tester = Tester
 difftest.WStream = WStream
 sys.exit(difftest.main())

@@ -7,13 +7,11 @@
 //! seed. `QUORATE_SEED` repeats a run, `QUORATE_OPS` makes it longer.
 //!
 //! If three replays do not show a difference again, it is printed as unconfirmed and does not fail
-//! the suite. Three such differences are known. None is a fault of ours:
+//! the suite. Two such differences are known. None is a fault of ours:
 //!
 //! - A busy etcd reports late that a watch was compacted.
 //! - The reference may have crashed. It then counts revisions from 3, so "three before the start of
 //!   the episode" is revision 0, which means the newest.
-//! - The tester masks hashes after the server has chosen a lease id. It does not mask the hash of
-//!   the compaction between two episodes, which covers the ids of the episode before.
 
 use conformance::need;
 use conformance::programs::{self, Program, repository};
@@ -139,6 +137,29 @@ fn the_corpus_of_old_divergences_and_poison_passes() {
         .arg(repository().join("crates/conformance/difftest/corpus.rules"));
     command.arg("--replay").arg(chosen.path());
     run(suite, &mut command);
+}
+
+/// Seed 243255510 found both cases: leases whose order by id is not their order by time left, and
+/// a lease id that the server chose.
+#[test]
+fn the_leases_of_one_episode_leave_equal_hashes_for_the_next() {
+    let suite = "difftest episodes";
+    let tools = need!(suite, Tools::find());
+    let hash = r#"[{"op": "hashkv", "m": {"revision": {"rel": 0}}}]"#;
+    let out_of_order = r#"[
+        {"op": "grant", "m": {"TTL": 1000, "ID": 3}}, {"op": "put", "m": {"key": "a", "lease": 3}},
+        {"op": "grant", "m": {"TTL": 2000, "ID": 2}}, {"op": "put", "m": {"key": "b", "lease": 2}}
+    ]"#;
+    let chosen_id = r#"[
+        {"op": "grant", "m": {"TTL": 1000}}, {"op": "put", "m": {"key": "a", "lease": {"auto": 0}}}
+    ]"#;
+    let episodes = tempfile::tempdir().expect("a scratch folder");
+    for (at, episode) in [out_of_order, hash, chosen_id, hash].iter().enumerate() {
+        std::fs::write(episodes.path().join(format!("{at}.json")), episode).expect("a file");
+    }
+    let mut command = tools.command();
+    command.args(["--features", "kv", "--replay"]);
+    run(suite, command.arg(episodes.path()));
 }
 
 /// The tester in `tools/difftest` of a folder beside the repository.
