@@ -7,6 +7,7 @@
 
 use bytes::Bytes;
 use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len, uint32};
 
 use super::{Commit, Table};
 use crate::segments::SegmentEnd;
@@ -19,6 +20,9 @@ pub(super) const HEAD_BYTES: usize = 20;
 pub(super) const VERSION: u32 = 1;
 /// The largest payload of a frame.
 pub(super) const PAYLOAD_BYTES_MAX: u64 = 1 << 30;
+
+/// Tags and lengths of one op take at most this.
+const OP_OVERHEAD_BYTES_MAX: usize = 20;
 
 const MAGIC: [u8; 8] = *b"QRTCATLG";
 
@@ -71,25 +75,25 @@ pub(super) struct FrameOp {
     pub value: Option<Bytes>,
 }
 
-impl Frame {
-    pub(super) fn commit(commit: &Commit, mark: Mark) -> Frame {
-        let mut frame = Frame {
-            mark: Some(mark),
-            clear: commit.clear,
-            ops: Vec::with_capacity(commit.ops.len()),
-        };
-        for (table, key, value) in &commit.ops {
-            frame.push(*table, key, value.as_deref());
-        }
-        frame
-    }
+/// An [`super::Op`] whose bytes are elsewhere.
+pub(super) type OpRef<'a> = (Table, &'a [u8], Option<&'a [u8]>);
 
-    pub(super) fn push(&mut self, table: Table, key: &[u8], value: Option<&[u8]>) {
-        self.ops.push(FrameOp {
-            table: table as u32,
-            key: Bytes::copy_from_slice(key),
-            value: value.map(Bytes::copy_from_slice),
-        });
+/// Appends the bytes of one of [`Frame::ops`]. A [`FrameOp`] would need a copy of key and value.
+fn encode_op((table, key, value): OpRef<'_>, out: &mut Vec<u8>) {
+    let fields = [(2, Some(key).filter(|key| !key.is_empty())), (3, value)];
+    let fields = fields.map(|(tag, bytes)| Some((tag, bytes?)));
+    let size = |(tag, bytes): &(u32, &[u8])| {
+        key_len(*tag) + encoded_len_varint(bytes.len() as u64) + bytes.len()
+    };
+    let sizes: usize = fields.iter().flatten().map(size).sum();
+    let table = table as u32;
+    encode_key(3, WireType::LengthDelimited, out);
+    encode_varint((uint32::encoded_len(1, &table) + sizes) as u64, out);
+    uint32::encode(1, &table, out);
+    for (tag, bytes) in fields.into_iter().flatten() {
+        encode_key(tag, WireType::LengthDelimited, out);
+        encode_varint(bytes.len() as u64, out);
+        out.extend_from_slice(bytes);
     }
 }
 
@@ -208,18 +212,32 @@ impl FrameWriter {
     ///
     /// # Panics
     /// If the payload exceeds the format's limit (1 GiB), far more than a checkpoint may gather.
-    pub(super) fn frame(&self, frame: &Frame) -> (Vec<u8>, FrameWriter) {
-        let payload_bytes = frame.encoded_len();
+    pub(super) fn frame<'a>(
+        &self,
+        mark: Option<&Mark>,
+        clear: bool,
+        ops: impl Iterator<Item = OpRef<'a>> + Clone,
+    ) -> (Vec<u8>, FrameWriter) {
+        let without_ops = Frame {
+            mark: mark.cloned(),
+            clear,
+            ops: Vec::new(),
+        };
+        let size = |(_, key, value): OpRef<'_>| {
+            OP_OVERHEAD_BYTES_MAX + key.len() + value.map_or(0, <[u8]>::len)
+        };
+        let sizes: usize = ops.clone().map(size).sum();
+        let mut bytes = Vec::with_capacity(HEAD_BYTES + without_ops.encoded_len() + sizes);
+        bytes.resize(HEAD_BYTES, 0);
+        without_ops.encode(&mut bytes).expect("a vector grows");
+        ops.for_each(|op| encode_op(op, &mut bytes));
+        let payload_bytes = bytes.len() - HEAD_BYTES;
         assert!(
             payload_bytes as u64 <= PAYLOAD_BYTES_MAX,
             "a commit of {payload_bytes} bytes"
         );
-        let mut bytes = Vec::with_capacity(HEAD_BYTES + payload_bytes);
-        bytes.extend_from_slice(&[0; 4]);
-        bytes.extend_from_slice(&(payload_bytes as u32).to_le_bytes());
-        bytes.extend_from_slice(&self.number.to_le_bytes());
-        bytes.extend_from_slice(&[0; 4]);
-        frame.encode(&mut bytes).expect("a vector grows");
+        bytes[4..8].copy_from_slice(&(payload_bytes as u32).to_le_bytes());
+        bytes[8..16].copy_from_slice(&self.number.to_le_bytes());
         let chain = crc32c::crc32c_append(self.chain, &bytes[HEAD_BYTES..]);
         bytes[16..20].copy_from_slice(&chain.to_le_bytes());
         let head = crc32c::crc32c_append(self.seed, &bytes[4..HEAD_BYTES]);
@@ -269,4 +287,32 @@ impl FrameWriter {
 /// The caller has checked that the bytes are there.
 fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(bytes[at..at + 4].try_into().expect("a slice of four bytes"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_frame_has_the_bytes_that_the_library_would_write() {
+        let long = vec![7; 20_000];
+        let keys = [&b""[..], b"k", &long[..127], &long];
+        let values = [None, Some(&b""[..]), Some(&long[..128]), Some(&long)];
+        let pairs = keys.map(|key| values.map(|value| (Table::V2, key, value)));
+        let ops = pairs.as_flattened().iter().copied();
+        let copy = |(table, key, value): OpRef<'_>| FrameOp {
+            table: table as u32,
+            key: Bytes::copy_from_slice(key),
+            value: value.map(Bytes::copy_from_slice),
+        };
+        let frame = Frame {
+            mark: Some(Mark::of(&Commit::default())),
+            clear: true,
+            ops: ops.clone().map(copy).collect(),
+        };
+        let (bytes, _) = FrameWriter::begin(1)
+            .1
+            .frame(frame.mark.as_ref(), true, ops);
+        assert!(bytes[HEAD_BYTES..] == frame.encode_to_vec());
+    }
 }

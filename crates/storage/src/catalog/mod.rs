@@ -30,7 +30,7 @@ use crate::disk::{Disk, File, Open};
 use crate::fault::{Fault, FaultKind};
 use crate::paced::PacedFile;
 use crate::segments::SegmentEnd;
-use format::{Frame, FrameWriter, Mark};
+use format::{FrameWriter, Mark, OpRef};
 
 /// A table, named after the etcd bucket with the same content.
 ///
@@ -138,16 +138,21 @@ impl Tables {
 
     fn apply(&mut self, table: Table, key: &[u8], value: Option<&[u8]>) {
         let map = self.maps.entry(table).or_default();
-        let old = match value {
-            Some(value) => {
-                self.bytes += key.len() as u64 + value.len() as u64 + PAIR_BYTES;
-                map.insert(key.to_vec(), value.to_vec())
-            }
-            None => map.remove(key),
+        let size = |value: &[u8]| key.len() as u64 + value.len() as u64 + PAIR_BYTES;
+        let Some(value) = value else {
+            self.bytes -= map.remove(key).map_or(0, |old| size(&old));
+            return;
         };
-        if let Some(old) = old {
-            self.bytes -= key.len() as u64 + old.len() as u64 + PAIR_BYTES;
-        }
+        self.bytes += size(value);
+        let stored = map.entry(key.to_vec()).and_modify(|old| {
+            self.bytes -= size(old);
+            old.clear();
+        });
+        // A new value mostly has the size of the old one, and takes its place in memory.
+        let stored = stored.or_default();
+        stored.reserve_exact(value.len());
+        stored.extend_from_slice(value);
+        stored.shrink_to_fit();
     }
 }
 
@@ -388,7 +393,9 @@ impl Catalog {
     fn write_commit(&mut self, commit: &Commit) -> Result<(), Fault> {
         let path = log_path(&self.dir, self.generation);
         let mark = Mark::of(commit);
-        let (bytes, writer) = self.writer.frame(&Frame::commit(commit, mark.clone()));
+        let ops = commit.ops.iter();
+        let ops = ops.map(|(table, key, value)| (*table, key.as_slice(), value.as_deref()));
+        let (bytes, writer) = self.writer.frame(Some(&mark), commit.clear, ops.clone());
         let mut file = PacedFile::new(self.file.clone(), &path);
         if let Err(fault) = file.write_at(self.end, &bytes) {
             // Best effort. If it fails, the next commit overwrites the leftover, or the next open
@@ -402,8 +409,8 @@ impl Catalog {
         if commit.clear {
             self.tables = Tables::default();
         }
-        for (table, key, value) in &commit.ops {
-            self.tables.apply(*table, key, value.as_deref());
+        for (table, key, value) in ops {
+            self.tables.apply(table, key, value);
         }
         self.mark = Some(mark);
         Ok(())
@@ -502,27 +509,27 @@ fn fill_generation(
     let mut file = PacedFile::new(file, path);
     file.write_at(0, &header)?;
     let mut end = header.len() as u64;
-    let mut put = |frame: &Frame| -> Result<(), Fault> {
-        let (bytes, next) = writer.frame(frame);
+    let mut put = |mark, ops: &[OpRef<'_>]| -> Result<(), Fault> {
+        let (bytes, next) = writer.frame(mark, false, ops.iter().copied());
         file.write_at(end, &bytes)?;
         writer = next;
         end += bytes.len() as u64;
         Ok(())
     };
-    let (mut frame, mut frame_bytes) = (Frame::default(), 0);
+    let (mut ops, mut frame_bytes) = (Vec::new(), 0);
     for table in Table::ALL {
         for (key, value) in tables.iter(table) {
-            frame.push(table, key, Some(value));
+            ops.push((table, key, Some(value)));
             frame_bytes += (key.len() + value.len()) as u64 + PAIR_BYTES;
             if frame_bytes >= BASE_FRAME_BYTES {
-                put(&std::mem::take(&mut frame))?;
+                put(None, &ops)?;
+                ops.clear();
                 frame_bytes = 0;
             }
         }
     }
-    if let Some(mark) = mark {
-        frame.mark = Some(mark.clone());
-        put(&frame)?;
+    if mark.is_some() {
+        put(mark, &ops)?;
     }
     let file = file.finish()?;
     Ok(Made { file, writer, end })
