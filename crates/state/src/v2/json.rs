@@ -140,6 +140,9 @@ pub fn write_time(out: &mut Vec<u8>, unix_ns: i64) {
 /// The node of an event with everything below it.
 fn write_tree(out: &mut Vec<u8>, event: &Event, prefix: &[u8], now_ns: i64) {
     open(out, &event.node, prefix, now_ns);
+    if event.below.is_empty() {
+        return close(out, &event.node);
+    }
     // Nodes that are open, from the top.
     let mut path = vec![&event.node];
     for (depth, node) in &event.below {
