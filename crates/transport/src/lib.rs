@@ -6,6 +6,7 @@
 //!
 //! Start with [`Transport::start`].
 
+pub mod booleans;
 pub mod counters;
 pub mod dial;
 pub mod dns;

@@ -10,6 +10,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use transport::booleans::read_bool;
 use transport::listen::{Remote, Stream};
 use transport::url::Url;
 
@@ -232,10 +233,9 @@ impl Forwarder {
     }
 }
 
-/// Whether this field of a query asks for a watch. Source: Go `strconv.ParseBool`.
+/// Whether this field of a query asks for a watch.
 fn waits(field: &str) -> bool {
-    let value = field.strip_prefix("wait=");
-    matches!(value, Some("1" | "t" | "T" | "true" | "TRUE" | "True"))
+    field.strip_prefix("wait=").and_then(read_bool) == Some(true)
 }
 
 /// Waits until the client is taken for gone.

@@ -2,7 +2,7 @@
 //!
 //! Source: upstream `server/features/etcd_features.go`, `pkg/featuregate`.
 
-use super::value::read_bool;
+use transport::booleans::read_bool;
 use transport::go_errors::quote;
 
 /// Maturity of a feature. The groups `AllAlpha` and `AllBeta` set all gates of one stage.

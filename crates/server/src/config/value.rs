@@ -2,6 +2,7 @@
 //!
 //! Error texts are Go's, because etcd prints them. Start with [`Kind::read`].
 
+use transport::booleans::read_bool;
 use transport::durations::{read_duration, show_duration};
 use transport::go_errors::quote;
 use transport::url::{self, Url};
@@ -147,15 +148,6 @@ impl NumberError {
             NumberError::Syntax => "invalid syntax",
             NumberError::Range => "value out of range",
         }
-    }
-}
-
-/// Go's `strconv.ParseBool`.
-pub fn read_bool(text: &str) -> Option<bool> {
-    match text {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
-        _ => None,
     }
 }
 

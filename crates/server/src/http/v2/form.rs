@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use http::{HeaderMap, header};
 use memchr::{memchr, memchr_iter, memchr2};
+use transport::booleans::read_bool;
 use transport::go_errors::quote;
 
 /// Only these are kept, so a body of a million fields costs no more than its bytes.
@@ -89,20 +90,12 @@ impl Form {
 
     /// Reads a switch. `None`: its value is neither true nor false.
     pub fn flag(&self, name: &'static str) -> Option<bool> {
-        self.get(name).map_or(Some(false), parse_bool)
+        self.get(name).map_or(Some(false), read_bool)
     }
 
     /// Reads a number. `None`: its value is none.
     pub fn number(&self, name: &'static str) -> Option<u64> {
         self.get(name).map_or(Some(0), parse_number)
-    }
-}
-
-fn parse_bool(text: &[u8]) -> Option<bool> {
-    match text {
-        b"1" | b"t" | b"T" | b"true" | b"TRUE" | b"True" => Some(true),
-        b"0" | b"f" | b"F" | b"false" | b"FALSE" | b"False" => Some(false),
-        _ => None,
     }
 }
 
