@@ -57,6 +57,7 @@ const REFUSED: &[(&[&str], i32, &str)] = &[
     (&["--no-such-flag"], 2, "no-such-flag"),
     (&["--data-dri=x"], 2, "Did you mean --data-dir?"),
     (&["member", "list"], 1, "Run: quorate etcdctl member list"),
+    (&["user", "list"], 1, "Run: quorate etcdctl user list"),
     (&["--max-txn-ops=many"], 2, "max-txn-ops"),
     (&["stray"], 1, "is not a valid flag"),
     (

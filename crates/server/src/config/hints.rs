@@ -15,8 +15,6 @@ const GROUPS: [&str; 10] = [
     "snapshot",
     "user",
 ];
-/// Commands and groups that are not in this binary yet.
-const ELSEWHERE: [&str; 6] = ["auth", "check", "downgrade", "make-mirror", "role", "user"];
 /// Other commands of etcdctl.
 const COMMANDS: [&str; 15] = [
     "compaction",
@@ -91,7 +89,6 @@ pub(super) fn command_of_a_client(args: &[String]) -> Option<String> {
         "snapshot restore" | "snapshot status" => "quorate etcdutl",
         "migrate" => "etcdutl",
         "hashkv" => "quorate etcdutl",
-        _ if ELSEWHERE.contains(&command) => "etcdctl",
         _ => "quorate etcdctl",
     };
     let name = tool.rsplit(' ').next().unwrap_or(tool);
