@@ -7,7 +7,7 @@
 //! Start with [`EnvFile::find`]; [`check`] is the command `quorate check-config`.
 //! Source of the syntax: systemd `src/basic/env-file.c`, `parse_env_file_internal`.
 
-use super::{Env, Exit, Outcome};
+use super::{Env, Exit, Outcome, hints};
 use std::fmt::Write as _;
 
 /// Names the file, for units that read another one than [`PLACES`].
@@ -97,15 +97,14 @@ impl EnvFile {
 
     /// The lines that set nothing: `line 3 of FILE: …`. Their text may be a password.
     pub(super) fn ignored(&self) -> impl Iterator<Item = String> {
-        let lines = self.lines.iter();
-        let ignored = lines.filter(|line| line.slip == Some(Slip::Ignored));
-        ignored.map(|line| {
-            format!(
-                "line {} of {}: {}",
-                line.line,
-                self.path,
-                Slip::Ignored.text()
-            )
+        self.lines.iter().filter_map(|line| {
+            let why = if line.slip == Some(Slip::Ignored) {
+                Slip::Ignored.text().to_owned()
+            } else {
+                let meant = hints::variable_with_right_prefix(&line.name)?;
+                format!("{} sets no option; did you mean {meant}?", line.name)
+            };
+            Some(format!("line {} of {}: {why}", line.line, self.path))
         })
     }
 

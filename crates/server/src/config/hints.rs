@@ -51,6 +51,17 @@ pub(super) fn nearest_flag(name: &str) -> Option<&'static str> {
         .map(|(_, known)| known)
 }
 
+/// Returns the variable that `name` would be without a mistake in its prefix: `ETC_NAME`, `etcd_name`.
+/// Variables of other programs, such as `ETCDCTL_DEBUG`, are further away.
+pub(super) fn variable_with_right_prefix(name: &str) -> Option<String> {
+    if name.starts_with("ETCD_") {
+        return None;
+    }
+    let name = name.to_ascii_uppercase();
+    let mut variables = table::rows().map(table::Row::env);
+    variables.find(|known| distance(&name, known) <= 1)
+}
+
 /// Number of letters to add, remove, replace or swap with a neighbour to change `a` into `b`.
 fn distance(a: &str, b: &str) -> usize {
     let (a, b): (Vec<char>, Vec<char>) = (a.chars().collect(), b.chars().collect());

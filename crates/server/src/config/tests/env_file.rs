@@ -70,6 +70,11 @@ fn the_line_of_a_mistake_is_named() {
             "line 2 of /etc/etcd/etcd.conf: not NAME=value, so it sets nothing",
         ),
         (
+            "ETCD_NAME=a\nETC_PROXY=on\n",
+            true,
+            "line 2 of /etc/etcd/etcd.conf: ETC_PROXY sets no option; did you mean ETCD_PROXY?",
+        ),
+        (
             "ETCD_MAX_WALS=five\n",
             false,
             "parse error (line 1 of /etc/etcd/etcd.conf)",
@@ -125,12 +130,17 @@ fn check_config_says_what_a_member_would_say() {
         "ETCD_DATA_DIR=\"/d\" # remark",
         "ETCD_INITIAL_CLUSTER_TOKEN=“t”",
         "ETCD_DATADIR=/d",
+        "ECTD_DATA_DIR=/d",
+        "ETCDNAME=a",
+        "etcd_name=a",
     ] {
         let (code, text) = check(slip);
         assert!(text.contains("line 1 of /etc/etcd/etcd.conf"), "{text}");
         assert!(code == 1 && text.ends_with("not as meant\n"), "{text}");
     }
     assert_eq!(check("ETCD_MAX_WALS=x\nETCD_MAX_WALS=\n").0, 0);
+    let of_others = "ETCDCTL_DEBUG=true\nGOMAXPROCS=2\nDAEMON_ARGS=\nNAME=a\n";
+    assert_eq!(check(of_others).0, 0);
     let listed = "ETCD_INITIAL_CLUSTER=b=http://127.0.0.1:2380\nETCD_INITIAL_ADVERTISE_PEER_URLS=http://127.0.0.1:2380\nETCD_NAME=";
     let (code, text) = check(&format!("{listed}a\n"));
     assert!(
