@@ -123,6 +123,9 @@ const TXN: &[Step] = &[
     Step("txn", "\nput same 1\nput same 2\n\n\n"),
     Step("txn", "\nput same 1\ndel same\n\n\n"),
     Step("txn", "nonsense\n\n\n\n"),
+    Step("txn", "mod(\"a\") > 1\n\n\n\n"),
+    Step("txn", "mod(a) > \"1\"\n\n\n\n"),
+    Step("txn", "mod(\"a\" > \"1\"\n\n\n\n"),
     Step("get --prefix ~ -w json", ""),
 ];
 

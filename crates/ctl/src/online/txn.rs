@@ -82,10 +82,19 @@ fn block<T>(
 fn comparison(line: &str) -> Result<Compare, Failure> {
     let malformed = || Failure::bad_input(format!("malformed comparison: {line}"));
     let (target, rest) = line.split_once('(').ok_or_else(malformed)?;
-    let (key, rest) = go::unquote(rest).ok_or_else(malformed)?;
-    let rest = rest.strip_prefix(')').ok_or_else(malformed)?.trim_start();
-    let (result, rest) = rest.split_once(char::is_whitespace).ok_or_else(malformed)?;
-    let (value, _) = go::unquote(rest.trim_start()).ok_or_else(malformed)?;
+    // The message shows the parts that could be read.
+    let only = |key: &[u8], result: &str| {
+        let key = go::quote(key);
+        let why = format!("malformed comparison: {line}; got {target}({key}) {result} \"\"");
+        Failure::bad_input(why)
+    };
+    let (key, rest) = go::unquote(rest).ok_or_else(|| only(b"", ""))?;
+    let rest = rest
+        .strip_prefix(')')
+        .ok_or_else(|| only(&key, ""))?
+        .trim_start();
+    let (result, rest) = rest.split_once(char::is_whitespace).unwrap_or((rest, ""));
+    let (value, _) = go::unquote(rest.trim_start()).ok_or_else(|| only(&key, result))?;
     let result = match result {
         "=" => CompareResult::Equal,
         "!=" => CompareResult::NotEqual,
