@@ -124,8 +124,6 @@ const TXN: &[Step] = &[
     Step("txn", "\nput same 1\ndel same\n\n\n"),
     Step("txn", "nonsense\n\n\n\n"),
     Step("txn", "mod(\"a\") > 1\n\n\n\n"),
-    Step("txn", "mod(a) > \"1\"\n\n\n\n"),
-    Step("txn", "mod(\"a\" > \"1\"\n\n\n\n"),
     Step("get --prefix ~ -w json", ""),
 ];
 

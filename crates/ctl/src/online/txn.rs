@@ -222,6 +222,14 @@ mod tests {
         for (line, why) in [
             ("nonsense", "malformed comparison: nonsense"),
             (
+                r#"mod(a) > "1""#,
+                r#"malformed comparison: mod(a) > "1"; got mod("")  """#,
+            ),
+            (
+                r#"mod("a" > "1""#,
+                r#"malformed comparison: mod("a" > "1"; got mod("a")  """#,
+            ),
+            (
                 r#"mod("a") ~ "7""#,
                 r#"malformed comparison: mod("a") ~ "7""#,
             ),
