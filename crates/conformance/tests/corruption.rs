@@ -188,6 +188,86 @@ fn a_member_with_other_data_goes_out_of_service_and_the_others_go_on() {
     only_the_third_is_out(&several, &ctl);
 }
 
+/// Calls to a server: of the v2 API if they begin with a method, otherwise of `etcdctl`.
+type Calls<'a> = &'a [&'a str];
+
+/// Three members of ours that compare often, restored from servers that got these calls. The third
+/// is restored from the second server.
+fn restored_after(ours: &Program, ctl: &Program, calls: [Calls<'_>; 2]) -> Several {
+    let folder = tempfile::tempdir().expect("a scratch folder");
+    let histories = [0, 1].map(|number| {
+        let server = Server::start(ours);
+        server.settle_v2();
+        http(server.socket(), "DELETE", "/v2/keys/_first", "").expect("an answer");
+        let ctl = Ctl::new(ctl, server.address());
+        for call in calls[number] {
+            let words: Vec<&str> = call.split(' ').collect();
+            if let [method @ ("PUT" | "POST"), path] = words[..] {
+                let reply = http(server.socket(), method, path, "").expect("an answer");
+                assert!(reply.status < 300, "{call}: {}", reply.body);
+            } else {
+                assert_eq!(ctl.run(&words).code, 0, "{call}");
+            }
+        }
+        let file = folder.path().join(number.to_string());
+        save(&ctl, &file);
+        file
+    });
+    let mut several = restored(&Kind::ours(ours), &histories);
+    start_all(&mut several, &["--compact-hash-check-time=300ms"]);
+    several
+}
+
+#[test]
+fn a_member_with_other_v2_keys_users_or_leases_goes_out_of_service() {
+    let ours = need!(SUITE, programs::quorate());
+    let ctl = need!(SUITE, programs::peer("etcd-3.5.1", "etcdctl"));
+    let cases: [(&str, [Calls<'_>; 2]); 3] = [
+        (
+            "keys of the v2 API",
+            [&["PUT /v2/keys/a?value=1"], &["PUT /v2/keys/a?value=2"]],
+        ),
+        ("users and roles", [&["user add a:x"], &["user add b:x"]]),
+        ("leases", [&[], &["lease grant 600"]]),
+    ];
+    for (part, calls) in cases {
+        let several = restored_after(&ours, &ctl, calls);
+        wait_named(&several, &ctl);
+        let logs = [0, 1, 2].map(|member| several.log(member)).concat();
+        let line = format!(r#""members have different data","data":"{part}""#);
+        assert!(logs.contains(&line), "{part}: {logs}");
+        several.insist(&ctl, 0, &["put", "a", "b"]);
+    }
+}
+
+/// Snapshots of etcd 3.7 have left members behind whose v2 index is off.
+#[test]
+fn members_that_differ_only_in_the_v2_index_are_brought_together_without_an_alarm() {
+    let ours = need!(SUITE, programs::quorate());
+    let ctl = need!(SUITE, programs::peer("etcd-3.5.1", "etcdctl"));
+    let keys = ["PUT /v2/keys/a?value=1", "POST /v2/keys/q?value=2"];
+    let ahead = [&["PUT /v2/keys/a?value=0"; 3][..], &keys].concat();
+    let several = restored_after(&ours, &ctl, [&keys, &ahead]);
+    several.wait_log(several.leader(&ctl, 0), "members on whole cluster");
+    let read = |member: usize| {
+        let path = "/v2/keys/?recursive=true&quorum=true";
+        let reply = http_get(several.members[member].socket(), path).expect("an answer");
+        (reply.header("X-Etcd-Index").map(str::to_owned), reply.body)
+    };
+    let third = several.members[2].socket();
+    let a = http_get(third, "/v2/keys/a?quorum=true").expect("an answer");
+    let a: serde_json::Value = serde_json::from_str(&a.body).expect("JSON");
+    let index = &a["node"]["modifiedIndex"];
+    let swap = format!("/v2/keys/a?value=swapped&prevIndex={index}");
+    assert_eq!(
+        http(third, "PUT", &swap, "").expect("an answer").status,
+        200
+    );
+    assert!(read(0).1.contains("swapped"), "{:?}", read(0));
+    assert_eq!([read(1), read(2)], [read(0), read(0)]);
+    assert_eq!(several.insist(&ctl, 0, &["alarm", "list"]).out, "");
+}
+
 /// The hashes of a compaction show which member differs from the majority, even if it is the
 /// leader. It then gives up the leadership.
 #[test]

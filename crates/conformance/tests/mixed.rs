@@ -124,6 +124,79 @@ fn who_comes_by_a_snapshot_of_etcd_3_5_1_knows_who_votes() {
     mixed.judge();
 }
 
+/// etcd 3.7 makes up a v2 store for each snapshot. Each new member gets another one.
+#[test]
+#[ignore = "needs etcd 3.7 in the peers' folder etcd-3.7"]
+fn members_that_replace_etcd_3_7_agree_on_v2_keys() {
+    let _turn = suite::turn();
+    let (ours, theirs) = (ok(programs::quorate()), ok(programs::etcd("etcd-3.7")));
+    let mut cluster = ok(Plan::new(&vec![theirs; 3]).start());
+    many_puts(&cluster, 0);
+    for old in 0..3 {
+        ok(cluster.lead(old));
+        let new = ok(cluster.add(&ours, true, old));
+        ok(cluster.promote(new, old));
+        assert!(cluster.log(new).contains("saved database snapshot"));
+        ok(cluster.lead(new));
+        ok(cluster.remove(old, new));
+    }
+    let post = || http(cluster.address(5), "POST", "/v2/keys/q?value=x", "");
+    let created: serde_json::Value = serde_json::from_str(&ok(post()).body).expect("JSON");
+    let (key, index) = (&created["node"]["key"], &created["node"]["modifiedIndex"]);
+    let key = key.as_str().expect("a key");
+    let swap = format!("/v2/keys{key}?value=swapped&prevIndex={index}");
+    assert_eq!(ok(http(cluster.address(3), "PUT", &swap, "")).status, 200);
+    assert!(same_v2_keys(&cluster).contains("swapped"));
+}
+
+/// The index in the snapshot is below that of the member, and the snapshot has no keys.
+#[test]
+#[ignore = "needs etcd 3.7 in the peers' folder etcd-3.7"]
+fn a_member_keeps_its_v2_keys_through_a_snapshot_of_etcd_3_7() {
+    let _turn = suite::turn();
+    let (ours, theirs) = (ok(programs::quorate()), ok(programs::etcd("etcd-3.7")));
+    let mut cluster = ok(Plan::new(&vec![ours; 2]).start());
+    for _ in 0..20 {
+        ok(http(cluster.address(0), "POST", "/v2/keys/q?value=x", ""));
+    }
+    let etcd = ok(cluster.add(&theirs, true, 0));
+    ok(cluster.promote(etcd, 0));
+    ok(cluster.lead(etcd));
+    ok(cluster.stop(1));
+    many_puts(&cluster, etcd);
+    ok(cluster.stop(0));
+    // Of these two only etcd can lead.
+    ok(cluster.start_again(1));
+    assert!(cluster.log(1).contains("saved database snapshot"));
+    ok(cluster.start_again(0));
+    ok(cluster.lead(0));
+    ok(cluster.remove(etcd, 0));
+    ok(http(cluster.address(1), "POST", "/v2/keys/q?value=x", ""));
+    assert_eq!(same_v2_keys(&cluster).matches(r#""x""#).count(), 21);
+}
+
+/// Writes more entries than etcd 3.7 keeps.
+fn many_puts(cluster: &Cluster, through: usize) {
+    let address = cluster.address(through);
+    let put = move |_| ok(http(address, "POST", "/v3/kv/put", r#"{"key":"aw=="}"#)).status;
+    std::thread::scope(|scope| {
+        for _ in 0..20 {
+            scope.spawn(move || assert!((0..550).map(put).all(|status| status == 200)));
+        }
+    });
+}
+
+/// Checks that all members have the same v2 keys and index, and returns the keys.
+fn same_v2_keys(cluster: &Cluster) -> String {
+    let all = cluster.addresses().into_iter().map(|address| {
+        let reply = ok(http_get(address, "/v2/keys/?recursive=true&quorum=true"));
+        (reply.header("X-Etcd-Index").map(str::to_owned), reply.body)
+    });
+    let all: Vec<_> = all.collect();
+    assert!(all.iter().all(|one| *one == all[0]), "{all:#?}");
+    all[0].1.clone()
+}
+
 /// The cluster, its clients, and the members that serve them.
 struct Mixed {
     suite: String,

@@ -5,7 +5,7 @@ use conformance::ctl::Ctl;
 use conformance::grpc::{self, Grpc, block_on};
 use conformance::need;
 use conformance::programs::{self, Program};
-use conformance::server::{Launch, Server, http_get};
+use conformance::server::{Launch, Server, http, http_get, http_with};
 use conformance::snapshots::{Tool, assert_same, facts, fill, json, save, text};
 use proto::etcdserverpb as pb;
 use serde_json::Value;
@@ -203,4 +203,80 @@ fn real_etcdutl_notices_a_changed_byte_of_our_snapshot() {
     ]);
     assert_ne!(refused.code, 0, "{refused:?}");
     assert!(refused.err.contains("expected sha256"), "{refused:?}");
+}
+
+#[test]
+fn keys_and_users_of_v2_come_back_and_their_absence_is_named() {
+    let suite = "v2 keys in a snapshot";
+    let etcdctl = need!(suite, programs::peer("etcd-3.5.1", "etcdctl"));
+    let etcdutl = need!(suite, programs::peer("etcd-3.5.1", "etcdutl"));
+    let etcd = need!(suite, programs::etcd_reference());
+    let quorate = need!(suite, programs::quorate());
+    let folder = tempfile::tempdir().expect("a scratch folder");
+    let saved = |server: &Server, name: &str| {
+        let file = folder.path().join(name);
+        save(&Ctl::new(&etcdctl, server.address()), &file);
+        file
+    };
+    let restored = |file: &Path| {
+        let mut server = Launch::new(&quorate).prepare();
+        let done = Tool::ours(&quorate).restore(file, &server, &[]);
+        assert_eq!(done.code, 0, "{done:?}");
+        server.start_again().expect("it starts");
+        (server, done.err)
+    };
+    let get = |server: &Server, path: &str| {
+        // root:secret
+        let root = "Authorization: Basic cm9vdDpzZWNyZXQ=\r\n";
+        http_with(server.socket(), "GET", path, root, "").expect("an answer")
+    };
+    let server = Server::start(&quorate);
+    let (_, said) = restored(&saved(&server, "empty"));
+    assert!(!said.contains("v2"), "{said}");
+    // The second name is longer than a key of bbolt.
+    let long = format!("/v2/keys/{}?value=1", "x".repeat(40_000));
+    for (method, path, body) in [
+        ("PUT", "/v2/keys/a/b?value=%FF%00", ""),
+        ("PUT", &long, ""),
+        ("PUT", "/v2/keys/empty?dir=true", ""),
+        ("POST", "/v2/keys/queue?value=1", ""),
+        ("PUT", "/v2/keys/_hidden?value=1&ttl=1000", ""),
+        (
+            "PUT",
+            "/v2/auth/users/root",
+            r#"{"user":"root","password":"secret"}"#,
+        ),
+        ("PUT", "/v2/auth/enable", ""),
+    ] {
+        let reply = http(server.socket(), method, path, body).expect("an answer");
+        assert!(reply.status < 300, "{}", reply.body);
+    }
+    let file = saved(&server, "ours");
+    let (again, said) = restored(&file);
+    assert!(
+        said.contains("restored keys and users of the v2 API"),
+        "{said}"
+    );
+    assert!(!said.contains("warn"), "{said}");
+    for path in ["/v2/keys/?recursive=true", "/v2/auth/users"] {
+        let (before, after) = (get(&server, path), get(&again, path));
+        assert_eq!((after.status, after.body), (200, before.body), "{path}");
+    }
+    assert!(get(&again, "/v2/keys/_hidden").body.contains("expiration"));
+    let anonymous = http_get(again.socket(), "/v2/auth/users").expect("an answer");
+    assert_eq!(anonymous.status, 401);
+
+    // etcd takes the file and keeps the bucket, whose keys then grow old.
+    let real = Tool::real(&etcdutl);
+    let hashes = [&real, &Tool::ours(&quorate)].map(|tool| tool.status(&file)["hash"].clone());
+    assert_eq!(hashes[0], hashes[1]);
+    let from_ours = real.restore_and_boot(&file, &etcd, &[]);
+    for (etcd, why) in [
+        (from_ours, "from an older snapshot"),
+        (Server::start(&etcd), "leave them out"),
+    ] {
+        let (without, said) = restored(&saved(&etcd, "theirs"));
+        assert!(said.contains("warn\t") && said.contains(why), "{said}");
+        assert_eq!(get(&without, "/v2/keys/a/b").status, 404);
+    }
 }

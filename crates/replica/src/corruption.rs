@@ -99,24 +99,34 @@ pub enum Compared {
 /// Compares the leader's hash at a compaction with those of the others for the same revision.
 #[must_use]
 pub fn compare_compaction(me: MemberId, own: &KvHash, told: &[Reported]) -> Compared {
-    let mut by_hash = BTreeMap::from([(own.hash, vec![me])]);
-    let mut compared = 0;
-    for (member, hash) in told {
-        if let Some(hash) = hash
-            && hash.compact_revision == own.compact_revision
-        {
-            by_hash.entry(hash.hash).or_default().push(*member);
+    let others = told.iter().map(|(member, hash)| {
+        let hash = hash.filter(|hash| hash.compact_revision == own.compact_revision);
+        (*member, hash.map(|hash| hash.hash))
+    });
+    compare_values((me, own.hash), others)
+}
+
+/// Compares this member's value with those of all others. `None`: it is not known.
+pub(crate) fn compare_values<V: Ord>(
+    (me, own): (MemberId, V),
+    others: impl Iterator<Item = (MemberId, Option<V>)>,
+) -> Compared {
+    let mut by_hash = BTreeMap::from([(own, vec![me])]);
+    let (mut all, mut compared) = (1, 1);
+    for (member, value) in others {
+        all += 1;
+        if let Some(value) = value {
+            by_hash.entry(value).or_default().push(member);
             compared += 1;
         }
     }
     if by_hash.len() == 1 {
-        return if compared == told.len() {
+        return if compared == all {
             Compared::Same
         } else {
             Compared::Incomplete
         };
     }
-    let all = told.len() + 1;
     let quorum = all / 2 + 1;
     let majority = by_hash.values().find(|members| members.len() >= quorum);
     let Some(majority) = majority.cloned() else {

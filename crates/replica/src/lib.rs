@@ -14,6 +14,7 @@
 
 pub mod boot;
 pub mod corruption;
+pub mod digests;
 pub mod duties;
 mod fast_path;
 pub mod housekeeping;

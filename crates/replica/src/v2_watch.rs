@@ -148,9 +148,14 @@ impl<O: Outlet> Hub<O> {
 
     /// Passes on the changes that led to `view`. Without changes, although its index is higher, a
     /// snapshot has replaced the state: watchers then get the events from its history. Those that
-    /// have missed some are removed.
+    /// have missed some are removed. So are all if the indexes that they know have lost their meaning.
     pub fn publish(&mut self, view: &View, changes: &[Change]) {
         let before = std::mem::replace(&mut self.view, view.clone());
+        // The sender of a snapshot may count from another number, until the members have compared.
+        let is_from_other_count = changes.is_empty() && view.index() < before.index();
+        if is_from_other_count || changes.iter().any(|change| change.event.voids_indexes()) {
+            return self.end_all();
+        }
         assert!(
             view.index() >= before.index(),
             "the index went from {} to {}",
@@ -168,14 +173,18 @@ impl<O: Outlet> Hub<O> {
             let events = view.events();
             let first = events.first().map_or(0, |event| event.node.modified);
             if first > before.index() + 1 {
-                self.watchers.clear();
-                self.count = 0;
+                self.end_all();
             }
             let missed = events
                 .iter()
                 .filter(|event| event.node.modified > before.index());
             missed.for_each(|event| self.deliver(event, Some(&before)));
         }
+    }
+
+    fn end_all(&mut self) {
+        self.watchers.clear();
+        self.count = 0;
     }
 
     /// Passes an event to all who want it. `before` is the tree before, if it removed a directory.
@@ -316,6 +325,17 @@ mod tests {
             self.hub.watch(&wanted, client).expect("nothing is old");
             seen
         }
+    }
+
+    #[test]
+    fn a_snapshot_with_a_lower_index_ends_all_watchers() {
+        let (mut bench, mut sender) = (Bench::new(), Bench::new());
+        bench.run("PUT", "/1/a");
+        bench.run("PUT", "/1/a");
+        sender.run("PUT", "/1/a");
+        bench.watch("/1/a", false, true);
+        bench.hub.publish(&sender.store.view(), &[]);
+        assert_eq!(bench.hub.count(), 0);
     }
 
     #[test]

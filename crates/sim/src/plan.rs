@@ -35,6 +35,8 @@ pub enum Theme {
     Leases,
     /// Disks that are slow, full or fail, those of leaders above all.
     Disks,
+    /// Snapshots of etcd 3.7, which has no v2 store, and v2 keys after it has left.
+    Etcd,
 }
 
 /// The network between members.
@@ -169,6 +171,8 @@ pub struct Plan {
     pub defragment_us: u64,
     /// Calls of the v2 API, per thousand.
     pub v2: u64,
+    /// Time until which etcd 3.7 belongs to the cluster, in microseconds; 0 if it never does.
+    pub etcd_us: u64,
 }
 
 /// Length of a tick by a true clock, in microseconds.
@@ -266,6 +270,7 @@ impl Plan {
             hub_us: 0,
             defragment_us: 0,
             v2: 0,
+            etcd_us: 0,
         };
         plan.faults.bit_rot = on(dice, 200);
         // Drawn last, so that the draws above stay the same for known seeds.
@@ -310,6 +315,12 @@ impl Plan {
                 // Small slices make transfers long, so that leaders change during them.
                 self.snapshot_bytes = self.snapshot_bytes.min(1_000);
                 self.transfer_us = 4_000_000;
+                3
+            }
+            Theme::Etcd => {
+                self.lean_to(Theme::Snapshots);
+                self.v2 = 400;
+                self.etcd_us = self.safety_us / 2 + 1;
                 3
             }
             Theme::Members => {

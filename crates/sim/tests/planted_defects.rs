@@ -116,6 +116,7 @@ mod hunt {
             Defect::SnapshotSkipsV2Events | Defect::V2HistoryForgotten => &["v2: missed event"],
             Defect::V2KeysNeverExpire => &["does not come to rest", "another v2 event"],
             Defect::V2KeysExpireAtRestart => &["another v2 event", "differs from member"],
+            Defect::V2IndexStaysUnsettled => &["another v2 event", "differs from member"],
             // The crash tests of `storage` notice these, in every build.
             Defect::AckBeforeSync
             | Defect::NoTailWipe
@@ -142,6 +143,7 @@ mod hunt {
             Defect::KeepAliveUnconfirmed
             | Defect::OldLeaderRevokesLeases
             | Defect::LeaseClocksRunOn => Theme::Leases,
+            Defect::V2IndexStaysUnsettled => Theme::Etcd,
             _ => Theme::Any,
         }
     }

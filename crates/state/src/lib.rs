@@ -19,6 +19,8 @@
 pub mod alarm;
 mod apply;
 pub mod auth;
+pub mod backup;
+pub mod digest;
 pub mod lease;
 pub mod membership;
 pub mod mvcc;
@@ -39,7 +41,7 @@ pub use mvcc::hash::KvHash;
 pub use mvcc::read::{RangeResult, reads_unsent_values, stops_at_limit};
 pub use mvcc::unread::Unread;
 pub use outcome::{Applied, Event, EventKind, Fact, ReadError, Rejected, Response, Token};
-pub use restore::{Importer, check_tables};
+pub use restore::{Importer, V2Keys, check_tables};
 pub use state::{Params, State};
 pub use storage::segments::Revision;
 pub use view::{BUCKETS, EventPage, ReadView};

@@ -238,6 +238,8 @@ pub enum Fact {
         /// Whether it is out of service from now on.
         is_on: bool,
     },
+    /// A member wants to compare the data at this entry.
+    Marked(Box<crate::digest::Mark>),
     /// The write was applied, but the files exceed the quota. This member should propose a NOSPACE
     /// alarm for itself. Not reported while a NOSPACE alarm is on.
     QuotaExceeded,

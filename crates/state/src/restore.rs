@@ -27,7 +27,7 @@ use crate::mvcc::record;
 use crate::tables::{self, Rows, Tables};
 use crate::version::{ClusterVersion, Version};
 use crate::view::SmallTables;
-use crate::{Params, State, alarm, auth, v2};
+use crate::{Params, State, alarm, auth, backup, v2};
 
 /// Builds the state from the segments, a loader that has seen all their records, and the rows of
 /// all tables.
@@ -105,6 +105,22 @@ pub struct Importer {
     /// Records are written to files whenever this many bytes have gathered, so that a large file
     /// does not fill the memory.
     flush_bytes: u64,
+    /// The v2 keys of the state that this import may replace.
+    v2_before: v2::View,
+    /// The entry at which the v2 keys of a backup were written.
+    v2_applied: Option<(u64, u64)>,
+}
+
+/// The v2 keys of a backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum V2Keys {
+    /// This many files and directories are restored.
+    Restored(u64),
+    /// The file has none.
+    Absent,
+    /// etcd was restored from a backup with v2 keys, and has run without them since. They are left
+    /// out.
+    Outdated,
 }
 
 impl Importer {
@@ -131,7 +147,10 @@ impl Importer {
     /// A fault, if the directory cannot be used.
     pub fn beside(state: &State) -> Result<Importer, Fault> {
         let segments = state.store.segments.successor()?;
-        Ok(Importer::into(state.params.clone(), segments))
+        Ok(Importer {
+            v2_before: state.v2.view(),
+            ..Importer::into(state.params.clone(), segments)
+        })
     }
 
     fn into(params: Params, segments: Segments) -> Importer {
@@ -142,6 +161,8 @@ impl Importer {
             loader: Loader::default(),
             rows: Rows::new(),
             applied: (0, 0),
+            v2_before: v2::View::default(),
+            v2_applied: None,
         }
     }
 
@@ -207,11 +228,7 @@ impl Importer {
         let told = membership::from_v2_store(document)?;
         let has_v2 = of(&self.rows, Table::V2).next().is_some();
         if !has_v2 && !document.is_empty() {
-            let v2 = v2::Store::from_document(document)?;
-            v2.as_view().rows(|key, value| {
-                self.rows.insert((Table::V2, key.to_vec()), value.to_vec());
-                true
-            });
+            self.set_v2(&v2::Store::from_document(document)?);
         }
         let metadata = announced.metadata.clone().unwrap_or_default();
         if self.applied.1 == 0 {
@@ -226,6 +243,65 @@ impl Importer {
             self.replace_members(told);
         }
         Ok(())
+    }
+
+    /// Keeps the v2 keys of the state that this import replaces. For a snapshot of etcd 3.6 or
+    /// newer: the v2 store in its message is made up for the occasion. No v2 key is written while
+    /// such a member belongs to the cluster. Call it before [`Importer::complete`].
+    pub fn keep_v2(&mut self) {
+        let mut kept = v2::Store::of(self.v2_before.clone());
+        kept.unsettle();
+        self.set_v2(&kept);
+    }
+
+    /// Adds a row of [`backup::BUCKET`]. Only a restore reads this bucket.
+    ///
+    /// # Errors
+    /// A fault if the row is invalid.
+    pub fn backup_row(&mut self, key: &[u8], value: &[u8]) -> Result<(), Fault> {
+        match backup::row(key, value)? {
+            backup::Row::Applied(applied) => self.v2_applied = Some(applied),
+            backup::Row::V2(key, value) => {
+                self.rows.insert((Table::V2, key.to_vec()), value.to_vec());
+            }
+        }
+        Ok(())
+    }
+
+    /// Turns the rows of a backup into those of a new cluster. The log of that cluster begins with
+    /// one entry of `term` for each of its `members`, and the state includes these entries.
+    ///
+    /// # Errors
+    /// A fault if the v2 keys are damaged.
+    pub fn refound(&mut self, members: &[Member], term: u64) -> Result<V2Keys, Fault> {
+        let mut v2 = v2_of(&self.rows)?;
+        let keys = match self.v2_applied {
+            None => V2Keys::Absent,
+            Some(applied) if applied == self.applied => V2Keys::Restored(v2.as_view().len()),
+            Some(_) => {
+                v2 = v2::Store::default();
+                V2Keys::Outdated
+            }
+        };
+        // As etcd's restore does, so that members restored by either tool have the same index.
+        for member in members {
+            v2.count_member_change(v2::Action::Create, membership::raft_attributes(member.id));
+        }
+        self.set_v2(&v2);
+        let mut voters: Vec<u64> = members.iter().map(|member| member.id).collect();
+        voters.sort_unstable();
+        let conf_state = membership::conf_state_to_json(&ConfState {
+            voters,
+            ..ConfState::default()
+        });
+        let row = (Table::Meta, tables::meta::CONF_STATE.to_vec());
+        self.rows.insert(row, conf_state);
+        self.replace_members(membership::Reported {
+            members: members.to_vec(),
+            removed: Vec::new(),
+        });
+        self.applied = (members.len() as u64, term);
+        Ok(keys)
     }
 
     /// Size of the records that are in memory only or being written, in units of a segment.
@@ -283,6 +359,14 @@ impl Importer {
         )?;
         let job = CheckpointJob::replacing(state.store.segments.flush(), self.applied, changes);
         Ok((state, job))
+    }
+
+    fn set_v2(&mut self, v2: &v2::Store) {
+        self.rows.retain(|(table, _), _| *table != Table::V2);
+        v2.as_view().rows(|key, value| {
+            self.rows.insert((Table::V2, key.to_vec()), value.to_vec());
+            true
+        });
     }
 
     fn replace_members(&mut self, told: membership::Reported) {

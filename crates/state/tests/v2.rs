@@ -10,12 +10,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use common::{Member, bytes};
 use prost::Message;
-use proto::etcdserverpb::Request;
-use proto::raftpb::{EntryType, Snapshot};
+use proto::etcdserverpb::{AuthRoleAddRequest, InternalRaftRequest, Request, V2RenumberRequest};
+use proto::raftpb::{ConfChangeType, EntryType, Snapshot};
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 use state::v2::{self, Event, View};
-use state::{Importer, Params, Response, State, membership};
+use state::{Fact, Importer, Params, Response, State, digest, membership};
 use storage::disk::MemDisk;
 use storage::segments::SegmentsOptions;
 
@@ -439,4 +439,204 @@ fn changed_documents_are_refused_or_can_be_used() {
             assert!(!membership::v2_store(view.members(), None, view.v2()).is_empty());
         },
     );
+}
+
+/// Applies nine entries, of which `steps` move the index. Snapshots of etcd 3.7 have that effect.
+fn move_index(member: &mut Member, steps: u64) {
+    for count in 0..9 {
+        match count < steps {
+            true => member.request(&membership::set_version("3.7.0")),
+            false => member.request(&digest::carrier()),
+        };
+    }
+}
+
+fn counting_from(index: u64) -> Member {
+    let mut member = Member::new();
+    move_index(&mut member, index);
+    member
+}
+
+fn write(method: &str, path: &str, dir: bool) -> InternalRaftRequest {
+    v2::propose(Request {
+        method: Some(method.to_owned()),
+        path: Some(bytes(path)),
+        val: Some(bytes(if dir { "" } else { "v" })),
+        dir: Some(dir),
+        expiration: Some(1_800_000_000 * SECOND),
+        ..Request::default()
+    })
+}
+
+fn renumber(request: V2RenumberRequest) -> InternalRaftRequest {
+    InternalRaftRequest {
+        v2_renumber: Some(request),
+        ..digest::carrier()
+    }
+}
+
+fn listing(member: &Member) -> (u64, Event) {
+    let view = member.state.view();
+    (
+        view.v2().index(),
+        view.v2().get(b"/1", true).expect("the root"),
+    )
+}
+
+#[test]
+fn the_first_write_after_etcd_3_7_has_the_same_index_on_all_members() {
+    let mut members = [7, 4, 4].map(counting_from);
+    let as_etcd_3_7 = InternalRaftRequest {
+        v2: None,
+        ..membership::publish(1, "etcd", &[])
+    };
+    for member in &mut members {
+        assert_eq!(member.state.view().v2().settlement(9), None);
+        member.request(&as_etcd_3_7);
+        member.checkpoint();
+        member.restart();
+    }
+    // Two writes are under way at once, and each carries the request.
+    let post = InternalRaftRequest {
+        v2_renumber: members[1].state.view().v2().settlement(10),
+        ..write("POST", "/1/q", false)
+    };
+    for member in &mut members {
+        member.request(&post);
+        member.request(&post);
+        member.checkpoint();
+        member.restart();
+        let view = member.state.view();
+        assert_eq!(view.v2().settlement(12), None);
+        assert!(view.v2().contains(b"/1/q/00000000000000020001"));
+        assert!(view.v2().contains(b"/1/q/00000000000000020002"));
+        let cleared = view.v2().scan(b"/1", true, 5).expect_err("no history");
+        assert_eq!(cleared.code, v2::error::EVENT_INDEX_CLEARED);
+    }
+    assert_eq!(listing(&members[0]), listing(&members[1]));
+}
+
+#[test]
+fn members_that_count_from_other_numbers_get_the_same_nodes() {
+    // The first member is ahead or behind; its keys are from after that, or from before.
+    for (odd, are_keys_older) in [(7, false), (2, false), (7, true), (2, true)] {
+        let mut members = [Member::new(), Member::new()];
+        let mut digests = Vec::new();
+        for (member, before) in members.iter_mut().zip([odd, 4]) {
+            let fill = |member: &mut Member| {
+                member.request(&write("PUT", "/1/a", false));
+                member.request(&write("POST", "/1/q", false));
+                member.request(&write("POST", "/1/q", true));
+                let index = member.state.view().v2().index();
+                member.request(&write("POST", &format!("/1/q/{index:020}"), false));
+            };
+            if are_keys_older {
+                fill(member);
+            }
+            move_index(member, before);
+            if !are_keys_older {
+                fill(member);
+            }
+            let applied = member.request(&digest::mark());
+            let [Fact::Marked(mark)] = &applied.facts[..] else {
+                panic!("{applied:?}")
+            };
+            digests.push((mark.index, mark.digest()));
+            // Clients go on, and the member restarts, before the entry arrives.
+            member.request(&write("POST", "/1/q", false));
+            member.checkpoint();
+            member.restart();
+        }
+        let ((mark, first), (_, second)) = (digests[0], digests[1]);
+        assert_eq!(first.v2, second.v2);
+        assert_eq!(first.v2_newest == second.v2_newest, are_keys_older);
+        let before = listing(&members[1]).1.below;
+        let request = renumber(v2::to_index_at_mark(mark, second.v2_index, !are_keys_older));
+        let voided = members.each_mut().map(|member| {
+            let applied = member.request(&request);
+            assert!(member.request(&request).v2.is_empty(), "it counts once");
+            member.checkpoint();
+            member.restart();
+            applied.v2[0].event.voids_indexes()
+        });
+        assert_eq!(voided, [true, false]);
+        assert_eq!(listing(&members[0]), listing(&members[1]));
+        assert_eq!(listing(&members[1]).1.below, before);
+    }
+}
+
+#[test]
+fn renumbered_keys_expire() {
+    let mut member = counting_from(7);
+    member.request(&write("POST", "/1/q", false));
+    let mark = member.request(&digest::mark()).index;
+    member.request(&renumber(v2::to_index_at_mark(mark, 5, true)));
+    let expired = member.request(&v2::propose(Request {
+        method: Some("SYNC".to_owned()),
+        time: Some(1_900_000_000 * SECOND),
+        ..Request::default()
+    }));
+    assert_eq!(expired.v2[0].event.node.key, b"/1/q/00000000000000000005");
+}
+
+#[test]
+fn a_snapshot_of_etcd_3_7_leaves_the_keys_as_they_are() {
+    let mut member = counting_from(7);
+    member.request(&write("PUT", "/1/a", false));
+    let mut importer = Importer::beside(&member.state).expect("room on the disk");
+    importer.keep_v2();
+    let made_up = counting_from(3).state.view();
+    let document = membership::v2_store(made_up.members(), None, made_up.v2());
+    let announced = Snapshot {
+        data: Some(document.into()),
+        metadata: None,
+    };
+    importer.complete(&announced).expect("a document");
+    let view = importer.finish().expect("no damage").0.view();
+    assert_eq!(view.v2().get(b"/1", true), Ok(listing(&member).1));
+    assert!(view.v2().is_unsettled());
+}
+
+#[test]
+fn each_kind_of_data_changes_its_part_of_the_digest() {
+    type Change = fn(&mut Member) -> state::Applied;
+    let changes: [(&str, Change); 5] = [
+        ("v2", |member| {
+            member.request(&write("PUT", "/1/_hidden", false))
+        }),
+        ("v2", |member| {
+            member.request(&write("PUT", "/2/users/u", false))
+        }),
+        ("leases", |member| member.grant(1, 600)),
+        ("users", |member| {
+            let name = "r".to_owned();
+            member.request(&common::raft(|r| {
+                r.auth_role_add = Some(AuthRoleAddRequest { name })
+            }))
+        }),
+        ("members", |member| {
+            let context = r#"{"id":5,"peerURLs":["http://a:1"]}"#;
+            common::conf_change(member, ConfChangeType::ConfChangeAddNode, 5, context)
+        }),
+    ];
+    let parts = |member: &Member| {
+        let digest = member.state.view().mark().digest();
+        [
+            ("v2", digest.v2),
+            ("users", digest.users.into()),
+            ("leases", digest.leases.into()),
+            ("members", digest.members.into()),
+        ]
+    };
+    for (name, change) in changes {
+        let mut member = Member::new();
+        let before = parts(&member);
+        change(&mut member);
+        let after = parts(&member);
+        let changed = after.iter().filter(|part| !before.contains(part));
+        assert_eq!(changed.map(|part| part.0).collect::<Vec<_>>(), [name]);
+        member.checkpoint();
+        member.restart();
+        assert_eq!(parts(&member), after);
+    }
 }

@@ -132,6 +132,8 @@ defects! {
     /// A restart or a snapshot removes v2 keys whose time is over, before the leader's entry does
     /// that on all members.
     V2KeysExpireAtRestart,
+    /// v2 keys are written although members got their index from snapshots of etcd 3.7.
+    V2IndexStaysUnsettled,
     /// A defragmentation that is requested while another one runs is never answered.
     DefragmentationForgotten,
     /// An append to the log returns `Ok` without a sync.

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use prost::Message;
 use proto::raftpb;
 use state::membership::{self, ChangeContext, Member};
-use state::{Importer, Params};
+use state::{Importer, Params, V2Keys, backup};
 use storage::bolt::Reader;
 use storage::catalog::Catalog;
 use storage::datadir::{DataDir, Layout, Permissions};
@@ -79,12 +79,33 @@ pub(crate) fn run(flags: &Restore) -> Result<(), Failure> {
         members,
         bump: flags.bump_revision,
     };
-    create(layout.clone(), &founding, &reader)?;
+    let v2_keys = create(layout.clone(), &founding, &reader)?;
+    say_v2(v2_keys, reader.is_own());
     for member in &founding.members {
         say_added(member, founding.identity.cluster_id);
     }
     say("restored snapshot");
     Ok(())
+}
+
+/// Says what became of the keys of the v2 API. `is_own`: the file would have them if there were any.
+fn say_v2(keys: V2Keys, is_own: bool) {
+    let why = match keys {
+        V2Keys::Restored(nodes) => {
+            return eprintln!(
+                "info\trestored keys and users of the v2 API\t{{\"nodes\": {nodes}}}"
+            );
+        }
+        V2Keys::Absent if is_own => return,
+        V2Keys::Absent => "etcd and early releases of Quorate leave them out of a snapshot",
+        V2Keys::Outdated => {
+            "those in the file are from an older snapshot, from which etcd was restored"
+        }
+    };
+    eprintln!(
+        "warn\tthe restored member has no keys or users of the v2 API: {why}. If the old cluster has some, add members of Quorate \
+         to it instead, and they receive everything"
+    );
 }
 
 /// Prints the line "added member". Source of its text and names: upstream
@@ -107,13 +128,14 @@ struct Founding {
     bump: u64,
 }
 
-fn create(layout: Layout, founding: &Founding, reader: &Reader) -> Result<(), Failure> {
+fn create(layout: Layout, founding: &Founding, reader: &Reader) -> Result<V2Keys, Failure> {
     let mut data_dir = DataDir::acquire(Arc::new(OsDisk), layout, Permissions::Warn)?;
     for warning in data_dir.warnings() {
         eprintln!("warn\t{warning}");
     }
+    let mut v2_keys = V2Keys::Absent;
     let created = data_dir.create(founding.identity, wal::Options::default(), |wal, store| {
-        fill_store(store, founding, reader)?;
+        v2_keys = fill_store(store, founding, reader)?;
         fill_log(wal, &founding.members)
     });
     if let Err(fault) = created {
@@ -124,11 +146,11 @@ fn create(layout: Layout, founding: &Founding, reader: &Reader) -> Result<(), Fa
         );
         return Err(format!("{fault}{left}").into());
     }
-    Ok(())
+    Ok(v2_keys)
 }
 
 /// Writes the store and its only checkpoint.
-fn fill_store(store: &Path, founding: &Founding, reader: &Reader) -> Result<(), Fault> {
+fn fill_store(store: &Path, founding: &Founding, reader: &Reader) -> Result<V2Keys, Fault> {
     let Founding {
         identity,
         members,
@@ -145,8 +167,8 @@ fn fill_store(store: &Path, founding: &Founding, reader: &Reader) -> Result<(), 
     let mut importer = Importer::new(Params::default(), disk, store, options)?;
     let mut newest = 0;
     feed(reader, |bucket, key, value| {
-        if is_of_the_old_cluster(bucket, key) {
-            return Ok(());
+        if bucket == backup::BUCKET {
+            return importer.backup_row(key, &value).map_err(Stop);
         }
         if let ("key", Some(main)) = (bucket, key.first_chunk()) {
             newest = i64::from_be_bytes(*main);
@@ -165,26 +187,10 @@ fn fill_store(store: &Path, founding: &Founding, reader: &Reader) -> Result<(), 
             Bytes::copy_from_slice(&bumped),
         )?;
     }
-    let applied = members.len() as u64;
-    let mut voters: Vec<u64> = members.iter().map(|member| member.id).collect();
-    voters.sort_unstable();
-    let voters: Vec<String> = voters.iter().map(u64::to_string).collect();
-    let conf_state = format!("{{\"voters\":[{}],\"auto_leave\":false}}", voters.join(","));
-    let own: [(&[u8], Bytes); 3] = [
-        (b"confState", conf_state.into()),
-        (b"consistent_index", applied.to_be_bytes().to_vec().into()),
-        (b"term", FOUNDING_TERM.to_be_bytes().to_vec().into()),
-    ];
-    for (key, value) in own {
-        importer.row("meta", key, value)?;
-    }
-    for member in members {
-        let key = membership::id_to_hex(member.id);
-        importer.row("members", key.as_bytes(), member.to_json().into())?;
-    }
+    let v2_keys = importer.refound(members, FOUNDING_TERM)?;
     let (_, mut job) = importer.finish()?;
     job.run(&mut catalog)?;
-    Ok(())
+    Ok(v2_keys)
 }
 
 /// The row key of the revision `newest + bump`.
@@ -197,15 +203,6 @@ fn bumped(newest: i64, bump: u64) -> Result<[u8; 17], Fault> {
     key[..8].copy_from_slice(&main.to_be_bytes());
     key[8] = b'_';
     Ok(key)
-}
-
-/// Whether a row describes the old cluster: its members, or the position in its log.
-fn is_of_the_old_cluster(bucket: &str, key: &[u8]) -> bool {
-    match bucket {
-        "members" | "members_removed" => true,
-        "meta" => [&b"confState"[..], b"consistent_index", b"term"].contains(&key),
-        _ => false,
-    }
 }
 
 /// Writes the entries that found a cluster, as committed.

@@ -1,4 +1,5 @@
-//! Compares the hashes of all members' data. One that differs from a majority goes out of service.
+//! Compares the hashes of all members' keys. One that differs from a majority goes out of service.
+//! [`super::digests`] does the same for all other data.
 //!
 //! The leader compares periodically, and each member once after it was started again. If no
 //! majority agrees, or if the member that differs is etcd, the leader raises the alarm CORRUPT
@@ -32,9 +33,9 @@ use transport::grpc::status::Status;
 
 /// Time before a member first compares its data with the others after its start, and between two
 /// attempts.
-const OWN_CHECK_PAUSE: Duration = Duration::from_secs(10);
+pub(super) const OWN_CHECK_PAUSE: Duration = Duration::from_secs(10);
 /// Most attempts while other members don't answer.
-const OWN_CHECKS_MAX: usize = 6;
+pub(super) const OWN_CHECKS_MAX: usize = 6;
 
 /// Compares the data of this member, before it starts, with that of the others. Members that don't
 /// answer are ignored: they may be starting, too.
@@ -135,7 +136,8 @@ pub async fn run(member: Arc<Member>, checks: Checks) {
             }
         }
     };
-    tokio::join!(own, newest, compactions);
+    let others = super::digests::run(&member, &checks);
+    tokio::join!(own, newest, compactions, others);
 }
 
 /// Compares this member's data with that of the others, once after its start. If a majority has
@@ -293,7 +295,7 @@ fn are_quarantined(member: &Member, members: &[MemberId]) -> bool {
 /// Takes a member out of service until it is replaced or an operator disarms its alarm. If the
 /// member does not know about that, or if it is unknown whose data is wrong, raises the alarm
 /// CORRUPT, after which the whole cluster rejects writes.
-async fn blame(member: &Member, corrupt: MemberId) {
+pub(super) async fn blame(member: &Member, corrupt: MemberId) {
     if are_quarantined(member, &[corrupt]) {
         return;
     }
@@ -355,7 +357,7 @@ async fn ask_all(
     futures_util::future::join_all(asked).await
 }
 
-fn show(members: &[MemberId]) -> String {
+pub(super) fn show(members: &[MemberId]) -> String {
     let ids: Vec<String> = members.iter().map(|member| id_to_hex(member.0)).collect();
     ids.join(", ")
 }

@@ -4,6 +4,7 @@
 pub mod bootstrap;
 pub mod changes;
 pub mod corruption;
+mod digests;
 mod discover;
 pub mod forward;
 pub mod monitor;

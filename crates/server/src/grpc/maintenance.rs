@@ -24,6 +24,7 @@ use super::kv::unexpected;
 use super::snapshot;
 use super::status::Status;
 use crate::config::VERSION_ETCD;
+use crate::member::backend_file::Backup;
 use crate::member::reads::read_failed;
 use crate::member::reads::{beside, hash_of};
 use crate::member::{Member, defragment};
@@ -232,7 +233,7 @@ pub async fn snapshot(call: Rc<Call>, mut messages: Messages) -> Result<Pieces, 
     };
     let view = call.member().view.load_full();
     let version = storage_version(&view);
-    snapshot::stream_of(view, version, place)
+    snapshot::stream_of(Arc::new(Backup(view)), version, place)
 }
 
 /// Permit of a running snapshot. Records its duration when dropped.

@@ -15,6 +15,7 @@ use proto::etcdserverpb as pb;
 use proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
 use serde_json::{Value, json};
 use state::KvHash;
+use state::digest::Digest;
 use state::membership::{Member, id_from_hex, id_to_hex};
 
 use super::CLUSTER_ID;
@@ -252,6 +253,24 @@ impl Asker {
         }
         read_hash(&answered.body, revision)
             .ok_or_else(|| answered.refusal("the answer contains no hash"))
+    }
+
+    /// `GET /members/digest/<mark>` of a member: its digest at this entry of the log.
+    pub async fn digest(
+        &self,
+        urls: &[String],
+        cluster_id: u64,
+        mark: u64,
+        patience: Duration,
+    ) -> Result<Digest, AskError> {
+        let path = format!("/members/digest/{mark}");
+        let question = |url| InternalCall::get(url, &path, patience);
+        let answered = self.first(urls, question).await?;
+        let cluster = answered.headers.get(&CLUSTER_ID);
+        if cluster.is_none_or(|cluster| *cluster != id_to_hex(cluster_id)) {
+            return Err(answered.refusal("cluster ID mismatch"));
+        }
+        serde_json::from_slice(&answered.body).map_err(|why| answered.refusal(&why.to_string()))
     }
 
     /// The first answer with status 200 from one of a member's URLs, or the last URL's error.

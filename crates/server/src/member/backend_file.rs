@@ -12,7 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use crossbeam_channel::{Receiver, Sender, bounded};
 use proto::error::Code;
-use state::{BUCKETS, ReadView};
+use state::{BUCKETS, ReadView, backup};
 use storage::bolt::{Planner, Row, Writer};
 use storage::fault::{Fault, FaultKind};
 use tokio::sync::mpsc;
@@ -34,11 +34,39 @@ pub type Visit<'a> = dyn FnMut(&'static str, &[u8], &[u8]) -> ControlFlow<()> + 
 pub trait Source: Send + Sync + 'static {
     /// Like [`ReadView::rows`]. Must pass the same rows each time.
     fn rows(&self, visit: &mut Visit<'_>) -> Result<(), Fault>;
+
+    /// Names of the buckets, in order.
+    fn buckets(&self) -> Vec<&'static str> {
+        BUCKETS.into()
+    }
 }
 
 impl Source for ReadView {
     fn rows(&self, visit: &mut Visit<'_>) -> Result<(), Fault> {
         ReadView::rows(self, visit)
+    }
+}
+
+/// A view for a backup: etcd's buckets, then one with the keys of the v2 API if there are any.
+pub struct Backup(pub Arc<ReadView>);
+
+impl Source for Backup {
+    fn rows(&self, visit: &mut Visit<'_>) -> Result<(), Fault> {
+        let mut flow = ControlFlow::Continue(());
+        self.0.rows(|bucket, key, value| {
+            flow = visit(bucket, key, value);
+            flow
+        })?;
+        if flow.is_continue() && !self.0.v2().is_empty() {
+            self.0
+                .backup_rows(|key, value| visit(backup::BUCKET, key, value));
+        }
+        Ok(())
+    }
+
+    fn buckets(&self) -> Vec<&'static str> {
+        let v2 = (!self.0.v2().is_empty()).then_some(backup::BUCKET);
+        BUCKETS.into_iter().chain(v2).collect()
     }
 }
 
@@ -90,7 +118,7 @@ pub fn start(
 
 /// Computes the size of the file. Then sends it until it is complete or the receiver is gone.
 fn write(spawn: Spawn, view: &Arc<impl Source>, blobs: &mpsc::Sender<Blob>) -> Result<(), Status> {
-    let mut planner = Planner::new(&BUCKETS);
+    let mut planner = Planner::new(&view.buckets());
     view.rows(&mut |bucket, key, value| {
         planner.row(place_of(bucket), key.len(), value.len());
         if blobs.is_closed() {
@@ -208,7 +236,8 @@ impl Iterator for Rows {
 
 fn place_of(bucket: &str) -> usize {
     BUCKETS
-        .iter()
-        .position(|name| *name == bucket)
+        .into_iter()
+        .chain([backup::BUCKET])
+        .position(|name| name == bucket)
         .expect("rows come from the buckets that are listed")
 }

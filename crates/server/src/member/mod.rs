@@ -6,6 +6,7 @@ pub mod auth;
 pub mod backend_file;
 pub mod defragment;
 pub mod events;
+pub mod marks;
 pub mod memory;
 pub mod programs;
 pub mod reads;
@@ -21,7 +22,7 @@ use std::time::{Duration, Instant, SystemTime};
 use arc_swap::ArcSwap;
 use prost::Message;
 use proto::error::{self, RpcError};
-use proto::etcdserverpb::{InternalRaftRequest, RequestHeader, ResponseHeader};
+use proto::etcdserverpb::{InternalRaftRequest, RequestHeader, ResponseHeader, V2RenumberRequest};
 use replica::ids::RequestIds;
 use replica::{Input, Request, Status, v2_watch};
 use state::auth::Caller;
@@ -31,6 +32,7 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use audit::AuditLog;
 use auth::Credentials;
+use marks::Marks;
 use programs::Programs;
 use stages::Stages;
 use traces::Traces;
@@ -223,6 +225,7 @@ pub struct Member {
     /// Queues for messages to the other members.
     pub links: Arc<PeerQueues>,
     pub programs: Programs,
+    pub marks: Marks,
     /// Sends requests to other members.
     pub asker: Asker,
     /// Requests to the replica that do not come from a connection thread.
@@ -267,6 +270,7 @@ impl Member {
             credentials: Credentials::new(&parts.settings.auth),
             links: Arc::new(PeerQueues::new(parts.member_id)),
             programs: Programs::load(parts.settings.member_dir.clone()),
+            marks: Marks::default(),
             asker: parts.asker,
             internal_calls: InternalCalls::default(),
             removed: Notify::new(),
@@ -336,6 +340,19 @@ impl Member {
         };
         let index = view.v2().index();
         Err(v2::Error::new(v2::error::RAFT_INTERNAL, cause, index))
+    }
+
+    /// Whether no member is known to skip an entry that renumbers the v2 store.
+    pub fn may_renumber_v2(&self) -> bool {
+        let mut peers = self.peers().into_iter();
+        peers.all(|id| self.programs.renumbers(id))
+    }
+
+    /// The request that settles the v2 index, if that is due and possible.
+    pub fn v2_settlement(&self) -> Option<V2RenumberRequest> {
+        let view = self.view.load();
+        let request = view.v2().settlement(view.applied().0);
+        request.filter(|_| self.may_renumber_v2())
     }
 
     /// Completes the audit log and the traces. Takes at most two seconds.

@@ -16,18 +16,26 @@ use storage::peer_notes;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Program {
     Quorate,
+    /// A release that skips entries which renumber the v2 store.
+    EarlyQuorate,
     /// Up to 3.5.
     EtcdWithV2,
     EtcdWithoutV2,
 }
 
 impl Program {
-    const ALL: [Program; 3] = [Self::Quorate, Self::EtcdWithV2, Self::EtcdWithoutV2];
+    const ALL: [Program; 4] = [
+        Self::Quorate,
+        Self::EtcdWithV2,
+        Self::EtcdWithoutV2,
+        Self::EarlyQuorate,
+    ];
 
     /// Its word on disk.
     fn name(self) -> &'static str {
         match self {
-            Program::Quorate => "quorate",
+            Program::Quorate => "quorate-2",
+            Program::EarlyQuorate => "quorate",
             Program::EtcdWithV2 => "etcd-with-v2",
             Program::EtcdWithoutV2 => "etcd-without-v2",
         }
@@ -89,10 +97,16 @@ impl Programs {
         }
     }
 
+    /// Whether this peer applies entries that renumber the v2 store. One that has never connected is
+    /// assumed to.
+    pub fn renumbers(&self, id: u64) -> bool {
+        matches!(self.known.load().get(&id), None | Some(Program::Quorate))
+    }
+
     /// The reason why this peer forbids writes of v2 keys, in a cluster of this minor version.
     pub fn objection(&self, id: u64, cluster: Option<Version>) -> Option<String> {
         let runs = match self.known.load().get(&id) {
-            Some(Program::Quorate) => return None,
+            Some(Program::Quorate | Program::EarlyQuorate) => return None,
             Some(Program::EtcdWithoutV2) => "runs etcd 3.6 or newer",
             _ if cluster == Some(Version::new(3, 6, 0)) => {
                 "has not connected yet and may run etcd 3.6"
@@ -121,11 +135,14 @@ mod tests {
         first.save();
         let next = Programs::load(folder.path().into());
         let objects = |minor| {
-            [1, 2, 3, 4].map(|id| {
+            [1, 2, 3, 5].map(|id| {
                 next.objection(id, Some(Version::new(3, minor, 0)))
                     .is_some()
             })
         };
+        let renumbers = [1, 2, 3, 4, 5].map(|id| next.renumbers(id));
+        assert_eq!(renumbers, [true, false, false, false, true]);
+        assert_eq!(next.objection(4, Some(Version::new(3, 6, 0))), None);
         assert_eq!(objects(5), [false, false, true, false]);
         assert_eq!(objects(6), [false, true, true, true]);
         assert!(next.note(2, Program::EtcdWithoutV2, |id| id != 3));

@@ -30,6 +30,8 @@ const QUESTION_PATIENCE: Duration = Duration::from_secs(5);
 /// Time limit for an answer about a lease, for which this member may have to catch up first.
 /// Source: upstream `applyTimeout`.
 const LEASE_PATIENCE: Duration = Duration::from_secs(1);
+/// Time limit for reaching a mark and hashing the data. The member that asks waits a little longer.
+const DIGEST_TIMEOUT: Duration = Duration::from_secs(5);
 const LEASE_TIMEOUT: &str = "waiting for node to catch up its applied index has timed out";
 const LEASE_NOT_FOUND: &str = "lease not found";
 
@@ -69,12 +71,19 @@ where
         }
         "/leases" => renew(member, body).await,
         "/leases/internal" => time_to_live(member, body).await,
-        _ => match path.strip_prefix("/members/promote/") {
-            Some(id) => match need(Method::POST) {
+        _ => match path
+            .strip_prefix("/members/")
+            .and_then(|rest| rest.split_once('/'))
+        {
+            Some(("promote", id)) => match need(Method::POST) {
                 Ok(()) => promote(member, id, head.headers.get(header::AUTHORIZATION)).await,
                 Err(refusal) => Err(refusal),
             },
-            None => Err(refuse(StatusCode::NOT_FOUND, "404 page not found")),
+            Some(("digest", mark)) => match need(Method::GET) {
+                Ok(()) => digest(member, mark).await,
+                Err(refusal) => Err(refusal),
+            },
+            _ => Err(refuse(StatusCode::NOT_FOUND, "404 page not found")),
         },
     };
     outcome.unwrap_or_else(|refusal| *refusal)
@@ -200,6 +209,16 @@ where
         }
     }
     Ok(with_cluster(member, json(body + "}")))
+}
+
+/// Answers with this member's digest at a mark of the log, when it has applied that entry.
+async fn digest(member: &Member, mark: &str) -> Outcome {
+    let unknown = || refuse(StatusCode::NOT_FOUND, "no digest at this entry");
+    let digest = member.marks.digest(mark.parse().map_err(|_| unknown())?);
+    let digest = tokio::time::timeout(DIGEST_TIMEOUT, digest).await;
+    let digest = digest.ok().flatten().ok_or_else(unknown)?;
+    let body = serde_json::to_vec(&digest).expect("a digest has only numbers");
+    Ok(with_cluster(member, json(body)))
 }
 
 async fn renew<B>(member: &Arc<Member>, body: B) -> Outcome

@@ -20,6 +20,9 @@ pub const RAFT_TO: HeaderName = HeaderName::from_static("x-raft-to");
 pub const PEER_URLS: HeaderName = HeaderName::from_static("x-peerurls");
 /// Snapshot format that the sender accepts besides etcd's backend file. Members of etcd ignore it.
 pub const SNAPSHOT_FORMS: HeaderName = HeaderName::from_static("x-quorate-snapshots");
+/// Kinds of log entries that the sender applies besides etcd's, separated by commas.
+const ENTRIES: HeaderName = HeaderName::from_static("x-quorate-entries");
+const RENUMBER: &str = "renumber";
 
 /// Oldest cluster version that supports this protocol. Source: upstream
 /// `api/version`, `MinClusterVersion`.
@@ -79,6 +82,7 @@ impl Own {
         headers.insert(MIN_CLUSTER_VERSION, HeaderValue::from_static(MIN_CLUSTER));
         headers.insert(CLUSTER_ID, self.cluster());
         headers.insert(SNAPSHOT_FORMS, HeaderValue::from_static(rows::ROWS));
+        headers.insert(ENTRIES, HeaderValue::from_static(RENUMBER));
         if let Some(urls) = &self.urls {
             headers.insert(PEER_URLS, urls.clone());
         }
@@ -112,8 +116,10 @@ impl Own {
 
 /// The program of the sender.
 pub fn program(headers: &HeaderMap) -> Program {
+    let mut entries = text_of(headers, &ENTRIES).split(',');
     match minor_of(text_of(headers, &SERVER_VERSION)) {
-        _ if is_quorate(headers) => Program::Quorate,
+        _ if entries.any(|kind| kind == RENUMBER) => Program::Quorate,
+        _ if is_quorate(headers) => Program::EarlyQuorate,
         Some(version) if version >= (3, 6) => Program::EtcdWithoutV2,
         _ => Program::EtcdWithV2,
     }
@@ -201,6 +207,8 @@ mod tests {
         let mut headers = HeaderMap::new();
         own().introduce(&mut headers, local());
         assert_eq!(program(&headers), Program::Quorate);
+        headers.remove(ENTRIES);
+        assert_eq!(program(&headers), Program::EarlyQuorate);
         headers.remove(SNAPSHOT_FORMS);
         for (version, keeps) in [("3.4.23", true), ("3.5.1", true), ("3.6.0-rc.1", false)] {
             headers.insert(SERVER_VERSION, HeaderValue::from_static(version));

@@ -90,9 +90,8 @@ impl Drop for Held<'_> {
 }
 
 fn note_program(member: &Arc<Member>, peer: u64, program: Program) {
-    member
-        .links
-        .set_is_quorate(peer, program == Program::Quorate);
+    let is_quorate = matches!(program, Program::Quorate | Program::EarlyQuorate);
+    member.links.set_is_quorate(peer, is_quorate);
     let peers = member.peers();
     if member
         .programs

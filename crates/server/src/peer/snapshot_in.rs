@@ -23,10 +23,11 @@ use storage::fault::{Fault, FaultKind};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
-use super::headers::text_of;
+use super::headers::{program, text_of};
 use super::rows::{self, Rows};
 use super::running::Context;
 use crate::links::codec::{self, Malformed};
+use crate::member::programs::Program;
 use crate::threads::snapshots::SnapshotDoor;
 
 /// Pieces that may wait for the disk. One read from the connection makes one piece.
@@ -48,6 +49,7 @@ pub async fn receive(
 ) -> Result<(), Refusal> {
     let began = Instant::now();
     let is_rows = text_of(request.headers(), &header::CONTENT_TYPE) == rows::ROWS;
+    let has_v2 = program(request.headers()) != Program::EtcdWithoutV2;
     let mut body = Pieces {
         body: request.into_body(),
         rest: Bytes::new(),
@@ -84,7 +86,7 @@ pub async fn receive(
         );
     };
     log("receiving database snapshot", 0);
-    match save(context, body, message, is_rows).await {
+    match save(context, body, message, is_rows, has_v2).await {
         Ok(bytes) => {
             log("received and saved database snapshot", bytes);
             metrics.received_bytes.add(bytes);
@@ -180,6 +182,7 @@ async fn save(
     mut body: Pieces,
     message: Message,
     is_rows: bool,
+    has_v2: bool,
 ) -> Result<u64, String> {
     let door = context.snapshots.clone();
     let (pieces, inbox) = mpsc::channel(PIECES_AHEAD);
@@ -189,7 +192,7 @@ async fn save(
         let taken = if is_rows {
             take_rows(&door, &mut arriving, message)
         } else {
-            take_file(&door, &mut arriving, message)
+            take_file(&door, &mut arriving, message, has_v2)
         };
         // Fails only if the request was dropped meanwhile.
         let _ = done.send(taken.map(|()| arriving.bytes));
@@ -228,7 +231,7 @@ impl Arriving {
 
 /// Stores rows as they arrive.
 fn take_rows(door: &SnapshotDoor, arriving: &mut Arriving, message: Message) -> Result<(), String> {
-    let taken = door.take(message, |take| {
+    let taken = door.take(message, true, |take| {
         let broken = |why: &dyn std::fmt::Display| {
             Fault::new(
                 FaultKind::Corrupted,
@@ -253,13 +256,18 @@ fn take_rows(door: &SnapshotDoor, arriving: &mut Arriving, message: Message) -> 
 }
 
 /// Collects a backend file, then stores its rows.
-fn take_file(door: &SnapshotDoor, arriving: &mut Arriving, message: Message) -> Result<(), String> {
+fn take_file(
+    door: &SnapshotDoor,
+    arriving: &mut Arriving,
+    message: Message,
+    has_v2: bool,
+) -> Result<(), String> {
     let mut file = door.arrival().map_err(|fault| fault.to_string())?;
     while let Some(piece) = arriving.next()? {
         file.append(&piece).map_err(|fault| fault.to_string())?;
     }
     let reader = file.reader().map_err(|fault| fault.to_string())?;
-    let taken = door.take(message, |take| {
+    let taken = door.take(message, has_v2, |take| {
         reader.for_each(|entry| match entry {
             // Ignore a bucket whose name is not UTF-8: etcd has none, and unknown
             // buckets are ignored anyway.

@@ -308,7 +308,7 @@ impl Applier {
                     let view = Arc::new(published.view);
                     let replaced = member.view.swap(view.clone());
                     member.credentials.published(&replaced, &view);
-                    if view.v2().index() != replaced.v2().index() {
+                    if view.v2().index() != replaced.v2().index() || !published.v2.is_empty() {
                         member.v2_watchers().publish(view.v2(), &published.v2);
                     }
                     if compacted > replaced.compact_revision() {
@@ -325,6 +325,7 @@ impl Applier {
                 Effect::Report(input) => {
                     if let (Input::Applied(done), Some(before)) = (&input, &before) {
                         events::log_applied(member, before, &done.facts);
+                        member.marks.add(&done.facts);
                     }
                     if let Input::Installed(_) = &input {
                         member.metrics.is_installing.set(0);

@@ -82,17 +82,22 @@ impl SnapshotDoor {
 
     /// Stores the snapshot that `message` announces, and passes it to the replica, which installs
     /// it if it is of use. `rows` passes on all rows; it returns a fault if they are incomplete or
-    /// damaged. Blocks until all are durable, so don't call it on an async thread.
+    /// damaged. `has_v2` says whether the sender keeps a v2 store. Blocks until all rows are
+    /// durable, so don't call it on an async thread.
     ///
     /// # Errors
     /// [`NotTaken`].
     pub fn take(
         &self,
         message: raftpb::Message,
+        has_v2: bool,
         rows: impl FnOnce(&mut TakeRow<'_>) -> Result<(), Fault>,
     ) -> Result<(), NotTaken> {
         let _one = self.taking.lock().unwrap_or_else(PoisonError::into_inner);
-        let incoming = self.begin(message)?;
+        let mut incoming = self.begin(message)?;
+        if !has_v2 {
+            incoming.importer().keep_v2();
+        }
         let (received, message) = self.fill(incoming, rows)?;
         let received = housekeeping::Input::Received(Box::new(received));
         self.apply.send(ApplyInput::Work(received));

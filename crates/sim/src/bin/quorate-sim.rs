@@ -82,8 +82,9 @@ const REGRESSIONS: [(Theme, u64); 21] = [
 ];
 /// Worlds of `--ci`. With the regressions they simulate [`CI_DAYS`]. New seeds belong to `--fresh`,
 /// so that a change is judged by itself and not by bugs that a new seed finds elsewhere.
-const CI_SEEDS: [(Theme, u64); 4] = [
-    (Theme::Any, 2_550),
+const CI_SEEDS: [(Theme, u64); 5] = [
+    (Theme::Any, 2_400),
+    (Theme::Etcd, 150),
     (Theme::Members, 800),
     (Theme::Snapshots, 600),
     (Theme::Leases, 300),

@@ -31,14 +31,30 @@ impl World {
         }
         self.note(member, "call", op as u64, 0);
         let request = self.history.ops[op].request.clone();
+        if let Request::V2(request) = &request
+            && self.refuses_v2(member, op, request.method() == "GET")
+        {
+            return;
+        }
         match proposal(&request) {
-            Some(Ok(proposal)) => self.propose(member, op, proposal),
+            Some(Ok(mut proposal)) => {
+                if proposal.v2.is_some() {
+                    let view = &self.life(member).view;
+                    proposal.v2_renumber = view.v2().settlement(view.applied().0);
+                }
+                self.propose(member, op, proposal);
+            }
             Some(Err(_)) => self.answer(member, op, Outcome::Failed),
             None => self.look(member, op, &request),
         }
     }
 
-    fn propose(&mut self, member: usize, op: usize, mut request: pb::InternalRaftRequest) {
+    pub(super) fn propose(
+        &mut self,
+        member: usize,
+        op: usize,
+        mut request: pb::InternalRaftRequest,
+    ) {
         let id = self.life(member).ids.next();
         request.header = Some(pb::RequestHeader {
             id,

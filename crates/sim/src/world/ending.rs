@@ -45,6 +45,7 @@ impl World {
         if self.failure.is_none() && !recovered {
             return self.fail(format!("no recovery: {}", self.standings()));
         }
+        self.run_while(RECOVER_US, World::is_v2_unsettled);
         let ended = self.run_while(DEFRAGMENT_US, |world| world.defragmenting().is_some());
         if self.failure.is_none()
             && !ended
@@ -190,7 +191,7 @@ impl World {
     }
 
     /// The machines that belong to the cluster.
-    fn members(&self) -> impl Iterator<Item = &super::machine::Machine> {
+    pub(super) fn members(&self) -> impl Iterator<Item = &super::machine::Machine> {
         let known = self.newest_members().unwrap_or_default();
         self.machines
             .iter()
@@ -244,6 +245,7 @@ impl World {
                 hash,
                 view.leases().all(),
                 (view.v2().index(), view.v2().get(b"/1", true)),
+                view.mark().digest(),
             );
             let expected = expected.get_or_insert_with(|| found.clone());
             if *expected != found {

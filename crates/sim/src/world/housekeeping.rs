@@ -123,7 +123,7 @@ impl World {
                 life.view = published.view;
                 let removed = life.view.members().removed.clone();
                 let is_alarm_new = !had_alarm && has_alarm(&life.view);
-                let is_v2_changed = life.view.v2().index() != v2_before;
+                let is_v2_changed = life.view.v2().index() != v2_before || !published.v2.is_empty();
                 self.ids_removed.extend(removed);
                 if is_v2_changed {
                     self.published_v2(member, &published.v2);

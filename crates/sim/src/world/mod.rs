@@ -17,6 +17,7 @@
 //! | `watchers` | clients that watch, fast or slowly, and resume |
 //! | `v2` | calls of the v2 API, and clients that wait for its events |
 //! | `snapshots` | snapshots for members that fell behind |
+//! | `etcd` | a time in which etcd 3.7 belongs to the cluster |
 //! | `members` | members that are added, promoted, removed |
 //! | `faults`, `rot` | faults, and when they happen |
 //! | `reports` | reports to members that others are gone, true or false |
@@ -26,6 +27,7 @@
 mod clients;
 mod edge;
 mod ending;
+mod etcd;
 mod faults;
 mod housekeeping;
 mod ledger;
@@ -201,6 +203,8 @@ pub struct World {
     /// Requested promotions by member, life and ticket: the learner, and the leader's commit index
     /// at the request.
     promotions: BTreeMap<(usize, u64, Ticket), (u64, u64)>,
+    /// The last entry of the time with etcd, when that is over.
+    etcd_left_at: Option<u64>,
     ledger: Ledger,
     history: History,
     trace: Trace,
@@ -310,6 +314,7 @@ impl World {
             changes_asked: BTreeMap::new(),
             ids_removed: BTreeSet::new(),
             promotions: BTreeMap::new(),
+            etcd_left_at: None,
             ledger: Ledger::default(),
             history: History::default(),
             trace: Trace::default(),

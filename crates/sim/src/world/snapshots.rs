@@ -9,6 +9,7 @@ use bytes::Bytes;
 use proto::raftpb;
 use replica::snapshots::{Outgoing, ends_member};
 use replica::{Input, MemberId, housekeeping};
+use state::BUCKETS;
 use std::collections::BTreeMap;
 use storage::fault::Fault;
 
@@ -36,12 +37,17 @@ struct Stream {
     /// Slices sent.
     step: u64,
     is_ending: bool,
+    /// Whether the sender is etcd 3.7, which leaves out the rows of the v2 keys.
+    is_etcd: bool,
+    /// Rows sent.
+    rows: u64,
 }
 
 /// Content of a slice.
 #[derive(Debug)]
 pub(super) enum Slice {
-    Begin(Box<raftpb::Message>),
+    /// The message, and whether the sender is etcd 3.7.
+    Begin(Box<raftpb::Message>, bool),
     Rows(Vec<(&'static str, Bytes, Bytes)>),
     /// The last slice, with the number of rows.
     End(u64),
@@ -54,6 +60,7 @@ impl World {
         let life = self.machines[from].lives;
         let outgoing = Outgoing::new(self.life(from).view.clone(), message);
         let announced = outgoing.message().clone();
+        let is_etcd = self.sends_as_etcd(from);
         let streams = &mut self.snapshots;
         streams.last += 1;
         let id = streams.last;
@@ -64,10 +71,12 @@ impl World {
             outgoing,
             step: 0,
             is_ending: false,
+            is_etcd,
+            rows: 0,
         };
         streams.streams.insert(id, stream);
         self.note(from, "snapshot begins", id, to as u64 + 1);
-        self.send_slice(id, Slice::Begin(Box::new(announced)));
+        self.send_slice(id, Slice::Begin(Box::new(announced), is_etcd));
     }
 
     fn send_slice(&mut self, id: u64, slice: Slice) {
@@ -127,7 +136,7 @@ impl World {
     fn take_slice(&mut self, to: usize, id: u64, slice: Slice) -> Result<bool, Fault> {
         let life = self.life(to);
         match slice {
-            Slice::Begin(message) => {
+            Slice::Begin(message, is_etcd) => {
                 let is_received =
                     |input: &housekeeping::Input| matches!(input, housekeeping::Input::Received(_));
                 if life.work.iter().any(is_received) {
@@ -136,7 +145,10 @@ impl World {
                 if let Some((_, incoming)) = life.incoming.take() {
                     incoming.abandon()?;
                 }
-                let incoming = life.scheduler.receive(*message)?;
+                let mut incoming = life.scheduler.receive(*message)?;
+                if let Some(incoming) = incoming.as_mut().filter(|_| is_etcd) {
+                    incoming.importer().keep_v2();
+                }
                 life.incoming = incoming.map(|incoming| (id, incoming));
                 Ok(life.incoming.is_some())
             }
@@ -203,12 +215,15 @@ impl World {
                 let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
                 rows.push((bucket, key, value));
             });
+        rows.retain(|(bucket, ..)| !stream.is_etcd || BUCKETS.contains(bucket));
+        stream.rows += rows.len() as u64;
         let slice = match visited {
             Err(fault) => return self.stopped(from, &fault),
             Ok(true) => Slice::Rows(rows),
             Ok(false) => {
                 stream.is_ending = true;
-                Slice::End(stream.outgoing.count())
+                let (all, sent) = (stream.outgoing.count(), stream.rows);
+                Slice::End(if stream.is_etcd { sent } else { all })
             }
         };
         self.send_slice(id, slice);

@@ -150,7 +150,8 @@ impl World {
         let view = life.view.v2().clone();
         life.v2_watchers.hub.publish(&view, changes);
         let come = life.v2_watchers.come.take();
-        for change in changes {
+        let is_of_client = |change: &&state::v2::Change| change.event.node.key.starts_with(b"/1");
+        for change in changes.iter().filter(is_of_client) {
             if let Err(why) = self
                 .ledger
                 .v2_change(member, change_of(&change.event, now_us))

@@ -36,7 +36,7 @@ pub(super) fn change(state: &mut State, change: ConfChange, outputs: &mut Output
         }
     };
     let changed = state.small_mut().members.change(&change, context);
-    let raft_attributes = format!("/0/members/{}/raftAttributes", id_to_hex(change.node_id()));
+    let raft_attributes = membership::raft_attributes(change.node_id());
     let fact = match changed {
         Changed::Added(member) => {
             state

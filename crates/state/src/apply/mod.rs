@@ -10,6 +10,7 @@
 //! | cluster version, downgrade | `version` |
 //! | users, roles, authentication | `auth`; permissions for all requests: [`crate::auth`] |
 //! | v2 request, raw or wrapped (up to 3.5) | `v2`, [`crate::v2`] |
+//! | beside another request: renumbering, mark | [`crate::v2`], [`crate::digest`] |
 //! | joint configuration change | a fault: etcd never proposes one and stops at it |
 //! | anything else | a fault |
 //!
@@ -33,6 +34,7 @@ use proto::raftpb::{ConfChange, Entry, EntryType};
 use storage::fault::{Fault, FaultKind};
 
 use crate::auth::Caller;
+use crate::digest::Mark;
 use crate::outcome::{Applied, Event, Fact, ReadError, Response};
 use crate::{Deferred, State};
 
@@ -153,6 +155,18 @@ fn normal(
         && let Err(rejected) = state.small.auth.may_administer(caller)
     {
         return (id, Err(rejected.into()));
+    }
+    if let Some(request) = &request.v2_renumber {
+        state.v2.renumber(request, &mut outputs.v2);
+    }
+    if request.mark {
+        state.v2.mark(entry.index());
+        let mark = Mark::of(state, entry.index());
+        outputs.facts.push(Fact::Marked(Box::new(mark)));
+    }
+    // Only etcd 3.6 and newer publish themselves without the form of v2.
+    if request.cluster_member_attr_set.is_some() && request.v2.is_none() {
+        state.v2.unsettle();
     }
     let answer = if let Some(request) = &request.cluster_version_set {
         version::set(state, &request.ver, outputs)

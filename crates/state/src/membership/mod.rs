@@ -195,6 +195,11 @@ pub(crate) fn from_v2_store(document: &[u8]) -> Result<Reported, String> {
     }
 }
 
+/// Path of a member's peer URLs in etcd's v2 store.
+pub(crate) fn raft_attributes(id: u64) -> String {
+    format!("/0/members/{}/raftAttributes", id_to_hex(id))
+}
+
 /// The effect of a valid change.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Changed {

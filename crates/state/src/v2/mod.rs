@@ -21,6 +21,7 @@ mod history;
 mod json;
 mod path;
 mod read_json;
+mod renumber;
 mod rows;
 mod store;
 #[cfg(test)]
@@ -34,6 +35,7 @@ pub use event::{Action, Event, Node};
 pub use history::HISTORY_MAX;
 pub use json::{write_counters, write_error, write_event, write_string, write_time};
 pub use path::{clean, is_too_deep};
+pub use renumber::to_index_at_mark;
 pub use store::{Change, Store};
 pub use view::View;
 

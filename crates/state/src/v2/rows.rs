@@ -1,6 +1,7 @@
 //! The tree as rows of the catalog's table `v2`, for checkpoints, restarts, and snapshots between
 //! members. `docs/formats/catalog.md` describes them.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use prost::Message;
@@ -8,6 +9,7 @@ use storage::catalog::{Op, Table};
 use storage::planted;
 
 use super::history::History;
+use super::renumber::Marked;
 use super::store::Store;
 use super::view::{Stored, View};
 use super::{Action, Count, Counters, Event, Node, path};
@@ -60,6 +62,13 @@ struct TotalsRow {
     /// In the order of [`Counters::named`].
     #[prost(uint64, repeated, tag = "2")]
     counters: Vec<u64>,
+    #[prost(bool, tag = "3")]
+    is_unsettled: bool,
+    /// The fields of [`Marked`].
+    #[prost(uint64, tag = "4")]
+    mark: u64,
+    #[prost(uint64, tag = "5")]
+    index_at_mark: u64,
 }
 
 /// Changes since the last checkpoint.
@@ -69,6 +78,8 @@ pub(super) struct Unsaved {
     slots: Vec<Vec<u8>>,
     /// Indexes of the first and the last event on disk.
     events: (u64, u64),
+    /// Whether none of these events is in the history any more, whatever their indexes.
+    is_history_cleared: bool,
     /// The store's index at the last checkpoint.
     saved: u64,
     is_any: bool,
@@ -97,21 +108,30 @@ impl Unsaved {
         self.is_any = true;
     }
 
+    /// The history begins again, at any index.
+    pub fn history_cleared(&mut self) {
+        self.is_history_cleared = true;
+    }
+
     /// The changes of the table that lead to `view`, sorted by key.
     fn into_changes(mut self, view: &View) -> Vec<Op> {
         if !self.is_any {
             assert!(self.slots.is_empty(), "a changed node changes the index");
             return Vec::new();
         }
-        let mut changes = Vec::new();
         let (first, last) = self.events;
-        let (kept, _) = view.history.ends();
-        let dropped = (first..kept.min(last + 1)).filter(|index| *index > 0);
-        changes.extend(dropped.map(|index| (Table::V2, event_key(index), None)));
-        for event in view.history.events_from(last + 1) {
-            let row = event_row(&event).encode_to_vec();
-            changes.push((Table::V2, event_key(event.node.modified), Some(row)));
+        let (kept_from, new_from) = match self.is_history_cleared {
+            true => (last + 1, 0),
+            false => (view.history.ends().0.min(last + 1), last + 1),
+        };
+        let dropped = (first..kept_from).filter(|index| *index > 0);
+        let mut events: BTreeMap<_, _> = dropped.map(|index| (index, None)).collect();
+        for event in view.history.events_from(new_from) {
+            events.insert(event.node.modified, Some(event_row(&event).encode_to_vec()));
         }
+        let events = events.into_iter();
+        let events = events.map(|(index, row)| (Table::V2, event_key(index), row));
+        let mut changes: Vec<Op> = events.collect();
         self.slots.sort_unstable();
         self.slots.dedup();
         for slot in self.slots {
@@ -165,7 +185,7 @@ impl Store {
 impl View {
     /// All rows of the table, sorted by key, until `visit` returns false.
     pub(crate) fn rows(&self, mut visit: impl FnMut(&[u8], &[u8]) -> bool) -> bool {
-        if self.index == 0 && self.counters == Counters::default() {
+        if self.index == 0 && self.counters == Counters::default() && !self.is_unsettled {
             return true;
         }
         for event in self.history.events_from(0) {
@@ -204,8 +224,16 @@ fn restore_row(
     match key {
         TOTALS => {
             let row = TotalsRow::decode(value).map_err(text)?;
+            if i64::try_from(row.index).is_err() {
+                return Err(format!("no store reaches the index {}", row.index));
+            }
             view.index = row.index;
             view.counters = counters_of(&row.counters)?;
+            view.is_unsettled = row.is_unsettled;
+            view.marked = Marked {
+                mark: row.mark,
+                index: row.index_at_mark,
+            };
         }
         [EVENT, index @ ..] => {
             let event = event_of(EventRow::decode(value).map_err(text)?)?;
@@ -242,6 +270,9 @@ fn totals_row(view: &View) -> Vec<u8> {
     let row = TotalsRow {
         index: view.index,
         counters: view.counters.named().map(|(_, count)| count).to_vec(),
+        is_unsettled: view.is_unsettled,
+        mark: view.marked.mark,
+        index_at_mark: view.marked.index,
     };
     row.encode_to_vec()
 }

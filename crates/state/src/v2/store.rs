@@ -37,7 +37,7 @@ impl fmt::Debug for Change {
 pub struct Store {
     pub(super) view: View,
     /// Expiration and path of each node that has one.
-    expirations: BTreeSet<(i64, Vec<u8>)>,
+    pub(super) expirations: BTreeSet<(i64, Vec<u8>)>,
     pub(super) unsaved: Unsaved,
 }
 
@@ -97,6 +97,8 @@ impl Store {
             }
             _ => return Ok(None),
         };
+        // A write has used the index. A jump would now hide by how much members differ.
+        self.view.is_unsettled &= request.method() == "QGET";
         event.map(Some)
     }
 
@@ -130,16 +132,8 @@ impl Store {
     }
 
     /// A store with this content, all of which is on disk.
-    pub(super) fn of(view: View) -> Store {
-        let mut expirations = BTreeSet::new();
-        let mut cursor = view.nodes.range(&[], End::Unbounded);
-        while let Some((slot, stored)) = cursor.next() {
-            if let Some(expiration) = stored.expiration_ns {
-                let path = path::from_slot(slot).expect("the tree's keys are slots");
-                expirations.insert((expiration, path));
-            }
-        }
-        planted!(V2KeysNeverExpire => expirations.clear());
+    pub(crate) fn of(view: View) -> Store {
+        let expirations = expirations_of(&view);
         let unsaved = Unsaved::after(&view);
         Store {
             view,
@@ -455,7 +449,7 @@ impl Store {
     }
 
     /// Counts a change and records its event.
-    fn commit(
+    pub(super) fn commit(
         &mut self,
         action: Action,
         node: Node,
@@ -519,6 +513,20 @@ impl Store {
     fn error(&self, code: error::Code, cause: impl Into<Vec<u8>>) -> Error {
         Error::new(code, cause, self.view.index)
     }
+}
+
+/// Expiration and path of each node that has one.
+pub(super) fn expirations_of(view: &View) -> BTreeSet<(i64, Vec<u8>)> {
+    let mut expirations = BTreeSet::new();
+    let mut cursor = view.nodes.range(&[], End::Unbounded);
+    while let Some((slot, stored)) = cursor.next() {
+        if let Some(expiration) = stored.expiration_ns {
+            let path = path::from_slot(slot).expect("the tree's keys are slots");
+            expirations.insert((expiration, path));
+        }
+    }
+    planted!(V2KeysNeverExpire => expirations.clear());
+    expirations
 }
 
 /// The expiration of a node that is created or set.

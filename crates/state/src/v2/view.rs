@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::history::History;
+use super::renumber::Marked;
 use super::{Action, Counters, Error, Event, Node, error, path};
 use crate::mvcc::tree::{End, Tree, Weight};
 
@@ -62,6 +63,8 @@ pub struct View {
     pub(super) history: History,
     pub(super) index: u64,
     pub(super) counters: Counters,
+    pub(super) is_unsettled: bool,
+    pub(super) marked: Marked,
 }
 
 impl View {

@@ -46,6 +46,10 @@ const ELEMENT_BUCKET: u32 = 1;
 const MAGIC: u32 = 0xED0C_DAED;
 const VERSION: u32 = 2;
 
+/// Transaction id of the files that [`Writer`] makes. etcd never counts this far by itself, and
+/// counts on from here when it changes such a file. Odd, as bbolt has it in the second page.
+const TXID_WRITTEN: u64 = (1 << 48) + 1;
+
 /// Content of a meta page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Meta {

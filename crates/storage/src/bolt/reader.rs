@@ -83,6 +83,11 @@ impl Reader {
         self.meta.pages * u64::from(self.meta.page_bytes)
     }
 
+    /// Whether [`super::Writer`] has made this file, and etcd has not changed it since.
+    pub fn is_own(&self) -> bool {
+        self.meta.txid == super::TXID_WRITTEN
+    }
+
     /// The file's name, as given to [`Reader::open`].
     pub fn name(&self) -> &str {
         &self.name

@@ -5,7 +5,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::layout::{Content, Layout, LeafElement, Page, Piece};
 use super::{
     ELEMENT_BUCKET, ELEMENT_BYTES, FLAG_BRANCH, FLAG_FREELIST, FLAG_LEAF, FLAG_META, HEADER_BYTES,
-    Meta, PAGE_BYTES,
+    Meta, PAGE_BYTES, TXID_WRITTEN,
 };
 use crate::fault::Fault;
 
@@ -100,17 +100,17 @@ impl<R: Iterator<Item = Result<Row, Fault>>> Writer<R> {
     /// Creates a writer for a planned file. `rows` must be the rows of the plan.
     pub fn new(plan: Plan, rows: R) -> Writer<R> {
         let mut out = BytesMut::with_capacity(16 * PAGE_BYTES);
-        for txid in 0..2 {
+        for page in 0..2 {
             let meta = Meta {
                 page_bytes: PAGE_BYTES as u32,
                 root: plan.root,
                 freelist: FREELIST_PAGE,
                 pages: plan.pages,
-                txid,
+                txid: TXID_WRITTEN - 1 + page,
             };
-            header(&mut out, txid, FLAG_META, 0, 1);
+            header(&mut out, page, FLAG_META, 0, 1);
             out.put_slice(&meta.encode());
-            out.resize((txid as usize + 1) * PAGE_BYTES, 0);
+            out.resize((page as usize + 1) * PAGE_BYTES, 0);
         }
         header(&mut out, FREELIST_PAGE, FLAG_FREELIST, 0, 1);
         out.resize(FIRST_PAGE as usize * PAGE_BYTES, 0);

@@ -22,8 +22,8 @@ use crate::{Failure, flags, usage};
 
 /// Exit code for an unknown command.
 const EXIT_UNKNOWN: u8 = 3;
-const NO_BACKUP: &str = "backup copies files in etcd's format, and does not exist here. For the keys of v3, \
-    use \"ETCDCTL_API=3 etcdctl snapshot save FILE\". For those of v2 too, copy the data directory of a stopped member.";
+const NO_BACKUP: &str = "backup copies files in etcd's format, and does not exist here. Use \
+    \"ETCDCTL_API=3 etcdctl snapshot save FILE\": a snapshot of Quorate has the keys and users of both APIs.";
 const VERSION: &str = "3.4.23";
 
 /// Commands that the v3 API does not have.

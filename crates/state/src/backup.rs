@@ -1,0 +1,59 @@
+//! The v2 keys in a backup: one more bucket in etcd's backend file.
+//!
+//! etcd restores such a file, ignores the bucket, and keeps it for ever. So the bucket names the
+//! log entry at which it was written, and it counts only in a file that is still at this entry.
+//! `docs/formats/bolt.md` has the rows.
+
+use std::ops::ControlFlow;
+
+use storage::fault::{Fault, FaultKind};
+
+use crate::ReadView;
+
+/// Name of the bucket. It follows those of etcd.
+pub const BUCKET: &str = "quorate_v2";
+
+/// A row of the bucket.
+pub(crate) enum Row<'r> {
+    /// Index and term of the last entry that the bucket includes.
+    Applied((u64, u64)),
+    /// Key and value of a row of the catalog's table `v2`.
+    V2(&'r [u8], &'r [u8]),
+}
+
+impl ReadView {
+    /// Passes the rows of [`BUCKET`] to `visit`, in order, until it breaks.
+    pub fn backup_rows(&self, mut visit: impl FnMut(&[u8], &[u8]) -> ControlFlow<()>) {
+        let applied = [self.applied.0, self.applied.1].map(u64::to_be_bytes);
+        if visit(&0_u64.to_be_bytes(), applied.as_flattened()).is_break() {
+            return;
+        }
+        // Rows are numbered, because a path can be longer than a key of bbolt.
+        let mut number = 0_u64;
+        self.v2.rows(|key, value| {
+            number += 1;
+            let row = [&(key.len() as u64).to_be_bytes(), key, value].concat();
+            visit(&number.to_be_bytes(), &row).is_continue()
+        });
+    }
+}
+
+/// Reads a row of [`BUCKET`].
+pub(crate) fn row<'r>(key: &[u8], value: &'r [u8]) -> Result<Row<'r>, Fault> {
+    let read = || {
+        let (first, rest) = value.split_first_chunk()?;
+        let first = u64::from_be_bytes(*first);
+        if key == [0; 8] {
+            let term = u64::from_be_bytes(rest.try_into().ok()?);
+            return Some(Row::Applied((first, term)));
+        }
+        let (key, value) = rest.split_at_checked(usize::try_from(first).ok()?)?;
+        Some(Row::V2(key, value))
+    };
+    read().ok_or_else(|| {
+        let key = key.escape_ascii();
+        let why =
+            format!("row \"{key}\" of the bucket {BUCKET} is cut short; the file is damaged.");
+        Fault::new(FaultKind::Corrupted, why)
+    })
+}

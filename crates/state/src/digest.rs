@@ -1,0 +1,193 @@
+//! Hashes of all replicated data besides the keys of v3: v2 keys, users, leases and members.
+//!
+//! This data has no history, so members can only compare it at the same position of the log. A
+//! member that wants to compare proposes a [`mark`]. Applying it hands out a [`Mark`] in O(1), and
+//! another thread computes its [`Digest`].
+//!
+//! A digest covers meanings, not stored bytes, and nothing that may differ between healthy members.
+//! It is sent between members, so the hash of given data must never change.
+
+use std::fmt;
+use std::sync::Arc;
+
+use proto::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest};
+use serde::{Deserialize, Serialize};
+
+use crate::view::SmallTables;
+use crate::{ReadView, State, lease, v2};
+
+/// A member of etcd raises the TTL of a lease to one and a half of its election timeouts, at most to
+/// this. Members that got the lease by its snapshot have that TTL, the others have the entry's.
+const TTL_RAISED_MAX_S: i64 = 75;
+
+/// A request that changes nothing in any release of etcd or Quorate: it lists the alarms. It
+/// carries the fields that only Quorate knows.
+#[must_use]
+pub fn carrier() -> InternalRaftRequest {
+    InternalRaftRequest {
+        alarm: Some(AlarmRequest::default()),
+        ..InternalRaftRequest::default()
+    }
+}
+
+/// The request at whose position every member takes a [`Mark`].
+#[must_use]
+pub fn mark() -> InternalRaftRequest {
+    InternalRaftRequest {
+        mark: true,
+        ..carrier()
+    }
+}
+
+/// The data at one position of the log.
+#[derive(Clone)]
+pub struct Mark {
+    /// Raft index of the position.
+    pub index: u64,
+    v2: v2::View,
+    leases: lease::View,
+    small: Arc<SmallTables>,
+}
+
+/// Hashes of the data at a [`Mark`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Digest {
+    /// Nodes of the v2 API, with their indexes counted back from `v2_newest`.
+    pub v2: u64,
+    /// The highest index of a node of the v2 API.
+    pub v2_newest: u64,
+    /// The index of the v2 store.
+    pub v2_index: u64,
+    /// Users without their passwords, roles, the auth revision, and whether authentication is on.
+    pub users: u32,
+    /// Hashes of passwords. Each member of etcd 3.4 salts them by itself.
+    pub passwords: u32,
+    /// Ids and TTLs of leases.
+    pub leases: u32,
+    /// Members, removed members, alarms and the cluster's version.
+    pub members: u32,
+}
+
+impl Mark {
+    pub(crate) fn of(state: &State, index: u64) -> Mark {
+        Mark {
+            index,
+            v2: state.v2.view(),
+            leases: state.leases.view(),
+            small: Arc::clone(&state.small),
+        }
+    }
+
+    /// Reads all nodes of the v2 API and all leases.
+    #[must_use]
+    pub fn digest(&self) -> Digest {
+        let (v2, v2_newest) = self.v2.hash();
+        let (users, passwords) = self.users();
+        let mut leases = Hash::default();
+        for (id, lease) in self.leases.all() {
+            leases.add(id.to_be_bytes());
+            leases.add(lease.ttl_s.max(TTL_RAISED_MAX_S).to_be_bytes());
+        }
+        Digest {
+            v2,
+            v2_newest,
+            v2_index: self.v2.index(),
+            users,
+            passwords,
+            leases: leases.0,
+            members: self.members(),
+        }
+    }
+
+    fn users(&self) -> (u32, u32) {
+        let auth = &self.small.auth;
+        let (mut users, mut passwords) = (Hash::default(), Hash::default());
+        users.add([u8::from(auth.is_enabled())]);
+        users.add(auth.revision().to_be_bytes());
+        for name in auth.user_names() {
+            let Some(user) = auth.user(&name) else {
+                continue;
+            };
+            users.add(&name);
+            users.add([u8::from(user.has_no_password())]);
+            users.add_set(user.roles());
+            passwords.add(user.password_hash());
+        }
+        for name in auth.role_names() {
+            let permissions = auth.role(&name).into_iter();
+            let permissions = permissions.flat_map(|role| &role.key_permission);
+            users.add(&name);
+            users.add_set(permissions.map(prost::Message::encode_to_vec));
+        }
+        (users.0, passwords.0)
+    }
+
+    fn members(&self) -> u32 {
+        let SmallTables {
+            members,
+            alarms,
+            version,
+            ..
+        } = &*self.small;
+        let mut hash = Hash::default();
+        for member in members.members.values() {
+            hash.add(member.id.to_be_bytes());
+            hash.add([u8::from(member.is_learner)]);
+            hash.add(&member.name);
+            hash.add_set(member.peer_urls());
+            hash.add_set(&member.client_urls);
+        }
+        hash.add_set(members.removed.iter().map(|id| id.to_be_bytes()));
+        // A snapshot of etcd has no quarantines, and they are listed as CORRUPT.
+        let full = alarms.get(AlarmType::Nospace as i32).into_iter();
+        hash.add_set(full.map(|alarm| alarm.member_id.to_be_bytes()));
+        hash.add_set(version.version.map(|version| version.to_string()));
+        hash.add_set(&version.downgrade_target);
+        hash.0
+    }
+}
+
+impl ReadView {
+    /// The data of this view, as a mark at its position would have it.
+    #[must_use]
+    pub fn mark(&self) -> Mark {
+        Mark {
+            index: self.applied.0,
+            v2: self.v2.clone(),
+            leases: self.leases.clone(),
+            small: Arc::clone(&self.small),
+        }
+    }
+}
+
+impl fmt::Debug for Mark {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Mark({})", self.index)
+    }
+}
+
+impl PartialEq for Mark {
+    fn eq(&self, other: &Mark) -> bool {
+        self.index == other.index
+    }
+}
+
+/// A hash of a sequence of fields.
+#[derive(Default)]
+struct Hash(u32);
+
+impl Hash {
+    fn add(&mut self, field: impl AsRef<[u8]>) {
+        let field = field.as_ref();
+        self.0 = crc32c::crc32c_append(self.0, &(field.len() as u64).to_be_bytes());
+        self.0 = crc32c::crc32c_append(self.0, field);
+    }
+
+    /// Adds fields whose order has no meaning.
+    fn add_set<F: AsRef<[u8]>>(&mut self, fields: impl IntoIterator<Item = F>) {
+        let mut fields: Vec<F> = fields.into_iter().collect();
+        fields.sort_by(|a, b| a.as_ref().cmp(b.as_ref()));
+        self.add((fields.len() as u64).to_be_bytes());
+        fields.iter().for_each(|field| self.add(field));
+    }
+}
