@@ -171,6 +171,8 @@ impl Shared {
 pub struct Arriving {
     shared: Rc<Shared>,
     stream: u32,
+    /// The length that the head declares.
+    pub length: Option<u64>,
 }
 
 impl Arriving {
@@ -568,8 +570,11 @@ where
                 }
                 // The handler may look at the body at once.
                 drop(connection);
-                let shared = self.shared.clone();
-                let body = Incoming::Http2(Arriving { shared, stream });
+                let body = Incoming::Http2(Arriving {
+                    shared: self.shared.clone(),
+                    stream,
+                    length: declared_length(&head),
+                });
                 self.calls.push((self.begin)(stream, head, body));
                 connection = self.shared.connection.borrow_mut();
             }
@@ -606,6 +611,11 @@ where
             }
         }
     }
+}
+
+fn declared_length(head: &Parts) -> Option<u64> {
+    let length = head.headers.get(header::CONTENT_LENGTH)?;
+    length.to_str().ok()?.parse().ok()
 }
 
 /// Pings a client that is silent, and notices when it is gone.

@@ -92,7 +92,14 @@ impl Body for Incoming {
     fn size_hint(&self) -> SizeHint {
         match self {
             Incoming::Http1(body) => body.body().size_hint(),
-            Incoming::Http2(_) | Incoming::Converted(_) => SizeHint::default(),
+            Incoming::Http2(body) => {
+                let mut hint = SizeHint::default();
+                if let Some(length) = body.length {
+                    hint.set_upper(length);
+                }
+                hint
+            }
+            Incoming::Converted(_) => SizeHint::default(),
             Incoming::Whole(data) => SizeHint::with_exact(data.len() as u64),
         }
     }

@@ -295,7 +295,7 @@ async fn read_begun(client: &mut Wire<Stream>) -> Result<Option<(Request, Vec<u8
             return Err(413);
         }
         if client.more().await.is_err() {
-            return Ok(None);
+            return Err(400);
         }
     }
 }

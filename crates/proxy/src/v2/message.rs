@@ -86,6 +86,13 @@ impl Headers {
 
     /// What the headers say about the body; `None` if they say nothing.
     fn framing(&self) -> Result<Option<Framing>, Malformed> {
+        // `words` would pass over these, and the body would count as empty.
+        let mut values = self
+            .values("content-length")
+            .chain(self.values("transfer-encoding"));
+        if values.any(|value| !value.is_ascii()) {
+            return Err(Malformed);
+        }
         let mut lengths = self.words("content-length");
         let length = lengths.next();
         if lengths.any(|other| Some(other) != length) {
@@ -306,6 +313,9 @@ mod tests {
         ] {
             assert_eq!(framing(headers), Err(Malformed), "{headers}");
         }
+        let no_text = Request::read(b"PUT /a HTTP/1.1\r\nContent-Length: 5\xff\r\n\r\n");
+        let (no_text, _) = no_text.expect("well formed").expect("whole");
+        assert_eq!(no_text.framing(), Err(Malformed));
         let answer = b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\n";
         let (answer, _) = Response::read(answer).expect("well formed").expect("whole");
         assert_eq!(answer.framing("HEAD"), Ok(Framing::Length(0)));

@@ -1,5 +1,6 @@
 //! Bounds the memory and the time that bodies take while they arrive.
 //!
+//! A request is carried out only after its body has ended, also if the body means nothing to it.
 //! Nobody has checked yet who sends them. So each body has a minute, and the bodies of one client
 //! leave room for those of others.
 
@@ -99,26 +100,37 @@ pub async fn read(
 ) -> Result<Option<Bytes>, Status> {
     let mut meter = Meter::default();
     let mut whole = BytesMut::new();
-    loop {
-        let frame = tokio::select! {
-            biased;
-            frame = body.frame() => frame,
-            late = std::future::poll_fn(|cx| meter.poll_late(cx)) => return Err(late),
-        };
-        let Some(frame) = frame else {
-            return Ok(Some(whole.freeze()));
-        };
-        // Go's text for the end of a body before its length.
-        let frame = frame.map_err(|_| Status::new(Code::InvalidArgument, "unexpected EOF"))?;
-        let Some(data) = frame.data_ref() else {
-            continue;
-        };
+    while let Some(data) = next(body, &mut meter).await? {
         if whole.len() + data.len() > bytes_max {
             return Ok(None);
         }
-        whole.extend_from_slice(data);
+        whole.extend_from_slice(&data);
         meter.hold(member, remote, whole.len())?;
     }
+    Ok(Some(whole.freeze()))
+}
+
+/// Waits for the end of a body, and keeps nothing of it.
+///
+/// # Errors
+/// It stops halfway or takes too long.
+pub async fn skip(body: &mut Incoming) -> Result<(), Status> {
+    let mut meter = Meter::default();
+    while next(body, &mut meter).await?.is_some() {}
+    Ok(())
+}
+
+/// The next part of a body. `None`: it has ended.
+async fn next(body: &mut Incoming, meter: &mut Meter) -> Result<Option<Bytes>, Status> {
+    let frame = tokio::select! {
+        biased;
+        frame = body.frame() => frame,
+        late = std::future::poll_fn(|cx| meter.poll_late(cx)) => return Err(late),
+    };
+    // Go's text for the end of a body before its length.
+    let broken = |_| Status::new(Code::InvalidArgument, "unexpected EOF");
+    let frame = frame.transpose().map_err(broken)?;
+    Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
 }
 
 #[cfg(test)]

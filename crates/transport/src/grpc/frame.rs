@@ -10,6 +10,7 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http::HeaderMap;
 use http_body::Body;
+use http_body_util::BodyExt as _;
 use prost::Message;
 use proto::error::Code;
 
@@ -102,13 +103,23 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
 
     /// Returns the first message of a unary call, or an error with the text of grpc-go if there is
     /// none. Ignores further messages.
+    ///
+    /// As in grpc-go, a whole message is a complete request, and the stream may stay open. Only a
+    /// stream that declares its length must reach it.
     pub async fn only(&mut self) -> Result<Bytes, Status> {
-        match self.next().await? {
-            Some(message) => Ok(message),
-            None => Err(Status::internal(
+        let Some(message) = self.next().await? else {
+            return Err(Status::internal(
                 "cardinality violation: received no request message from non-client-streaming RPC",
-            )),
+            ));
+        };
+        if let Source::Http(body) = &mut self.source
+            && body.size_hint().upper().is_some_and(|length| length > 0)
+        {
+            while let Some(frame) = body.frame().await {
+                frame.map_err(|why| (self.on_abort)(&why))?;
+            }
         }
+        Ok(message)
     }
 
     /// Like [`Messages::next`], for callers that are polled themselves.

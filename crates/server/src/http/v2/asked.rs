@@ -7,9 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{HeaderMap, Method};
 use transport::Caller;
-use transport::Incoming;
 
-use super::super::arriving;
 use crate::grpc::session::Session;
 use crate::member::Member;
 use crate::member::auth::passwords::Passwords;
@@ -24,7 +22,8 @@ pub struct Asked<'a> {
     pub path: &'a [u8],
     pub query: &'a str,
     pub headers: &'a HeaderMap,
-    pub body: &'a mut Incoming,
+    /// All of it.
+    pub body: Bytes,
     /// The user whose password was right, for the audit log.
     pub user: OnceCell<String>,
 }
@@ -37,19 +36,5 @@ impl Asked<'_> {
     /// Whether a read is asked for.
     pub fn is_read(&self) -> bool {
         matches!(*self.method, Method::GET | Method::HEAD)
-    }
-
-    /// The whole body, up to the size of a request that the log takes.
-    ///
-    /// # Errors
-    /// It is larger, stops halfway, or takes too long.
-    pub async fn read_body(&mut self) -> Result<Bytes, String> {
-        let (member, remote) = (&self.session.member, &self.caller.remote);
-        let read = arriving::read(self.body, member, remote, member.limits.request_bytes_max);
-        match read.await {
-            Ok(Some(body)) => Ok(body),
-            Ok(None) => Err("http: POST too large".to_owned()),
-            Err(status) => Err(status.message.into_owned()),
-        }
     }
 }

@@ -111,7 +111,7 @@ fn names(member: &Member, kind: &str) -> Vec<String> {
 }
 
 /// Answers a path below `/v2/auth`. `None`: there is no such path.
-pub async fn answer(asked: &mut Asked<'_>) -> Option<Response<Body>> {
+pub async fn answer(asked: &Asked<'_>) -> Option<Response<Body>> {
     let path = std::str::from_utf8(&asked.path[PREFIX.len()..]).ok()?;
     let parts: Vec<&str> = path.split('/').skip(1).collect();
     let (allowed, kind) = match parts[..] {
@@ -257,7 +257,7 @@ fn line(mut json: Vec<u8>) -> Response<Body> {
 }
 
 /// `/v2/auth/users/NAME`.
-async fn for_user(asked: &mut Asked<'_>, name: &str) -> Result<Response<Body>, Failure> {
+async fn for_user(asked: &Asked<'_>, name: &str) -> Result<Response<Body>, Failure> {
     match *asked.method {
         Method::PUT => put_user(asked, name).await,
         Method::DELETE => {
@@ -281,9 +281,8 @@ async fn for_user(asked: &mut Asked<'_>, name: &str) -> Result<Response<Body>, F
     }
 }
 
-async fn put_user(asked: &mut Asked<'_>, name: &str) -> Result<Response<Body>, Failure> {
-    let body = read_body(asked).await?;
-    let change = User::parse(&body).map_err(|_| MALFORMED)?;
+async fn put_user(asked: &Asked<'_>, name: &str) -> Result<Response<Body>, Failure> {
+    let change = User::parse(&asked.body).map_err(|_| MALFORMED)?;
     if change.name != name {
         let why = "User JSON name does not match the name in the URL";
         return Err(Failure::Wrong(why));
@@ -354,7 +353,7 @@ async fn hash(asked: &Asked<'_>, user: &str, password: &str) -> Result<String, F
 }
 
 /// `/v2/auth/roles/NAME`.
-async fn for_role(asked: &mut Asked<'_>, name: &str) -> Result<Response<Body>, Failure> {
+async fn for_role(asked: &Asked<'_>, name: &str) -> Result<Response<Body>, Failure> {
     match *asked.method {
         Method::PUT => put_role(asked, name).await,
         Method::DELETE => {
@@ -373,9 +372,8 @@ async fn for_role(asked: &mut Asked<'_>, name: &str) -> Result<Response<Body>, F
     }
 }
 
-async fn put_role(asked: &mut Asked<'_>, name: &str) -> Result<Response<Body>, Failure> {
-    let body = read_body(asked).await?;
-    let change = Role::parse(&body).map_err(|_| MALFORMED)?;
+async fn put_role(asked: &Asked<'_>, name: &str) -> Result<Response<Body>, Failure> {
+    let change = Role::parse(&asked.body).map_err(|_| MALFORMED)?;
     if change.name != name {
         let why = "Role JSON name does not match the name in the URL";
         return Err(Failure::Wrong(why));
@@ -422,10 +420,6 @@ fn need_changeable(role: &str) -> Result<(), Failure> {
 }
 
 const MALFORMED: Failure = Failure::Wrong("Invalid JSON in request body.");
-
-async fn read_body(asked: &mut Asked<'_>) -> Result<bytes::Bytes, Failure> {
-    asked.read_body().await.map_err(|_| MALFORMED)
-}
 
 /// The store's refusal, or etcd's words for it if it has this code.
 fn instead(

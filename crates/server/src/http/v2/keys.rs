@@ -18,6 +18,7 @@ use super::{access, answers, watch};
 use crate::grpc::access::need_service;
 use crate::grpc::session::Session;
 use crate::http::wrong_method;
+use crate::member::Member;
 
 pub const PREFIX: &[u8] = b"/v2/keys";
 const METHODS: [&str; 5] = ["HEAD", "GET", "PUT", "POST", "DELETE"];
@@ -30,7 +31,7 @@ pub struct KeyRequest {
     pub with_nodes: bool,
 }
 
-pub async fn answer(asked: &mut Asked<'_>) -> Response<Body> {
+pub async fn answer(asked: &Asked<'_>) -> Response<Body> {
     if !METHODS.contains(&asked.method.as_str()) {
         return wrong_method("HEAD,GET,PUT,POST,DELETE");
     }
@@ -43,8 +44,15 @@ pub async fn answer(asked: &mut Asked<'_>) -> Response<Body> {
     response
 }
 
-async fn respond(asked: &mut Asked<'_>) -> Result<Response<Body>, Refusal> {
-    let form = read_form(asked).await?;
+/// The answer to a request whose body is incomplete or too large.
+pub fn unreadable(member: &Member, why: String) -> Response<Body> {
+    let mut response = answers::key_error(&rejected(error::INVALID_FORM, why));
+    answers::add_cluster_id(&mut response, member);
+    response
+}
+
+async fn respond(asked: &Asked<'_>) -> Result<Response<Body>, Refusal> {
+    let form = read_form(asked)?;
     let key = &asked.path[PREFIX.len()..];
     let KeyRequest {
         request,
@@ -107,15 +115,12 @@ pub fn body(event: &Event, with_nodes: bool) -> Vec<u8> {
 }
 
 /// Reads query and body.
-async fn read_form(asked: &mut Asked<'_>) -> Result<Form, Refusal> {
+fn read_form(asked: &Asked<'_>) -> Result<Form, Refusal> {
     let mut form = Form::default();
     let mut outcome = Ok(());
     if matches!(*asked.method, Method::PUT | Method::POST) {
         match form::has_form(asked.headers) {
-            Ok(true) => {
-                let body = asked.read_body().await;
-                outcome = body.and_then(|body| form.add(&body));
-            }
+            Ok(true) => outcome = form.add(&asked.body),
             Ok(false) => {}
             Err(why) => outcome = Err(why.to_owned()),
         }

@@ -39,7 +39,7 @@ pub fn machines(asked: &Asked) -> Response<Body> {
     with_type("text/plain; charset=utf-8", urls.join(", "))
 }
 
-pub async fn answer(asked: &mut Asked<'_>) -> Response<Body> {
+pub async fn answer(asked: &Asked<'_>) -> Response<Body> {
     if !METHODS.split(',').any(|known| known == asked.method) {
         return wrong_method(METHODS);
     }
@@ -102,8 +102,8 @@ fn write(out: &mut Vec<u8>, member: &ClusterMember) {
     out.push(b'}');
 }
 
-async fn add(asked: &mut Asked<'_>) -> Answer {
-    let peer_ur_ls = read_urls(asked).await?;
+async fn add(asked: &Asked<'_>) -> Answer {
+    let peer_ur_ls = read_urls(asked)?;
     let request = pb::MemberAddRequest {
         peer_ur_ls,
         is_learner: false,
@@ -139,9 +139,9 @@ async fn remove(asked: &Asked<'_>, name: &str) -> Answer {
     Ok(done())
 }
 
-async fn update(asked: &mut Asked<'_>, name: &str) -> Answer {
+async fn update(asked: &Asked<'_>, name: &str) -> Answer {
     let id = need_id(name)?;
-    let peer_ur_ls = read_urls(asked).await?;
+    let peer_ur_ls = read_urls(asked)?;
     let request = pb::MemberUpdateRequest { id, peer_ur_ls };
     let updated: Result<pb::MemberUpdateResponse, _> =
         call(asked, Method::MemberUpdate, &request).await;
@@ -195,7 +195,7 @@ fn explain(why: Status, name: &str) -> Box<Response<Body>> {
 }
 
 /// Reads `{"peerURLs":[..]}`.
-async fn read_urls(asked: &mut Asked<'_>) -> Result<Vec<String>, Box<Response<Body>>> {
+fn read_urls(asked: &Asked<'_>) -> Result<Vec<String>, Box<Response<Body>>> {
     let kind = asked.headers.get(header::CONTENT_TYPE);
     let kind = kind.map_or_else(String::new, |kind| {
         String::from_utf8_lossy(kind.as_bytes()).into_owned()
@@ -208,9 +208,7 @@ async fn read_urls(asked: &mut Asked<'_>) -> Result<Vec<String>, Box<Response<Bo
         let why = format!("Bad Content-Type {kind}, accept application/json");
         return Err(refused(StatusCode::UNSUPPORTED_MEDIA_TYPE, &why));
     }
-    let body = asked.read_body().await;
-    let urls = body.and_then(|body| urls_in(&body));
-    urls.map_err(|why| refused(StatusCode::BAD_REQUEST, &why))
+    urls_in(&asked.body).map_err(|why| refused(StatusCode::BAD_REQUEST, &why))
 }
 
 fn urls_in(body: &Bytes) -> Result<Vec<String>, String> {

@@ -24,11 +24,13 @@ use std::cell::OnceCell;
 use std::rc::Rc;
 use std::time::Instant;
 
+use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use transport::Caller;
 use transport::Incoming;
 use transport::grpc::body::Body;
 
+use super::arriving;
 use crate::grpc::audit;
 use crate::grpc::session::Session;
 use crate::member::Member;
@@ -60,11 +62,18 @@ pub async fn answer(
         path,
         query: request.uri().query().unwrap_or_default(),
         headers: request.headers(),
-        body,
+        body: Bytes::new(),
         user: OnceCell::new(),
     };
     let line = audit::begin_http(session, caller, Api::V2, request.method(), path);
-    let response = route(&mut asked).await;
+    let response = match read_body(member, caller, body).await {
+        Ok(body) => {
+            asked.body = body;
+            route(&asked).await
+        }
+        Err(why) if is_below(path, keys::PREFIX) => Some(keys::unreadable(member, why)),
+        Err(why) => Some(answers::message(StatusCode::BAD_REQUEST, &why)),
+    };
     if let Some(mut line) = line {
         if let Some(user) = asked.user.get() {
             line.user(user);
@@ -82,23 +91,34 @@ fn is_served(member: &Member) -> bool {
     member.settings().enable_v2 && !member.view.load().auth().is_enabled()
 }
 
-async fn route(asked: &mut Asked<'_>) -> Option<Response<Body>> {
+/// The whole body, up to the size of a request that the log takes.
+async fn read_body(member: &Member, caller: &Caller, body: &mut Incoming) -> Result<Bytes, String> {
+    let bytes_max = member.limits.request_bytes_max;
+    match arriving::read(body, member, &caller.remote, bytes_max).await {
+        Ok(Some(body)) => Ok(body),
+        Ok(None) => Err("http: POST too large".to_owned()),
+        Err(status) => Err(status.message.into_owned()),
+    }
+}
+
+fn is_below(path: &[u8], prefix: &[u8]) -> bool {
+    let rest = path.strip_prefix(prefix);
+    rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(b"/"))
+}
+
+async fn route(asked: &Asked<'_>) -> Option<Response<Body>> {
     let path = asked.path;
-    let is_below = |prefix: &[u8]| {
-        let rest = path.strip_prefix(prefix);
-        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(b"/"))
-    };
-    if is_below(keys::PREFIX) {
+    if is_below(path, keys::PREFIX) {
         return Some(keys::answer(asked).await);
     }
     // The others are rare. On the heap, their futures do not make those of the frequent ones larger.
-    if is_below(members::PREFIX) {
+    if is_below(path, members::PREFIX) {
         Some(Box::pin(members::answer(asked)).await)
     } else if path == new_list::PATH {
         Some(Box::pin(new_list::answer(asked)).await)
     } else if path == b"/v2/machines" {
         Some(members::machines(asked))
-    } else if is_below(auth::PREFIX) {
+    } else if is_below(path, auth::PREFIX) {
         Box::pin(auth::answer(asked)).await
     } else {
         Box::pin(stats::answer(asked)).await

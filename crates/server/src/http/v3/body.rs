@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Bytes, BytesMut};
-use futures_util::{Stream, StreamExt as _};
+use futures_util::Stream;
 use http_body::{Body as _, Frame};
 use proto::error::Code;
 use proto::schema::{self, Message};
@@ -14,26 +14,30 @@ use transport::grpc::status::Status;
 use transport::listen::Remote;
 use transport::{Aborted, Incoming};
 
-use super::super::arriving::Meter;
+use super::super::arriving::{self, Meter};
 use super::read;
 use super::scan::Scanner;
+use super::websocket::Part;
 use crate::grpc::call::Call;
 use crate::member::Member;
 
 /// The text of a request.
 pub enum Source {
     Http(Incoming),
-    Websocket(mpsc::Receiver<Bytes>),
+    Websocket(mpsc::Receiver<Part>),
 }
 
 impl Source {
     /// The next part. `None`: it has ended.
-    fn poll_part(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Aborted>>> {
+    fn poll_part(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Part, Aborted>>> {
         match self {
             Source::Http(body) => {
                 let frame = ready!(Pin::new(body).poll_frame(cx));
-                let data = |frame: Frame<Bytes>| frame.into_data().unwrap_or_default();
-                Poll::Ready(frame.map(|frame| frame.map(data)))
+                let part = |frame: Frame<Bytes>| Part {
+                    data: frame.into_data().unwrap_or_default(),
+                    is_continued: false,
+                };
+                Poll::Ready(frame.map(|frame| frame.map(part)))
             }
             Source::Websocket(parts) => parts.poll_recv(cx).map(|part| part.map(Ok)),
         }
@@ -53,6 +57,8 @@ pub struct Values {
     /// Bytes of `buffer` that the scanner has seen.
     scanned: usize,
     scanner: Scanner,
+    /// The buffer ends within a websocket's message, whose values count only when it is complete.
+    is_continued: bool,
     schema: &'static Message,
     /// Largest message.
     bytes_max: usize,
@@ -71,17 +77,34 @@ impl Values {
             buffer: BytesMut::new(),
             scanned: 0,
             scanner: Scanner::default(),
+            is_continued: false,
             schema: schema::of(call.method).0,
             is_over: false,
         }
     }
 
-    /// The first message. A body without one stands for a message with default values.
+    /// The first message, when the body has ended. A body without one stands for a message with
+    /// default values.
     ///
     /// # Errors
-    /// The body is no JSON, or does not fit the message.
+    /// The body is incomplete, is no JSON, or does not fit the message.
     pub async fn first(&mut self) -> Result<Bytes, Status> {
-        self.next().await.unwrap_or_else(|| Ok(Bytes::new()))
+        // A websocket may wait for its message. A body has begun with its head.
+        let has_begun = matches!(self.source, Some(Source::Http(_)));
+        let first = std::future::poll_fn(|cx| match self.poll(cx) {
+            Poll::Pending if has_begun => self.meter.poll_late(cx).map(Err),
+            outcome => outcome,
+        });
+        let message = first.await?.unwrap_or_default();
+        if let Some(Source::Http(body)) = &mut self.source {
+            if !body.is_end_stream() {
+                let held = message.len() + self.buffer.len();
+                self.meter.hold(&self.member, &self.remote, held)?;
+            }
+            arriving::skip(body).await?;
+            self.meter.end();
+        }
+        Ok(message)
     }
 
     /// What was not read.
@@ -91,6 +114,9 @@ impl Values {
 
     /// Takes the next value out of the buffer, if it is complete.
     fn take(&mut self) -> Result<Option<Bytes>, String> {
+        if self.is_continued {
+            return Ok(None);
+        }
         let end = self.scanner.read(&self.buffer[self.scanned..])?;
         let end = match end {
             Some(end) => self.scanned + end,
@@ -119,14 +145,14 @@ impl Values {
                 self.check(self.buffer.len())?;
             }
             let Some(source) = &mut self.source else {
-                if self.scanner.is_blank() {
+                if self.is_between_values() {
                     return Poll::Ready(Ok(None));
                 }
                 return Poll::Ready(Err(refused("unexpected EOF".to_owned())));
             };
             let Poll::Ready(part) = source.poll_part(cx) else {
                 // A stream may wait for ever between its values.
-                if self.scanner.is_blank() {
+                if self.is_between_values() {
                     return Poll::Pending;
                 }
                 return self.meter.poll_late(cx).map(Err);
@@ -134,7 +160,8 @@ impl Values {
             match part {
                 None => self.source = None,
                 Some(Ok(part)) => {
-                    self.buffer.extend_from_slice(&part);
+                    self.buffer.extend_from_slice(&part.data);
+                    self.is_continued = part.is_continued;
                     let held = self.buffer.len();
                     self.meter.hold(&self.member, &self.remote, held)?;
                 }
@@ -144,6 +171,10 @@ impl Values {
                 }
             }
         }
+    }
+
+    fn is_between_values(&self) -> bool {
+        self.scanner.is_blank() && !self.is_continued
     }
 
     fn check(&self, size: usize) -> Result<(), Status> {
@@ -171,6 +202,7 @@ impl Stream for Values {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::StreamExt as _;
     use proto::methods::Method;
 
     use super::*;
@@ -178,10 +210,13 @@ mod tests {
     use crate::http::arriving::tests::impatient;
 
     /// The values of a request that has sent these parts, and not its end.
-    fn open(parts: &[&[u8]]) -> (mpsc::Sender<Bytes>, Values) {
+    fn open(parts: &[&[u8]]) -> (mpsc::Sender<Part>, Values) {
         let (sender, receiver) = mpsc::channel(parts.len().max(1));
         for part in parts {
-            let part = Bytes::copy_from_slice(part);
+            let part = Part {
+                data: Bytes::copy_from_slice(part),
+                is_continued: false,
+            };
             sender.try_send(part).expect("room for all parts");
         }
         let source = Some(Source::Websocket(receiver));

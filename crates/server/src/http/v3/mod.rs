@@ -166,10 +166,6 @@ async fn respond(
         Ok(metadata) => metadata,
         Err(status) => return refuse(&status),
     };
-    if matches!(method, Method::Lock | Method::Campaign) {
-        // Or it might go to a client that is gone, until its lease ends.
-        caller.must_stay();
-    }
     let call = Call::new(session.clone(), caller.clone(), *method, metadata);
     let call = call.traced(asked.headers);
     let values = Values::new(source.take(), &call);
@@ -209,7 +205,13 @@ fn open_websocket(
 
 async fn unary(call: &Call, mut values: Values, rest: &mut Option<Source>) -> Response<Body> {
     let outcome = match call.in_time(values.first()).await {
-        Ok(message) => invoke::answer(call, message).await,
+        Ok(message) => {
+            if matches!(call.method, Method::Lock | Method::Campaign) {
+                // Or it might go to a client that is gone, until its lease ends.
+                call.caller.must_stay();
+            }
+            invoke::answer(call, message).await
+        }
         Err(status) => Err(status),
     };
     *rest = values.into_rest();

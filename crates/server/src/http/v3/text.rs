@@ -89,6 +89,12 @@ pub async fn answer(
         },
         range_end: range_end.into(),
     };
+    if request.method() != HttpMethod::PUT
+        && let Some(body) = body
+        && let Err(status) = arriving::skip(body).await
+    {
+        return refused(&status);
+    }
     let outcome = match *request.method() {
         HttpMethod::GET if query.has("watch") => asked.watch(&query).await,
         HttpMethod::GET | HttpMethod::HEAD => asked.get(&query).await,

@@ -41,6 +41,13 @@ const FAILED: u16 = 1011;
 /// What servers add to the client's key. Source: RFC 6455, section 1.3.
 const KEY_SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
+/// Part of the text that a client sends.
+pub struct Part {
+    pub data: Bytes,
+    /// Whether the rest of its message is still to come.
+    pub is_continued: bool,
+}
+
 /// Whether a client wants to speak this protocol.
 pub fn is_wanted(headers: &HeaderMap) -> bool {
     let has = |name, word: &str| {
@@ -95,7 +102,7 @@ pub fn accept(headers: &HeaderMap, calls: Tunnel) -> Option<Response<Body>> {
 /// Serves one call: passes on the client's texts, and sends the answer's lines.
 pub async fn serve(
     socket: impl AsyncRead + AsyncWrite + Unpin,
-    requests: mpsc::Sender<Bytes>,
+    requests: mpsc::Sender<Part>,
     answer: impl Future<Output = Response<Body>>,
 ) {
     let (mut reader, writer) = tokio::io::split(socket);
@@ -132,8 +139,9 @@ pub async fn serve(
         io::Result::Ok((DONE, String::new()))
     };
     let received = async {
+        let mut is_continued = false;
         loop {
-            match receive(&mut reader, &requests).await? {
+            match receive(&mut reader, &requests, &mut is_continued).await? {
                 Received::Message => {}
                 Received::Ping(data) => send(FINAL | PONG, &data).await?,
                 Received::End(code) => return io::Result::Ok((code, String::new())),
@@ -165,9 +173,11 @@ enum Received {
 }
 
 /// Reads one frame. Its data goes to `requests`, and a line break behind the last frame of a text.
+/// `is_continued` says whether a message has begun and not ended.
 async fn receive(
     reader: &mut (impl AsyncRead + Unpin),
-    requests: &mpsc::Sender<Bytes>,
+    requests: &mpsc::Sender<Part>,
+    is_continued: &mut bool,
 ) -> io::Result<Received> {
     let [first, second] = [reader.read_u8().await?, reader.read_u8().await?];
     let (kind, flags) = (first & 0xf, first & 0xf0);
@@ -179,7 +189,8 @@ async fn receive(
     let is_control = kind >= CLOSE;
     let is_wrong = second & MASKED == 0
         || flags & !FINAL != 0
-        || is_control && (length > CONTROL_BYTES_MAX || flags != FINAL);
+        || is_control && (length > CONTROL_BYTES_MAX || flags != FINAL)
+        || !is_control && (kind == CONTINUATION) != *is_continued;
     if is_wrong {
         return Ok(Received::End(WRONG));
     }
@@ -197,11 +208,16 @@ async fn receive(
             .for_each(|(byte, mask)| *byte ^= mask);
         match kind {
             CONTINUATION | TEXT | BINARY => {
-                if left == 0 && flags == FINAL {
+                *is_continued = left > 0 || flags != FINAL;
+                if !*is_continued {
                     piece.push(b'\n');
                 }
+                let part = Part {
+                    data: piece.into(),
+                    is_continued: *is_continued,
+                };
                 // If nobody reads any more, the answer comes soon.
-                let _ = requests.send(piece.into()).await;
+                let _ = requests.send(part).await;
             }
             PING => return Ok(Received::Ping(piece)),
             PONG => {}
@@ -299,9 +315,10 @@ mod tests {
         // Not masked.
         input.extend([FINAL | TEXT, 0]);
         let mut input = &input[..];
-        let mut seen = Vec::new();
+        let (mut seen, mut is_continued) = (Vec::new(), false);
         while !input.is_empty() {
-            seen.push(match receive(&mut input, &sender).await.expect("frames") {
+            let received = receive(&mut input, &sender, &mut is_continued).await;
+            seen.push(match received.expect("frames") {
                 Received::Message => "message".to_owned(),
                 Received::Ping(data) => format!("ping {}", String::from_utf8_lossy(&data)),
                 Received::End(code) => format!("end {code}"),
@@ -314,8 +331,9 @@ mod tests {
         drop(sender);
         let mut text = Vec::new();
         while let Some(piece) = requests.recv().await {
-            assert!(piece.len() <= PIECE_BYTES as usize + 1);
-            text.extend(piece);
+            assert!(piece.data.len() <= PIECE_BYTES as usize + 1);
+            assert_eq!(piece.is_continued, !piece.data.ends_with(b"\n"));
+            text.extend(piece.data);
         }
         assert_eq!(text, [b"{\"a\":1}\n", &long[..], b"\n\n"].concat());
     }
@@ -350,8 +368,9 @@ mod tests {
         let (sender, _) = mpsc::channel(1);
         fuzz::target("websocket", &[&text, &rest, &long], |mut bytes| {
             let receive = async {
+                let mut is_continued = false;
                 while let Ok(Received::Message | Received::Ping(_)) =
-                    receive(&mut bytes, &sender).await
+                    receive(&mut bytes, &sender, &mut is_continued).await
                 {}
             };
             futures_util::FutureExt::now_or_never(receive).expect("all has arrived");
