@@ -76,7 +76,10 @@ where
             .and_then(|rest| rest.split_once('/'))
         {
             Some(("promote", id)) => match need(Method::POST) {
-                Ok(()) => promote(member, id, head.headers.get(header::AUTHORIZATION)).await,
+                Ok(()) => match whole(body).await {
+                    Ok(_) => promote(member, id, head.headers.get(header::AUTHORIZATION)).await,
+                    Err(refusal) => Err(refusal),
+                },
                 Err(refusal) => Err(refusal),
             },
             Some(("digest", mark)) => match need(Method::GET) {
