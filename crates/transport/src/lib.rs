@@ -19,6 +19,7 @@ mod incoming;
 mod leaving;
 pub mod listen;
 mod opening;
+pub mod origins;
 pub mod service_manager;
 pub mod small;
 mod targets;

@@ -1,24 +1,30 @@
 //! Answers of the proxy itself.
 
-use std::borrow::Cow;
+use transport::origins::{NOSNIFF, Refusal};
+
+use super::message::Headers;
 
 /// A whole answer.
 #[derive(Debug)]
 pub struct Own {
-    pub status: u16,
-    kind: &'static str,
-    headers: &'static str,
-    body: Cow<'static, str>,
+    status: u16,
+    pub headers: Headers,
+    body: Vec<u8>,
 }
 
 const TEXT: &str = "text/plain; charset=utf-8";
 
 impl Own {
-    pub fn new(status: u16, kind: &'static str, body: impl Into<Cow<'static, str>>) -> Self {
+    /// `kind` is the content type, or empty.
+    pub fn new(status: u16, kind: &str, body: impl Into<Vec<u8>>) -> Self {
+        let mut headers = Headers::default();
+        if !kind.is_empty() {
+            headers.add("Content-Type", kind);
+        }
+        headers.add(NOSNIFF.0, NOSNIFF.1);
         Own {
             status,
-            kind,
-            headers: "",
+            headers,
             body: body.into(),
         }
     }
@@ -35,10 +41,9 @@ impl Own {
 
     /// The answer to a method that a path does not have.
     pub fn only_get() -> Self {
-        Own {
-            headers: "Allow: GET\r\nX-Content-Type-Options: nosniff\r\n",
-            ..Own::new(405, TEXT, "Method Not Allowed\n")
-        }
+        let mut own = Own::new(405, TEXT, "Method Not Allowed\n");
+        own.headers.add("Allow", "GET");
+        own
     }
 
     /// The answer to what is no request. The connection ends with it.
@@ -46,21 +51,25 @@ impl Own {
         Own::new(status, TEXT, format!("{status} {}", reason(status)))
     }
 
-    pub fn to_bytes(&self, method: &str, keeps_alive: bool) -> Vec<u8> {
-        let (status, length) = (self.status, self.body.len());
-        let mut text = format!("HTTP/1.1 {status} {}\r\n{}", reason(status), self.headers);
-        if !self.kind.is_empty() {
-            text += &format!("Content-Type: {}\r\n", self.kind);
-        }
-        text += &format!("Content-Length: {length}\r\n");
+    /// The answer to a host name or an origin that is not listed.
+    pub fn no_access(refusal: Refusal) -> Self {
+        let status = refusal.status.as_u16();
+        Own::new(status, refusal.content_type, refusal.body.into_owned())
+    }
+
+    pub fn into_bytes(mut self, method: &str, keeps_alive: bool) -> Vec<u8> {
+        let status = self.status;
+        let mut bytes = format!("HTTP/1.1 {status} {}\r\n", reason(status)).into_bytes();
+        self.headers
+            .add("Content-Length", self.body.len().to_string());
         if !keeps_alive {
-            text += "Connection: close\r\n";
+            self.headers.add("Connection", "close");
         }
-        text += "\r\n";
+        self.headers.write(&mut bytes);
         if method != "HEAD" {
-            text += &self.body;
+            bytes.extend(self.body);
         }
-        text.into_bytes()
+        bytes
     }
 }
 
@@ -68,8 +77,10 @@ fn reason(status: u16) -> &'static str {
     match status {
         200 => "OK",
         400 => "Bad Request",
+        403 => "Forbidden",
         405 => "Method Not Allowed",
         413 => "Request Entity Too Large",
+        421 => "Misdirected Request",
         431 => "Request Header Fields Too Large",
         501 => "Not Implemented",
         502 => "Bad Gateway",

@@ -10,8 +10,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use percent_encoding::percent_decode_str;
 use transport::booleans::read_bool;
 use transport::listen::{Remote, Stream};
+use transport::origins::{Access, Lists, NOSNIFF, Sender};
 use transport::url::Url;
 
 use super::answer::Own;
@@ -53,6 +55,8 @@ pub struct Forwarder {
     pub endpoints: Arc<Endpoints>,
     pub metrics: Metrics,
     pub readonly: bool,
+    pub host_whitelist: Vec<String>,
+    pub cors: Vec<String>,
 }
 
 /// What the answer needs of the request.
@@ -62,6 +66,7 @@ struct Asked {
     keeps_alive: bool,
     /// It waits for a change of a key.
     is_watch: bool,
+    access: Access,
 }
 
 /// The client has gone, or its connection is of no more use.
@@ -78,7 +83,7 @@ impl Forwarder {
                 Ok(None) => break,
                 Err(status) => {
                     let _ = client
-                        .write(&Own::refusal(status).to_bytes("GET", false))
+                        .write(&Own::refusal(status).into_bytes("GET", false))
                         .await;
                     break;
                 }
@@ -104,16 +109,20 @@ impl Forwarder {
             keeps_alive: request.keeps_alive(),
             is_http_1_1: request.is_http_1_1,
             method: request.method.clone(),
+            access: self.access(&request, remote),
         };
-        let own = match (path, asked.method.as_str()) {
+        // It makes a list of members.
+        let is_new = percent_decode_str(path).eq(*b"/new");
+        let mut own = match (path, asked.method.as_str()) {
+            _ if let Some(refusal) = asked.access.refusal(is_new) => Own::no_access(refusal),
+            // A member with another list would allow the request that follows.
+            (_, "OPTIONS") if asked.access.is_restricted() => Own::new(200, "", ""),
             ("/metrics", _) => Own::new(
                 200,
                 "text/plain; version=0.0.4; charset=utf-8",
                 self.metrics.page(),
             ),
-            // It makes a list of members.
-            ("/new", _) if self.readonly => Own::new(501, "", ""),
-            (_, method) if self.readonly && method != "GET" => Own::new(501, "", ""),
+            (_, method) if self.readonly && (method != "GET" || is_new) => Own::new(501, "", ""),
             ("/v2/config/local/proxy", "GET") => {
                 let urls = self.endpoints.available(Instant::now());
                 let urls: Vec<_> = urls.iter().map(ToString::to_string).collect();
@@ -133,13 +142,27 @@ impl Forwarder {
                 }
             }
         };
-        let bytes = own.to_bytes(&asked.method, asked.keeps_alive);
+        protect(&mut own.headers, &asked.access);
+        let bytes = own.into_bytes(&asked.method, asked.keeps_alive);
         client.write(&bytes).await.map_err(|_| Ended)?;
         if asked.keeps_alive {
             Ok(())
         } else {
             Err(Ended)
         }
+    }
+
+    fn access(&self, request: &Request, remote: &Remote) -> Access {
+        let lists = Lists {
+            hosts: &self.host_whitelist,
+            origins: &self.cors,
+        };
+        lists.check(&Sender {
+            method: &request.method,
+            host: request.headers.first("host").unwrap_or_default(),
+            is_tls: remote.is_tls,
+            header: |name: &str| request.headers.first(name),
+        })
     }
 
     /// Passes on the answer of the first member that gives one, or returns what to say instead.
@@ -331,6 +354,7 @@ fn outgoing(request: Request, body: &[u8], remote: &Remote) -> Vec<u8> {
 fn head_for(answer: &Answer, asked: &Asked, keeps_alive: bool) -> Vec<u8> {
     let mut headers = answer.head.headers.clone();
     remove_hop_headers(&mut headers);
+    protect(&mut headers, &asked.access);
     if matches!(answer.body, Framing::Chunked(_)) && asked.is_http_1_1 {
         headers.add("Transfer-Encoding", "chunked");
     }
@@ -343,6 +367,21 @@ fn head_for(answer: &Answer, asked: &Asked, keeps_alive: bool) -> Vec<u8> {
     let mut out = format!("HTTP/1.1 {status} {reason}\r\n").into_bytes();
     headers.write(&mut out);
     out
+}
+
+/// Sets the headers for browsers. Without a list of its own, the proxy leaves CORS to the members.
+fn protect(headers: &mut Headers, access: &Access) {
+    if !access.is_restricted() {
+        return headers.set(NOSNIFF.0, NOSNIFF.1);
+    }
+    headers.remove("Access-Control-Allow-Origin");
+    for &(name, value) in access.headers().iter() {
+        if name != "Vary" {
+            headers.set(name, value);
+        } else if !headers.has_word(name, value) {
+            headers.add(name, value);
+        }
+    }
 }
 
 /// Removes the usual ones and those that the message itself names.

@@ -48,6 +48,14 @@ impl Headers {
         self.0.iter().filter(is_named).map(|(_, value)| &value[..])
     }
 
+    pub fn first(&self, name: &str) -> Option<&[u8]> {
+        let found = self
+            .0
+            .iter()
+            .find(|(own, _)| own.eq_ignore_ascii_case(name));
+        found.map(|(_, value)| &value[..])
+    }
+
     /// Whether one of the comma separated words of a header is this one.
     pub fn has_word(&self, name: &str, word: &str) -> bool {
         self.words(name).any(|own| own.eq_ignore_ascii_case(word))
@@ -66,6 +74,12 @@ impl Headers {
 
     pub fn add(&mut self, name: &str, value: impl Into<Vec<u8>>) {
         self.0.push((name.to_owned(), value.into()));
+    }
+
+    /// Replaces all values of a header.
+    pub fn set(&mut self, name: &str, value: &str) {
+        self.remove(name);
+        self.add(name, value);
     }
 
     /// Adds the lines and the empty one that ends them.

@@ -40,6 +40,9 @@ pub struct Options {
     pub reuse_port: bool,
     /// Only GET is passed on.
     pub readonly: bool,
+    /// Allowed host names and origins. Those of the members count, too.
+    pub host_whitelist: Vec<String>,
+    pub cors: Vec<String>,
     /// Folder for the list of members; it is created.
     pub folder: PathBuf,
     pub source: Source,
@@ -121,6 +124,8 @@ async fn serve(options: &Options) -> Result<i32, String> {
         endpoints: Arc::new(Endpoints::new(timing.failure_wait)),
         metrics: Metrics::default(),
         readonly: options.readonly,
+        host_whitelist: options.host_whitelist.clone(),
+        cors: options.cors.clone(),
     });
     let follow = async {
         let found = Members::find(options, upstream(members.members.clone())).await?;

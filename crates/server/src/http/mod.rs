@@ -26,6 +26,7 @@ use crate::member::Member;
 use crate::member::auth::passwords::Passwords;
 use process::FileLimit;
 use transport::grpc::body::Body;
+use transport::origins::{self, Access};
 use transport::{Caller, Protocols};
 
 /// Answers a request that is not gRPC.
@@ -39,7 +40,10 @@ pub async fn answer(
     let version = head.version;
     let request = Request::from_parts(head, ());
     let mut body = Some(body);
-    let response = respond(session, passwords, request, &mut body, caller).await;
+    let lists = access::lists(session.member.settings());
+    let access = lists.check(&origins::sender(&request, caller.remote.is_tls));
+    let mut response = respond(session, passwords, &request, &mut body, caller, &access).await;
+    access.add_headers(response.headers_mut());
     // In HTTP/1 the connection does this.
     if version == Version::HTTP_2
         && let Some(body) = body
@@ -52,64 +56,56 @@ pub async fn answer(
 async fn respond(
     session: &Rc<Session>,
     passwords: &Passwords,
-    request: Request<()>,
+    request: &Request<()>,
     body: &mut Option<Incoming>,
     caller: &Rc<Caller>,
+    access: &Access,
 ) -> Response<Body> {
     let settings = session.member.settings();
-    // With TLS, accept any host name: a page that uses DNS rebinding has no certificate for the
-    // name.
-    let allowed = access::need_host(&request).and_then(|()| {
-        if caller.remote.is_tls {
-            Ok(())
-        } else {
-            access::check_host(settings, &request)
-        }
-    });
-    if let Err(refusal) = allowed {
+    if let Err(refusal) = access::need_host(request) {
         return *refusal;
     }
-    let mut response = if request.method() == Method::OPTIONS {
-        Response::new(Body::Empty)
-    } else {
-        let Ok(path) = v2::unescape(request.uri().path().as_bytes(), false) else {
-            return malformed();
-        };
-        let may_use_v3 = settings.grpc_gateway && caller.protocols != Protocols::Metrics;
-        match v2::path::moved(&path) {
-            // Before paths are made clean: a key may have slashes and dots anywhere.
-            _ if may_use_v3 && let Some(key) = path.strip_prefix(v3::text::PREFIX) => {
-                Box::pin(v3::text::answer(session, caller, &request, key, body)).await
-            }
-            Some(clean) if !path.is_empty() => {
-                v2::path::redirect(request.method(), &clean, request.uri().query())
-            }
-            _ if may_use_v3 && path == b"/v3" => {
-                v2::path::redirect(request.method(), b"/v3/", request.uri().query())
-            }
-            _ if (path.starts_with(b"/v2/") || path == v2::new_list::PATH)
-                && caller.protocols != Protocols::Metrics =>
-            {
-                let body = body.as_mut().expect("nobody has taken the body");
-                let asked = v2::answer(session, caller, passwords, &request, &path, body);
-                Box::pin(asked).await.unwrap_or_else(not_found)
-            }
-            _ if may_use_v3
-                && let Some(path) = str::from_utf8(&path).ok().and_then(v3::path_of) =>
-            {
-                Box::pin(v3::answer(session, caller, &request, path, body)).await
-            }
-            _ if settings.pprof
-                && caller.protocols != Protocols::Metrics
-                && debug::is_path(request.uri().path()) =>
-            {
-                Box::pin(debug::answer(session, caller, &request, body)).await
-            }
-            _ => route(session, &request, &path, caller.protocols).await,
-        }
+    let path = v2::unescape(request.uri().path().as_bytes(), false);
+    let get_writes = path.as_deref() == Ok(v2::new_list::PATH);
+    if let Some(refusal) = access.refusal(get_writes) {
+        return access::refused(refusal);
+    }
+    if request.method() == Method::OPTIONS {
+        return Response::new(Body::Empty);
+    }
+    let Ok(path) = path else {
+        return malformed();
     };
-    access::add_cors(settings, request.headers(), response.headers_mut());
-    response
+    let may_use_v3 = settings.grpc_gateway && caller.protocols != Protocols::Metrics;
+    match v2::path::moved(&path) {
+        // Before paths are made clean: a key may have slashes and dots anywhere.
+        _ if may_use_v3 && let Some(key) = path.strip_prefix(v3::text::PREFIX) => {
+            Box::pin(v3::text::answer(session, caller, request, key, body)).await
+        }
+        Some(clean) if !path.is_empty() => {
+            v2::path::redirect(request.method(), &clean, request.uri().query())
+        }
+        _ if may_use_v3 && path == b"/v3" => {
+            v2::path::redirect(request.method(), b"/v3/", request.uri().query())
+        }
+        _ if (path.starts_with(b"/v2/") || path == v2::new_list::PATH)
+            && caller.protocols != Protocols::Metrics =>
+        {
+            let body = body.as_mut().expect("nobody has taken the body");
+            let asked = v2::answer(session, caller, passwords, request, &path, body);
+            Box::pin(asked).await.unwrap_or_else(not_found)
+        }
+        _ if may_use_v3 && let Some(path) = str::from_utf8(&path).ok().and_then(v3::path_of) => {
+            Box::pin(v3::answer(session, caller, request, path, body)).await
+        }
+        _ if settings.pprof
+            && caller.protocols != Protocols::Metrics
+            && debug::is_path(request.uri().path()) =>
+        {
+            Box::pin(debug::answer(session, caller, request, body)).await
+        }
+        _ => route(session, request, &path, caller.protocols).await,
+    }
 }
 
 /// Answers the fixed paths. `path` is decoded.

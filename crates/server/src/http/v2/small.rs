@@ -12,7 +12,7 @@ use http::{Method, StatusCode};
 use state::membership::id_to_hex;
 use state::v2::Event;
 use transport::small::{SmallAnswer, SmallRequest, SmallResponse};
-use transport::{Caller, Protocols};
+use transport::{Caller, Protocols, origins};
 
 use super::form::Form;
 use super::keys::{self, KeyRequest};
@@ -63,7 +63,7 @@ pub fn answer(
 /// Whether nothing is configured that depends on the client or on its headers.
 fn is_plain(member: &Member, caller: &Caller) -> bool {
     matches!(caller.protocols, Protocols::Both | Protocols::Http)
-        && access::is_open(member.settings())
+        && access::lists(member.settings()).are_open()
         && super::is_served(member)
         && member.audit.is_none()
         && !auth::is_enabled(member)
@@ -94,7 +94,7 @@ fn write(member: &Member, outcome: &Result<Arc<Event>, Refusal>, with_nodes: boo
         response.number("X-Raft-Term", term);
     }
     response.header("X-Etcd-Cluster-Id", &id_to_hex(member.cluster_id));
-    for (name, value) in access::OPEN_HEADERS {
+    for (name, value) in origins::OPEN_HEADERS {
         response.header(name, value);
     }
     response.finish(&body)
