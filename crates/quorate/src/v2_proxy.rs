@@ -45,6 +45,8 @@ fn options(config: &Config) -> Options {
         listen: config.urls.listen_client.clone(),
         reuse_port: config.socket.reuse_port,
         readonly: proxy.mode == ProxyMode::Readonly,
+        host_whitelist: config.host_whitelist.clone(),
+        cors: config.cors.clone(),
         folder: config.data_dir.join("proxy"),
         source: match &config.bootstrap.discovery {
             Some(Discovery::V2 { url, proxy, .. }) => Source::Discovery {
