@@ -35,6 +35,7 @@ use crate::member::Member;
 use crate::member::programs::Program;
 use transport::dial;
 use transport::listen::{Accepted, Listener};
+use transport::origins::{self, Access, Lists};
 use transport::timed::Timed;
 use transport::url::Url;
 
@@ -153,7 +154,7 @@ impl Port {
         }
         let io = TokioIo::new(Timed::new(stream, None, self.context.timeouts.write));
         let service = service_fn(|request| async {
-            let answer = self.answer(request).await;
+            let answer = self.answer_unless_refused(request).await;
             Ok::<_, Infallible>(answer)
         });
         // Errors are logged elsewhere: by the stream on this connection, or
@@ -163,6 +164,30 @@ impl Port {
             .header_read_timeout(HEADER)
             .serve_connection(io, service)
             .await;
+    }
+
+    /// Web pages can reach this port, too. Members use any host name, so only pages are checked.
+    async fn answer_unless_refused(&self, request: Request<Incoming>) -> Response<Body> {
+        let settings = self.context.member.settings();
+        let lists = Lists {
+            hosts: &settings.host_whitelist,
+            origins: &settings.cors,
+        };
+        let access = {
+            let sender = origins::sender(&request, false);
+            sender.may_be_page().then(|| lists.check(&sender))
+        };
+        let mut answer = match access.as_ref().and_then(|access| access.refusal(false)) {
+            Some(refusal) => error(refusal.status, refusal.body.trim_end()),
+            None => self.answer(request).await,
+        };
+        let headers = answer.headers_mut();
+        let nosniff = HeaderValue::from_static("nosniff");
+        headers.insert(header::X_CONTENT_TYPE_OPTIONS, nosniff);
+        if let Some(access) = access.filter(Access::is_restricted) {
+            access.add_headers(headers);
+        }
+        answer
     }
 
     async fn answer(&self, request: Request<Incoming>) -> Response<Body> {
