@@ -1,5 +1,6 @@
 //! Answers of the proxy itself.
 
+use transport::gzip;
 use transport::origins::{NOSNIFF, Refusal};
 
 use super::message::Headers;
@@ -31,6 +32,17 @@ impl Own {
 
     pub fn text(body: String) -> Self {
         Own::new(200, TEXT, body)
+    }
+
+    /// The page of metrics, compressed if the request's headers ask for it.
+    pub fn metrics(page: String, request: &Headers) -> Self {
+        let mut own = Own::new(200, "text/plain; version=0.0.4; charset=utf-8", page);
+        if gzip::is_preferred(request.values("accept-encoding")) {
+            own.body = gzip::compress(&own.body);
+            own.headers.add("Content-Encoding", "gzip");
+        }
+        own.headers.add("Vary", "Accept-Encoding");
+        own
     }
 
     /// An error in the shape of etcd's `httptypes.HTTPError`.

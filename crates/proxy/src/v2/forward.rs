@@ -11,9 +11,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use percent_encoding::percent_decode_str;
+use tokio::time::sleep;
 use transport::booleans::read_bool;
 use transport::listen::{Remote, Stream};
 use transport::origins::{Access, Lists, NOSNIFF, Sender};
+use transport::streams::{JSON_FILLER, QUIET_MAX, UNBUFFERED};
 use transport::url::Url;
 
 use super::answer::Own;
@@ -117,11 +119,7 @@ impl Forwarder {
             _ if let Some(refusal) = asked.access.refusal(is_new) => Own::no_access(refusal),
             // A member with another list would allow the request that follows.
             (_, "OPTIONS") if asked.access.is_restricted() => Own::new(200, "", ""),
-            ("/metrics", _) => Own::new(
-                200,
-                "text/plain; version=0.0.4; charset=utf-8",
-                self.metrics.page(),
-            ),
+            ("/metrics", _) => Own::metrics(self.metrics.page(), &request.headers),
             (_, method) if self.readonly && (method != "GET" || is_new) => Own::new(501, "", ""),
             ("/v2/config/local/proxy", "GET") => {
                 let urls = self.endpoints.available(Instant::now());
@@ -221,6 +219,9 @@ impl Forwarder {
         let head = head_for(&answer, asked, keeps_alive);
         client.write(&head).await.map_err(|_| Ended)?;
         drop(head);
+        // The member sees HTTP/1.1, and so it sends no filler between JSON values.
+        let needs_filler = is_plain && is_json_stream(asked, &answer.head.headers);
+        let mut is_between_lines = true;
         while !answer.body.is_end() {
             let data = answer.connection.data();
             if !data.is_empty() {
@@ -233,12 +234,20 @@ impl Forwarder {
                 let count = answer.body.follow(data, add).map_err(|_| Ended)?;
                 let passed = if is_plain { &content } else { &data[..count] };
                 client.write(passed).await.map_err(|_| Ended)?;
+                is_between_lines = passed
+                    .last()
+                    .map_or(is_between_lines, |last| *last == b'\n');
                 answer.connection.skip(count);
                 continue;
             }
             let more = tokio::select! {
-                more = answer.connection.more() => more,
+                more = answer.connection.more() => Some(more),
                 () = has_left(client) => return Err(Ended),
+                () = sleep(QUIET_MAX), if needs_filler && is_between_lines => None,
+            };
+            let Some(more) = more else {
+                client.write(JSON_FILLER).await.map_err(|_| Ended)?;
+                continue;
             };
             if more.is_err() {
                 // Clients ask again after a watch without an event, and give up after one that
@@ -261,10 +270,16 @@ fn waits(field: &str) -> bool {
     field.strip_prefix("wait=").and_then(read_bool) == Some(true)
 }
 
+/// Whether an answer is JSON values that arrive as things happen.
+fn is_json_stream(asked: &Asked, answer: &Headers) -> bool {
+    (asked.is_watch || answer.has_word(UNBUFFERED.0, UNBUFFERED.1))
+        && answer.has_word("content-type", "application/json")
+}
+
 /// Waits until the client is taken for gone.
 async fn has_left(client: &mut Wire<Stream>) {
     client.closed().await;
-    tokio::time::sleep(HALF_CLOSED_MAX).await;
+    sleep(HALF_CLOSED_MAX).await;
 }
 
 /// The next request with its body; `None` if the client has no more.
@@ -355,6 +370,10 @@ fn head_for(answer: &Answer, asked: &Asked, keeps_alive: bool) -> Vec<u8> {
     let mut headers = answer.head.headers.clone();
     remove_hop_headers(&mut headers);
     protect(&mut headers, &asked.access);
+    if asked.is_watch {
+        // Members of etcd do not send it.
+        headers.set(UNBUFFERED.0, UNBUFFERED.1);
+    }
     if matches!(answer.body, Framing::Chunked(_)) && asked.is_http_1_1 {
         headers.add("Transfer-Encoding", "chunked");
     }

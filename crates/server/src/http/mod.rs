@@ -16,7 +16,7 @@ mod v3;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version, header};
 use serde_json::json;
 use transport::Incoming;
 
@@ -27,7 +27,7 @@ use crate::member::auth::passwords::Passwords;
 use process::FileLimit;
 use transport::grpc::body::Body;
 use transport::origins::{self, Access};
-use transport::{Caller, Protocols};
+use transport::{Caller, Protocols, gzip};
 
 /// Answers a request that is not gRPC.
 pub async fn answer(
@@ -119,10 +119,7 @@ async fn route(
     let query = Query::of(request);
     match str::from_utf8(path).unwrap_or_default() {
         // For any method, as in etcd.
-        "/metrics" => with_type(
-            "text/plain; version=0.0.4; charset=utf-8",
-            page::page(member),
-        ),
+        "/metrics" => metrics(member, request.headers()),
         "/health" => match get(request) {
             Ok(()) => health::health(session, &query).await,
             Err(refusal) => *refusal,
@@ -141,6 +138,25 @@ async fn route(
         },
         _ => not_found(),
     }
+}
+
+fn metrics(member: &Member, headers: &HeaderMap) -> Response<Body> {
+    const KIND: &str = "text/plain; version=0.0.4; charset=utf-8";
+    let page = page::page(member);
+    let accepted = headers.get_all(header::ACCEPT_ENCODING).iter();
+    let mut response = if gzip::is_preferred(accepted.map(HeaderValue::as_bytes)) {
+        let mut response = with_type(KIND, gzip::compress(page.as_ref()));
+        let gzip = HeaderValue::from_static("gzip");
+        response
+            .headers_mut()
+            .insert(header::CONTENT_ENCODING, gzip);
+        response
+    } else {
+        with_type(KIND, page)
+    };
+    let vary = HeaderValue::from_static("Accept-Encoding");
+    response.headers_mut().insert(header::VARY, vary);
+    response
 }
 
 fn not_found() -> Response<Body> {

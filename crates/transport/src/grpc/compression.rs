@@ -5,12 +5,10 @@
 //! client is decompressed only up to the size limit. Source of the error texts: grpc-go
 //! `rpc_util.go`, Go `compress/gzip`.
 
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use flate2::Compression;
 use flate2::bufread::MultiGzDecoder;
-use flate2::write::GzEncoder;
 use proto::error::Code;
 
 use super::frame::PREFIX_BYTES;
@@ -111,9 +109,7 @@ fn append(framed: &mut BytesMut, message: &[u8]) {
         framed.extend_from_slice(message);
         return;
     }
-    let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
-    let written = encoder.write_all(payload).and_then(|()| encoder.finish());
-    let compressed = written.expect("memory takes what is written to it");
+    let compressed = crate::gzip::compress(payload);
     framed.put_u8(1);
     framed.put_u32(u32::try_from(compressed.len()).expect("about as long as the payload"));
     framed.extend_from_slice(&compressed);
@@ -121,6 +117,11 @@ fn append(framed: &mut BytesMut, message: &[u8]) {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write as _;
+
+    use flate2::Compression;
+    use flate2::write::GzEncoder;
+
     use super::*;
     use crate::grpc::frame::put_prefix;
 

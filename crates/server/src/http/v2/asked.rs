@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{HeaderMap, Method};
+use http::{HeaderMap, Method, Version};
 use transport::Caller;
 
 use crate::grpc::session::Session;
@@ -18,6 +18,7 @@ pub struct Asked<'a> {
     pub caller: &'a Rc<Caller>,
     pub passwords: &'a Passwords,
     pub method: &'a Method,
+    pub version: Version,
     /// Decoded and clean.
     pub path: &'a [u8],
     pub query: &'a str,

@@ -59,6 +59,7 @@ pub async fn answer(
         caller,
         passwords,
         method: request.method(),
+        version: request.version(),
         path,
         query: request.uri().query().unwrap_or_default(),
         headers: request.headers(),

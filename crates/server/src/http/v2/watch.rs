@@ -1,7 +1,7 @@
 //! Requests that wait for a change of a key. Headers are sent at once, and events follow as they
 //! happen: one, or with `stream=true` all of them.
 //!
-//! A watch that waits costs a channel and a place in the hub, and no timer.
+//! A watch that waits costs a channel and a place in the hub. Only one of HTTP/1.0 has a timer.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -9,13 +9,14 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt as _};
+use futures_util::Stream;
 use http::Response;
 use proto::etcdserverpb as pb;
 use replica::v2_watch::{BUFFERED_MAX, Wanted, WatcherId};
 use state::v2::{self, Event};
 use tokio::sync::mpsc;
 use transport::grpc::body::Body;
+use transport::streams;
 
 use super::answers;
 use super::asked::Asked;
@@ -49,7 +50,7 @@ pub fn answer(asked: &Asked, request: &pb::Request) -> Result<Response<Body>, Re
         },
     };
     let mut response = answers::json("");
-    *response.body_mut() = Body::Parts(Box::pin(body.map(Ok)));
+    streams::respond_with(&mut response, body, streams::json_filler(asked.version));
     answers::add_indexes(&mut response, member, started.index);
     Ok(response)
 }

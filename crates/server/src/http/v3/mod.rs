@@ -28,7 +28,7 @@ use transport::grpc::body::{Body, Pieces};
 use transport::grpc::frame::{Messages, PREFIX_BYTES};
 use transport::grpc::metadata::Metadata;
 use transport::grpc::status::Status;
-use transport::{Caller, Tunnel};
+use transport::{Caller, Tunnel, streams};
 
 use crate::grpc::call::Call;
 use crate::grpc::inner::Answers;
@@ -124,6 +124,7 @@ pub async fn answer(
     let asked = Asked {
         path,
         is_post: request.method() == http::Method::POST,
+        version: request.version(),
         headers,
     };
     let mut source = body.take().map(Source::Http);
@@ -147,6 +148,7 @@ struct Asked<'a> {
     /// Below the prefix.
     path: &'a str,
     is_post: bool,
+    version: Version,
     headers: &'a HeaderMap,
 }
 
@@ -172,7 +174,7 @@ async fn respond(
     if method.info().kind == Kind::Unary {
         unary(&call, values, source).await
     } else {
-        stream(call, values).await
+        stream(call, values, asked.version).await
     }
 }
 
@@ -193,6 +195,7 @@ fn open_websocket(
             let asked = Asked {
                 path: &path,
                 is_post: true,
+                version: Version::HTTP_11,
                 headers: &token.into_iter().collect(),
             };
             let answer = respond(&session, &caller, asked, &mut source);
@@ -248,7 +251,7 @@ fn large(pieces: Pieces, schema: &'static Message) -> impl Stream<Item = Result<
 
 /// Answers a method that streams. Waits for the first message, because a call that fails before it
 /// has the status of its error.
-async fn stream(call: Call, mut values: Values) -> Response<Body> {
+async fn stream(call: Call, mut values: Values, version: Version) -> Response<Body> {
     let schema = schema::of(call.method).1;
     let (messages, rest) = if call.method.info().kind.client_streams() {
         (Messages::converted(Box::pin(values)), None)
@@ -270,9 +273,11 @@ async fn stream(call: Call, mut values: Values) -> Response<Body> {
     let lines = all.map(move |answer| {
         // Kept until the end, see `Body::Unary`.
         let _ = &rest;
-        Ok(line(answer, schema))
+        line(answer, schema)
     });
-    answered(Body::Parts(Box::pin(lines)))
+    let mut response = answered(Body::Empty);
+    streams::respond_with(&mut response, lines, streams::json_filler(version));
+    response
 }
 
 /// A successful answer, with the header that etcd's gateway passes on from its server.

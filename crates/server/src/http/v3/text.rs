@@ -33,6 +33,7 @@ use transport::Incoming;
 use transport::grpc::body::Body;
 use transport::grpc::frame::{self, Messages, PREFIX_BYTES};
 use transport::grpc::status::Status;
+use transport::streams;
 
 use super::super::{Query, arriving, with_type, wrong_method};
 use crate::grpc::call::Call;
@@ -299,7 +300,8 @@ impl Asked<'_> {
         });
         let begin = futures_util::stream::iter([begin]);
         let mut response = with_type("text/event-stream", "");
-        *response.body_mut() = Body::Parts(Box::pin(begin.chain(events).map(Ok)));
+        let filler = Some(streams::EVENTS_FILLER);
+        streams::respond_with(&mut response, begin.chain(events), filler);
         let no_store = HeaderValue::from_static("no-store");
         response
             .headers_mut()

@@ -18,6 +18,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 use transport::Tunnel;
 use transport::grpc::body::Body;
+use transport::streams::QUIET_MAX;
 
 const CONTINUATION: u8 = 0;
 const TEXT: u8 = 1;
@@ -148,9 +149,19 @@ pub async fn serve(
             }
         }
     };
+    // Or a reverse proxy would end a quiet connection.
+    let pinged = async {
+        loop {
+            tokio::time::sleep(QUIET_MAX).await;
+            if let Err(why) = send(FINAL | PING, &[]).await {
+                return why;
+            }
+        }
+    };
     let outcome = tokio::select! {
         outcome = answered => outcome,
         outcome = received => outcome,
+        why = pinged => Err(why),
     };
     // Otherwise the client is gone.
     if let Ok((code, mut why)) = outcome {
@@ -358,6 +369,20 @@ mod tests {
             sent(failure).await,
             b"\x81\x01a\x01\x01b\0\x01c\x88\x05\x03\xf3why"
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_quiet_call_pings_its_client() {
+        let line = futures_util::stream::once(async {
+            tokio::time::sleep(QUIET_MAX * 5 / 2).await;
+            Ok("a\n".into())
+        });
+        let answer = async { Response::new(Body::Parts(Box::pin(line))) };
+        let (mut client, socket) = tokio::io::duplex(100);
+        serve(socket, mpsc::channel(1).0, answer).await;
+        let mut frames = Vec::new();
+        client.read_to_end(&mut frames).await.expect("frames");
+        assert_eq!(frames, b"\x89\0\x89\0\x81\x01a\x88\x02\x03\xe8");
     }
 
     #[test]
