@@ -3,8 +3,10 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::os::fd::AsFd;
 use std::time::Duration;
 
+use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpSocket, TcpStream, UnixStream};
 
@@ -23,17 +25,24 @@ pub type Stream = Box<dyn Io>;
 /// Idle time before the kernel checks that the other side is there, and the time between two
 /// checks. Source: Go's `net.Dialer`.
 const KEEPALIVE: Duration = Duration::from_secs(15);
+/// Checks without an answer that end a connection.
+const KEEPALIVE_PROBES: u32 = 9;
 
 /// Sets the options of a TCP connection: send at once, and detect a dead peer.
 ///
 /// # Errors
 /// The connection has ended.
 pub fn prepare(stream: &TcpStream) -> io::Result<()> {
-    use rustix::net::sockopt;
     stream.set_nodelay(true)?;
-    sockopt::set_socket_keepalive(stream, true)?;
-    sockopt::set_tcp_keepidle(stream, KEEPALIVE)?;
-    sockopt::set_tcp_keepintvl(stream, KEEPALIVE)?;
+    keep_alive(stream, KEEPALIVE)
+}
+
+/// Lets the kernel check the other side of a connection that has been idle for this time.
+pub(crate) fn keep_alive(socket: &impl AsFd, idle: Duration) -> io::Result<()> {
+    sockopt::set_socket_keepalive(socket, true)?;
+    sockopt::set_tcp_keepidle(socket, idle)?;
+    sockopt::set_tcp_keepintvl(socket, KEEPALIVE)?;
+    sockopt::set_tcp_keepcnt(socket, KEEPALIVE_PROBES)?;
     Ok(())
 }
 

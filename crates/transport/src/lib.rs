@@ -6,6 +6,7 @@
 //!
 //! Start with [`Transport::start`].
 
+mod admission;
 pub mod booleans;
 pub mod counters;
 pub mod dial;
@@ -19,6 +20,7 @@ mod http2;
 mod incoming;
 mod leaving;
 pub mod listen;
+pub mod open_files;
 mod opening;
 pub mod origins;
 pub mod service_manager;
@@ -36,7 +38,6 @@ use std::future::Future;
 use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -44,9 +45,10 @@ use std::time::Duration;
 use http::Response;
 use http::request::Parts;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use tokio::task::LocalSet;
 
+use admission::Admission;
 use grpc::body::Body;
 pub use incoming::{Aborted, Incoming};
 use listen::{Accepted, Remote, Stream};
@@ -128,7 +130,7 @@ impl Caller {
 #[derive(Clone, Debug)]
 pub struct Options {
     pub threads: usize,
-    /// Connections beyond this are closed at once. etcd: the limit of open files, less 150.
+    /// Connections beyond this wait. etcd: the limit of open files, less 150.
     pub connections_max: usize,
     pub streams_max: u32,
     /// Bytes of requests that an HTTP/2 client may send before we have read them.
@@ -179,24 +181,14 @@ pub type Tunnel = Box<dyn FnOnce(Box<dyn Socket>) -> Pin<Box<dyn Future<Output =
 pub struct Transport {
     threads: Vec<(mpsc::UnboundedSender<Connection>, JoinHandle<()>)>,
     next: AtomicUsize,
-    open: Arc<AtomicUsize>,
-    connections_max: usize,
+    admission: Admission,
     stop: watch::Sender<bool>,
 }
 
 struct Connection {
     accepted: Accepted,
     protocols: Protocols,
-    open: OpenGuard,
-}
-
-/// Counts a connection until it is dropped.
-struct OpenGuard(Arc<AtomicUsize>);
-
-impl Drop for OpenGuard {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
-    }
+    open: OwnedSemaphorePermit,
 }
 
 impl Transport {
@@ -230,21 +222,15 @@ impl Transport {
         Ok(Transport {
             threads,
             next: AtomicUsize::new(0),
-            open: Arc::default(),
-            connections_max: options.connections_max,
+            admission: Admission::new(options.connections_max),
             stop,
         })
     }
 
-    /// Passes an accepted connection to the next thread, or closes it if there are too many.
-    pub fn accept(&self, accepted: Accepted, protocols: Protocols) -> io::Result<()> {
-        let open = OpenGuard(self.open.clone());
-        if self.open.fetch_add(1, Ordering::Relaxed) >= self.connections_max {
-            return Err(io::Error::other(format!(
-                "{} connections are open already",
-                self.connections_max
-            )));
-        }
+    /// Passes an accepted connection to the next thread. Waits while too many are open, and later
+    /// ones stay in the kernel's queue.
+    pub async fn accept(&self, accepted: Accepted, protocols: Protocols) -> io::Result<()> {
+        let open = self.admission.admit(protocols).await;
         let turn = self.next.fetch_add(1, Ordering::Relaxed) % self.threads.len();
         self.threads[turn]
             .0
@@ -258,7 +244,7 @@ impl Transport {
 
     /// Number of open connections.
     pub fn open(&self) -> usize {
-        self.open.load(Ordering::Relaxed)
+        self.admission.open()
     }
 
     /// Waits up to `patience` for the calls in progress to finish, then ends the threads.

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, sockopt};
@@ -24,8 +24,12 @@ use crate::go_errors;
 use crate::tls::{Acceptor, Names, PATIENCE, PendingHandshake};
 use crate::url::Url;
 
-/// Connections that the kernel queues until they are accepted.
-const BACKLOG: u32 = 4096;
+/// Connections that the kernel queues until they are accepted. It lowers this number to
+/// `net.core.somaxconn`, which Go asks for.
+const BACKLOG: u32 = i32::MAX.unsigned_abs();
+/// Idle time before the kernel checks that a client is there. Source: upstream
+/// `client/pkg/transport/keepalive_listener.go`.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
 
 /// Configured options of listening sockets.
 #[derive(Clone, Copy, Debug, Default)]
@@ -369,6 +373,8 @@ fn bind_one(address: SocketAddr, options: SocketOptions) -> io::Result<TcpListen
     if options.reuse_port {
         socket.set_reuseport(true)?;
     }
+    // Accepted connections inherit this. Without it, the watch of a machine that is gone stays.
+    crate::dial::keep_alive(&socket, KEEPALIVE_IDLE)?;
     socket.bind(address)?;
     socket.listen(BACKLOG)
 }
@@ -568,6 +574,24 @@ mod tests {
             client.expect("connected over IPv6");
             assert_eq!(listener.address(), format!("[::]:{port}"));
         }
+    }
+
+    #[tokio::test]
+    async fn an_accepted_connection_has_the_options_of_one_in_etcd() {
+        let url = Url::parse("http://127.0.0.1:0").expect("a URL");
+        let listener = Listener::bind(&url, SocketOptions::default()).await;
+        let listener = listener.expect("bound");
+        let _client = TcpStream::connect(listener.address())
+            .await
+            .expect("connected");
+        let accepted = listener.accept().await.expect("accepted");
+        let (stream, _) = accepted.open().await.expect("taken over").expect("open");
+        let stream = stream.tcp().expect("TCP");
+        assert_eq!(sockopt::tcp_nodelay(stream), Ok(true));
+        assert_eq!(sockopt::socket_keepalive(stream), Ok(true));
+        assert_eq!(sockopt::tcp_keepidle(stream), Ok(Duration::from_secs(30)));
+        assert_eq!(sockopt::tcp_keepintvl(stream), Ok(Duration::from_secs(15)));
+        assert_eq!(sockopt::tcp_keepcnt(stream), Ok(9));
     }
 
     #[tokio::test]

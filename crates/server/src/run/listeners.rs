@@ -92,10 +92,10 @@ pub(super) async fn accept_all(listeners: &[Listening], transport: &Transport) {
 pub(super) async fn accept_one(listener: &Listener, protocols: Protocols, transport: &Transport) {
     let mut reported = Instant::now() - Duration::from_secs(60);
     loop {
-        let accepted = listener
-            .accept()
-            .await
-            .and_then(|accepted| transport.accept(accepted, protocols));
+        let accepted = match listener.accept().await {
+            Ok(accepted) => transport.accept(accepted, protocols).await,
+            Err(why) => Err(why),
+        };
         if let Err(why) = accepted {
             if reported.elapsed() > Duration::from_secs(10) {
                 tracing::warn!(error = %why, "a connection was not accepted");
