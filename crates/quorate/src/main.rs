@@ -16,6 +16,8 @@ static ALLOCATOR: server::heap::Allocator<allocator::Mimalloc> =
     server::heap::Allocator(allocator::Mimalloc);
 
 fn main() -> ExitCode {
+    transport::open_files::raise_limit();
+    server::signals::ignore_unused();
     let mut args = std::env::args_os();
     let name = args.next().unwrap_or_default();
     let mut args: Vec<OsString> = args.collect();

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use rustix::process::Signal;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use tokio::sync::oneshot;
 use transport::listen;
@@ -50,6 +51,30 @@ impl From<NotBegun> for NotStarted {
 impl From<String> for NotStarted {
     fn from(why: String) -> Self {
         NotStarted::Failed(why)
+    }
+}
+
+/// Keeps these signals from ending the process, as Go's runtime does: scripts for log rotation send
+/// SIGUSR1. With a handler instead of `SIG_IGN`, child processes get the default action. SIGCHLD
+/// needs one if the parent process ignores it, or no child could be waited for.
+pub fn ignore_unused() {
+    let received = Arc::<AtomicBool>::default();
+    let named = [
+        Signal::USR1,
+        Signal::USR2,
+        Signal::ALARM,
+        Signal::CHILD,
+        Signal::XCPU,
+        Signal::XFSZ,
+        Signal::VTALARM,
+        Signal::PROF,
+        Signal::IO,
+        Signal::POWER,
+    ];
+    // The C library keeps the real-time signals below these.
+    for signal in named.map(Signal::as_raw).into_iter().chain(35..=64) {
+        // Without the handler, the signal keeps its default action.
+        let _ = signal_hook::flag::register(signal, received.clone());
     }
 }
 
