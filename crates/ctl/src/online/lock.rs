@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::process::ExitStatusExt as _;
-use std::process::{Command as Program, ExitStatus};
+use std::process::ExitStatus;
 use std::{ffi::OsStr, io, pin::pin};
 
 use bytes::Bytes;
@@ -76,7 +76,7 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
 fn execute(program: &[Vec<u8>], place: &Place) -> oneshot::Receiver<Result<(), Failure>> {
     let words: Vec<OsString> = program.iter().cloned().map(OsString::from_vec).collect();
     let revision = place.header.as_ref().map_or(0, |header| header.revision);
-    let mut command = Program::new(&words[0]);
+    let mut command = client::command(&words[0]);
     command
         .args(&words[1..])
         .env("ETCD_LOCK_KEY", OsStr::from_bytes(&place.key))

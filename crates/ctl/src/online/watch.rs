@@ -2,7 +2,6 @@
 
 use std::ffi::OsString;
 use std::io::BufRead as _;
-use std::process::Command as Program;
 use std::sync::Arc;
 
 use clap::{Arg, ArgMatches, Command, value_parser};
@@ -187,7 +186,7 @@ pub(super) fn reason(answer: &WatchResponse) -> String {
 fn execute(exec: &[OsString], answer: &WatchResponse, revision: i64) -> Result<(), Failure> {
     for event in &answer.events {
         let pair = event.kv.clone().unwrap_or_default();
-        let mut program = Program::new(&exec[0]);
+        let mut program = client::command(&exec[0]);
         program
             .args(&exec[1..])
             .env("ETCD_WATCH_REVISION", revision.to_string())

@@ -1,7 +1,6 @@
 //! `watch` and `exec-watch`: wait for changes of a key.
 
 use std::ffi::OsString;
-use std::process::Command as Program;
 
 use clap::{Arg, ArgMatches, Command, value_parser};
 use http::Method;
@@ -92,7 +91,7 @@ async fn exec_watch(session: &Session, given: &ArgMatches) -> Result<(), Failure
             eprintln!("Ignored dir {key} change");
             continue;
         }
-        let child = Program::new(program)
+        let child = client::command(program)
             .args(arguments)
             .env("ETCD_WATCH_ACTION", action)
             .env("ETCD_WATCH_MODIFIED_INDEX", modified_index.to_string())
