@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsFd;
 use std::time::Duration;
 
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpSocket, TcpStream, UnixStream};
@@ -27,6 +28,8 @@ pub type Stream = Box<dyn Io>;
 const KEEPALIVE: Duration = Duration::from_secs(15);
 /// Checks without an answer that end a connection.
 const KEEPALIVE_PROBES: u32 = 9;
+/// Time for one address of a name before the next one is tried, too. Source: Go's `FallbackDelay`.
+const HEAD_START: Duration = Duration::from_millis(300);
 
 /// Sets the options of a TCP connection: send at once, and detect a dead peer.
 ///
@@ -93,13 +96,34 @@ async fn connect(url: &Url, local: Option<IpAddr>) -> io::Result<Stream> {
     let addresses = dns::addresses(url.host_port()).await;
     let addresses = addresses.map_err(|why| io::Error::other(format!("dial tcp: {why}")))?;
     let stream = match local {
-        None => TcpStream::connect(&addresses[..]).await.map_err(refused)?,
+        None => connect_any(&addresses).await.map_err(refused)?,
         Some(local) => connect_from(local, &addresses)
             .await
             .map_err(|why| failed(url, "", &why))?,
     };
     prepare(&stream)?;
     Ok(Box::new(stream))
+}
+
+/// Connects to the first address that answers. The next one is tried as soon as one fails or takes
+/// [`HEAD_START`], so a machine that is gone does not use up the time limit.
+///
+/// # Errors
+/// All attempts have failed. The error is that of the first one that did.
+pub async fn connect_any(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
+    let (mut untried, mut attempts) = (addresses.iter(), FuturesUnordered::new());
+    let mut first_error = None;
+    loop {
+        if let Some(&address) = untried.next() {
+            attempts.push(async move { TcpStream::connect(&[address][..]).await });
+        }
+        match tokio::time::timeout(HEAD_START, attempts.next()).await {
+            Ok(Some(Ok(stream))) => return Ok(stream),
+            Ok(Some(Err(why))) => _ = first_error.get_or_insert(why),
+            Ok(None) => return Err(first_error.unwrap_or(io::ErrorKind::AddrNotAvailable.into())),
+            Err(_) => {}
+        }
+    }
 }
 
 /// Connects to the first address that answers, among those of the same family as `local`.
@@ -150,6 +174,24 @@ mod tests {
         let expected = format!("dial tcp {address}: connect: connection refused");
         assert_eq!(why(&format!("http://{address}")).await, expected);
     }
+
+    #[tokio::test]
+    async fn an_address_that_refuses_or_is_silent_does_not_hide_the_next_one() {
+        let [silent, refusing, open] = [(); 3].map(|()| {
+            let socket = TcpSocket::new_v4().expect("a socket");
+            socket.bind(([127, 0, 0, 1], 0).into()).expect("a port");
+            socket
+        });
+        let addresses = [&silent, &refusing, &open];
+        let addresses = addresses.map(|socket| socket.local_addr().expect("an address"));
+        let _listeners = [silent, open].map(|socket| socket.listen(0).expect("it listens"));
+        // The kernel answers no further client while its queue is full.
+        let _queued = TcpStream::connect(addresses[0]).await.expect("connected");
+        let stream = tokio::time::timeout(Duration::from_secs(20), connect_any(&addresses)).await;
+        let stream = stream.expect("in time").expect("connected");
+        assert_eq!(stream.peer_addr().expect("an address"), addresses[2]);
+    }
+
     #[tokio::test]
     async fn connections_come_from_the_address_that_was_chosen() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await;

@@ -7,6 +7,7 @@
 mod options;
 mod servers;
 
+use std::io::{Write as _, stdout};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use std::time::Duration;
 use discovery::srv;
 use logging::{Level, LogConfig, Logger, Note};
 use tokio::net::TcpStream;
-use transport::dial::{Dialer, prepare};
+use transport::dial::{Dialer, connect_any, prepare};
 use transport::dns::{self, Srv};
 use transport::go_errors;
 use transport::listen::{self, Listener, SocketOptions};
@@ -34,7 +35,8 @@ pub fn run(args: &[String]) -> ExitCode {
     let options = match options::parse(args) {
         Parsed::Start(options) => options,
         Parsed::Help(text) => {
-            print!("{text}");
+            // The reader may have gone, as `head` does.
+            let _ = write!(stdout(), "{text}");
             return ExitCode::SUCCESS;
         }
         Parsed::Wrong(text) => {
@@ -60,7 +62,7 @@ pub fn run(args: &[String]) -> ExitCode {
     };
     let Err(why) = ended;
     // As in etcd, where scripts read it from standard output.
-    println!("{why}");
+    let _ = writeln!(stdout(), "{why}");
     ExitCode::FAILURE
 }
 
@@ -138,7 +140,7 @@ async fn connect(address: &str) -> Result<TcpStream, String> {
     let dial = async {
         let found = dns::addresses(address).await;
         let found = found.map_err(|why| format!("dial tcp: {why}"))?;
-        let stream = TcpStream::connect(&found[..]).await;
+        let stream = connect_any(&found).await;
         stream.map_err(|why| failed(&format!("connect: {}", go_errors::of_io(&why))))
     };
     let stream = tokio::time::timeout(CONNECT_MAX, dial).await;
