@@ -5,6 +5,7 @@
 //!
 //! - [`programs`]: finds the programs
 //! - [`server`]: a server in a new folder on free ports
+//! - [`proxies`]: the v2 proxy in front of a server
 //! - [`grpc`]: a small gRPC client that can send invalid requests
 //! - [`ctl`]: runs `etcdctl`
 //! - [`dns`]: a DNS server, for programs that find each other by it
@@ -40,6 +41,7 @@ pub mod dns;
 pub mod grpc;
 pub mod history;
 pub mod programs;
+pub mod proxies;
 pub mod server;
 pub mod snapshots;
 pub mod suite;
