@@ -1,6 +1,8 @@
-//! The published security holes of etcd that concern users and permissions, tried on the running
+//! The published security holes of etcd that concern users, permissions and web pages, tried on the running
 //! program. Each test has the number of its advisory. `docs/advisories.md` lists all of them with
 //! their tests.
+
+mod pages;
 
 use conformance::ctl::Ctl;
 use conformance::grpc::{self, Failure, Grpc, block_on};

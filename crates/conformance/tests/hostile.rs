@@ -4,6 +4,8 @@
 //!
 //! Frames are written by hand (RFC 9113 §4.1: length 24 bits, type, flags, stream 31 bits).
 
+mod incomplete;
+
 use conformance::grpc::{self, Grpc, block_on};
 use conformance::need;
 use conformance::programs;

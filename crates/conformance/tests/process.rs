@@ -4,10 +4,16 @@
 //! same, and they were checked in this way. Sources: upstream `server/etcdmain/etcd.go`,
 //! `server/embed/config.go`, `pkg/osutil/interrupt_unix.go`.
 
+mod runtime;
+
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
+
 use conformance::grpc::{self, Grpc, block_on};
 use conformance::need;
 use conformance::programs;
-use conformance::server::{Launch, Server, http, http_get, shell_status};
+use conformance::proxies::proxy_of;
+use conformance::server::{Launch, Server, free_ports, http, http_get, parse_reply, shell_status};
 use proto::etcdserverpb as pb;
 use rustix::process::Signal;
 
@@ -294,6 +300,58 @@ fn metrics_are_prometheus_text_with_etcds_names() {
         "process_resident_memory_bytes",
     ] {
         assert!(value(name).is_some(), "{name} is not there");
+    }
+}
+
+/// Values of `Accept-Encoding`, and whether etcd 3.7.1 answers them with gzip.
+const ENCODINGS: &[(&str, bool)] = &[
+    ("gzip", true),
+    ("gzip, deflate, br, zstd", true),
+    ("zstd,gzip", true),
+    ("gzip;q=0.001", true),
+    ("identity;q=0.5, gzip ; q=0.6", true),
+    ("*;q=0, gzip", true),
+    ("br\r\nAccept-Encoding: gzip", true),
+    ("", false),
+    ("br", false),
+    ("GZIP", false),
+    ("*", false),
+    ("gzip, identity", false),
+    ("gzip;q=0", false),
+    ("gzip;q=0.5, *", false),
+    ("gzip;q=x", false),
+    ("br;level=1, gzip", false),
+    ("identity;q=0", false),
+];
+
+#[test]
+fn metrics_are_compressed_for_the_clients_that_prefer_it() {
+    let program = need!("http: /metrics", programs::quorate());
+    let [metrics] = free_ports().map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+    let flags = [format!("--listen-metrics-urls=http://{metrics}")];
+    let member = Launch::new(&program).flags(flags).start();
+    let proxy = proxy_of(&program, &member, &[]);
+    for server in [member.socket(), metrics, proxy.socket()] {
+        for (accepted, is_compressed) in ENCODINGS {
+            let mut stream = TcpStream::connect(server).expect("a connection");
+            let request = format!("GET /metrics HTTP/1.0\r\nAccept-Encoding: {accepted}\r\n\r\n");
+            stream.write_all(request.as_bytes()).expect("sent");
+            let mut answer = Vec::new();
+            stream.read_to_end(&mut answer).expect("an answer");
+            let reply = parse_reply(&answer).expect("HTTP");
+            let encoding = reply.header("content-encoding");
+            assert_eq!(encoding, is_compressed.then_some("gzip"), "{accepted}");
+            assert_eq!(reply.header("vary"), Some("Accept-Encoding"));
+            let mut page = reply.body.clone();
+            if *is_compressed {
+                let length = reply.header("content-length").expect("a length");
+                let length: usize = length.parse().expect("a number");
+                assert!(length < 20_000, "{length}");
+                let body = flate2::read::GzDecoder::new(&answer[answer.len() - length..]);
+                page = std::io::read_to_string(body).expect("gzip");
+            }
+            assert!(page.contains("# TYPE etcd_"), "{accepted}");
+        }
     }
 }
 

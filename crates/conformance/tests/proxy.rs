@@ -5,32 +5,19 @@ mod several;
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use conformance::certs::Ask;
 use conformance::ctl::Ctl;
 use conformance::dns::Dns;
 use conformance::programs;
+use conformance::proxies::{PATIENCE, proxy, proxy_of, until, wait_for_a_member};
 use conformance::server::{HttpReply, Launch, Server, free_ports, http, http_get};
 use conformance::tls::World;
 use conformance::{allowed, need};
 use several::Several;
 
 const SUITE: &str = "proxy";
-/// Time limit for something that must happen.
-const PATIENCE: Duration = Duration::from_secs(30);
-
-/// Repeats a question until the answer is right.
-fn until<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
-    let limit = Instant::now() + PATIENCE;
-    loop {
-        if let Some(answer) = ask() {
-            return answer;
-        }
-        assert!(Instant::now() < limit, "not within {PATIENCE:?}: {what}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
-}
 
 /// A running gateway and its address.
 fn gateway(program: &programs::Program, flags: &[String]) -> (Server, String) {
@@ -184,25 +171,6 @@ fn mistakes_of_the_gateway_end_as_etcds() {
         };
         assert_eq!(run(&ours), run(&etcd), "{flags:?}");
     }
-}
-
-/// The proxy of one program in front of peer URLs.
-fn proxy(program: &programs::Program, peers: &str, flags: &[&str]) -> Server {
-    let mut all = vec!["--proxy=on".to_owned(), "--name=p".into()];
-    all.push(format!("--initial-cluster={peers}"));
-    all.extend(flags.iter().map(|flag| (*flag).to_owned()));
-    let server = Launch::new(program).without_founding().flags(all).spawn();
-    until("the proxy listens", || {
-        TcpStream::connect(server.socket()).ok()
-    });
-    server
-}
-
-fn wait_for_a_member(proxy: &Server) {
-    until("the proxy knows a member", || {
-        let reply = http_get(proxy.socket(), "/v2/config/local/proxy").ok()?;
-        reply.body.contains("http://").then_some(())
-    });
 }
 
 /// Status, body and the headers that clients read, without what differs between two requests.
@@ -510,4 +478,31 @@ fn port_that_never_accepts() -> ((TcpListener, Vec<TcpStream>), SocketAddr) {
     let connect = || TcpStream::connect_timeout(&address, Duration::from_millis(300)).ok();
     let queued = std::iter::from_fn(connect).collect();
     ((listener, queued), address)
+}
+
+/// nginx asks with HTTP/1.0, and passes an answer on at once only if it has this header.
+#[test]
+fn every_stream_tells_a_reverse_proxy_not_to_buffer_it() {
+    let ours = need!(SUITE, programs::quorate());
+    let member = Server::start(&ours);
+    let proxy = proxy_of(&ours, &member, &[]);
+    for (method, path, body) in [
+        ("GET", "/v2/keys/a?wait=true", ""),
+        ("GET", "/v2/keys/a?wait=true&stream=true", ""),
+        ("GET", "/v3/text/a?watch", ""),
+        ("POST", "/v3/watch", r#"{"create_request":{"key":"YQ=="}}"#),
+        ("POST", "/v3/lease/keepalive", r#"{"ID":"1"}"#),
+    ] {
+        for server in [&member, &proxy] {
+            let mut stream = TcpStream::connect(server.socket()).expect("connected");
+            stream.set_read_timeout(Some(PATIENCE)).expect("a limit");
+            let length = body.len();
+            let request = format!("{method} {path} HTTP/1.0\r\nContent-Length: {length}\r\n\r\n");
+            stream.write_all((request + body).as_bytes()).expect("sent");
+            let lines = BufReader::new(stream).lines().map_while(Result::ok);
+            let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
+            let count = head.iter().filter(|line| *line == "X-Accel-Buffering: no");
+            assert_eq!(count.count(), 1, "{path}: {head:?}");
+        }
+    }
 }

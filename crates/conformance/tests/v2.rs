@@ -242,6 +242,7 @@ fn the_short_way_to_a_key_gives_the_same_bytes() {
         let short = exact(&raw(&servers[0], request, ""));
         let long = exact(&raw(&servers[1], request, "X-Long: 1\r\n"));
         assert_eq!(short, long, "{request}");
+        assert!(short.contains("X-Content-Type-Options: nosniff"), "{short}");
     }
 }
 
@@ -362,12 +363,14 @@ fn base64(bytes: &[u8]) -> String {
 fn shown(reply: &HttpReply) -> String {
     const FREE: &[&str] = &["X-Etcd-Cluster-Id", "X-Raft-Index", "X-Raft-Term"];
     const LEFT_OUT: &[&str] = &["Date", "Connection", "Content-Length", "Transfer-Encoding"];
+    // Ours has the first on every answer, and the second on watches.
+    const ADDED: &[&str] = &["X-Content-Type-Options: nosniff", "X-Accel-Buffering: no"];
     let mut headers: Vec<String> = Vec::new();
     for line in &reply.headers {
         let (name, _) = line.split_once(':').expect("a header");
         if FREE.contains(&name) {
             headers.push(format!("{name}: ..."));
-        } else if !LEFT_OUT.contains(&name) {
+        } else if !LEFT_OUT.contains(&name) && !ADDED.contains(&line.as_str()) {
             headers.push(line.clone());
         }
     }
