@@ -3,6 +3,7 @@
 //!
 //! The data folder is a small memory file system, so this test needs permission to mount one.
 
+use conformance::cluster::admin;
 use conformance::grpc::{self, Failure, Grpc, block_on};
 use conformance::need;
 use conformance::programs;
@@ -85,6 +86,66 @@ fn a_member_on_a_full_disk_stops_within_two_seconds() {
         .start_again()
         .unwrap_or_else(|error| panic!("{error}"));
     block_on(check(&server, &acknowledged));
+}
+
+/// A file system that copies on write reserves nothing for the log. Here holes in its files do the
+/// same: a write into one needs room.
+#[test]
+fn a_member_waits_for_room_to_overwrite_its_log() {
+    let suite = "full disk that copies on write";
+    let program = need!(suite, programs::quorate());
+    let disk = need!(suite, SmallDisk::mount());
+    let data = disk.folder.join("data");
+    let mut server = Launch::new(&program).data_dir(&data).start();
+    let wal = data.join("member/wal");
+    let files = |ending: &str| -> Vec<PathBuf> {
+        let all = std::fs::read_dir(&wal).expect("the log");
+        let all = all.map(|file| file.expect("a file").path());
+        all.filter(|path| path.extension().is_some_and(|is| is == ending))
+            .collect()
+    };
+    wait_until("a spare", || !files("spare").is_empty());
+    for file in files("wal") {
+        let dug = Command::new("fallocate")
+            .arg("--dig-holes")
+            .arg(file)
+            .status();
+        assert!(dug.expect("fallocate").success());
+    }
+    let ballast = disk.folder.join("ballast");
+    let mut file = std::fs::File::create(&ballast).expect("a file");
+    std::io::copy(&mut std::io::repeat(1), &mut file).expect_err("the disk is small");
+    drop(file);
+
+    let member = server.socket();
+    let request = pb::PutRequest {
+        key: key_name(0).into(),
+        value: value(1).into(),
+        ..Default::default()
+    };
+    let put = move || admin::call::<_, pb::PutResponse>(member, grpc::PUT, &request);
+    let waiting = std::thread::spawn(put.clone());
+    wait_until("the log waits", || {
+        server.log().contains("the disk is full: writes wait")
+    });
+    std::fs::remove_file(ballast).expect("removed");
+    if waiting.join().expect("no panic").is_err() {
+        admin::persist(Duration::from_secs(30), put).expect("there is room");
+    }
+    assert!(server.is_running(), "{}", server.log());
+    server.kill();
+    server
+        .start_again()
+        .unwrap_or_else(|error| panic!("{error}"));
+    block_on(check(&server, &BTreeMap::from([(0, 1)])));
+}
+
+fn wait_until(what: &str, is_true: impl Fn() -> bool) {
+    let until = Instant::now() + Duration::from_secs(30);
+    while !is_true() {
+        assert!(Instant::now() < until, "never true: {what}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
 }
 
 /// Puts keys in turn until the server rejects one. Returns the number of acknowledged puts of each

@@ -27,6 +27,10 @@ pub struct CheckpointJob {
     commit: Commit,
     /// Makes more changes of the tables when the job runs.
     late_ops: Option<Box<dyn FnOnce() -> Vec<Op> + Send>>,
+    /// The result of step 1. A job that met a full disk must not repeat that step: it would empty
+    /// files that a commit on the disk may name already.
+    flushed: Option<Flushed>,
+    is_committed: bool,
 }
 
 /// A checkpoint that is durable.
@@ -51,6 +55,8 @@ impl CheckpointJob {
                 segments,
             },
             late_ops: None,
+            flushed: None,
+            is_committed: false,
         }
     }
 
@@ -109,22 +115,27 @@ impl CheckpointJob {
     ///
     /// # Errors
     /// Of kind [`crate::fault::FaultKind::NoSpace`] if the disk is full: the previous checkpoint
-    /// stands and no acknowledged write is lost, since the raft log has it. Keep the job and run it
+    /// or this one stands, and the raft log has every acknowledged write. Keep the job and run it
     /// again when there is room. Any other [`Fault`] is final: the member stops.
     pub fn run(&mut self, catalog: &mut Catalog) -> Result<CheckpointDone, Fault> {
         if let Some(make) = self.late_ops.take() {
             self.commit.ops.extend(make());
         }
-        let flushed = self.flush.run()?;
-        planted!(IndexApartFromData => catalog.commit(&Commit {
-            applied: catalog.applied(),
-            ..self.commit.clone()
-        })?);
-        planted!(OldFileRemovedFirst => self.flush.remove_obsolete()?);
-        catalog.commit(&self.commit)?;
+        if self.flushed.is_none() {
+            self.flushed = Some(self.flush.run()?);
+        }
+        if !self.is_committed {
+            planted!(IndexApartFromData => catalog.commit(&Commit {
+                applied: catalog.applied(),
+                ..self.commit.clone()
+            })?);
+            planted!(OldFileRemovedFirst => self.flush.remove_obsolete()?);
+            catalog.commit(&self.commit)?;
+            self.is_committed = true;
+        }
         self.flush.remove_obsolete()?;
         Ok(CheckpointDone {
-            flushed,
+            flushed: self.flushed.take().expect("step 1 is done"),
             applied: self.commit.applied,
         })
     }

@@ -31,7 +31,8 @@ pub enum FaultKind {
     ReadFailed,
     /// A write or a change of a directory failed.
     WriteFailed,
-    /// The disk is full. Acknowledged data is not affected.
+    /// The disk is full. Acknowledged data is not affected. If a sync reported it, everything since
+    /// the last good sync must be written again before the next one.
     NoSpace,
     /// Data that was durable has a wrong checksum or contradicts itself.
     Corrupted,
@@ -69,8 +70,11 @@ impl Fault {
     }
 
     /// A sync of `object` (a file or directory, named as an operator would look for it) failed with
-    /// `error`.
+    /// `error`. A full disk gets its own kind.
     pub fn sync_failed(object: impl Display, error: &io::Error) -> Fault {
+        if is_full(error) {
+            return Fault::no_space(object, error);
+        }
         Fault::new(
             FaultKind::SyncFailed,
             format!(
@@ -84,9 +88,7 @@ impl Fault {
     /// and a read-only file system get their own kinds.
     pub fn write_failed(object: impl Display, error: &io::Error) -> Fault {
         match error.kind() {
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-                Fault::no_space(object, error)
-            }
+            _ if is_full(error) => Fault::no_space(object, error),
             io::ErrorKind::ReadOnlyFilesystem => Fault::new(
                 FaultKind::ReadOnly,
                 format!(
@@ -153,6 +155,14 @@ impl Fault {
             ),
         )
     }
+}
+
+/// Whether the error is `ENOSPC` or `EDQUOT`.
+fn is_full(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+    )
 }
 
 #[cfg(test)]

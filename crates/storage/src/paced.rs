@@ -33,7 +33,7 @@ impl<'a> PacedFile<'a> {
     /// Writes `data`, and syncs whenever a slice is full.
     ///
     /// # Errors
-    /// The write failed, or the sync failed; a failed sync is final.
+    /// The write or the sync failed. Nothing that this object wrote can be trusted then.
     pub fn write_at(&mut self, mut offset: u64, data: &[u8]) -> Result<(), Fault> {
         for part in data.chunks(SLICE_BYTES as usize) {
             self.file
@@ -51,7 +51,7 @@ impl<'a> PacedFile<'a> {
     /// Syncs the rest and returns the file.
     ///
     /// # Errors
-    /// The sync failed; that is final.
+    /// The sync failed. Nothing that this object wrote can be trusted then.
     pub fn finish(mut self) -> Result<Arc<dyn File>, Fault> {
         self.sync()?;
         Ok(self.file)

@@ -39,6 +39,9 @@ pub struct LogWorker {
     /// The newest checkpoint to which the log was not cut yet: its marker found no room, or its
     /// entry is not written yet.
     release: Option<Box<(Marker, u64)>>,
+    /// Index up to which segments may go. Its marker is appended, but the disk was full before they
+    /// were released.
+    cut: Option<u64>,
     /// Results so far of jobs that were given together with the held ones.
     done: LogDone,
 }
@@ -49,6 +52,7 @@ impl LogWorker {
             wal,
             held: Vec::new(),
             release: None,
+            cut: None,
             done: LogDone::default(),
         }
     }
@@ -94,43 +98,44 @@ impl LogWorker {
 
     /// Restarts the log, as the first job requests. False if the disk is full.
     fn restart(&mut self) -> Result<bool, Fault> {
-        let job = &mut self.held[0];
-        assert!(job.entries.is_empty(), "a restart has no entries");
-        let marker = job.restart.take().expect("the job is a restart");
-        let hard_state = job.hard_state.take();
-        let batch = Batch {
-            hard_state: hard_state.as_ref(),
-            marker: Some(&marker),
-            sync: true,
-            ..Batch::default()
-        };
-        let mut written = self.wal.append(&batch);
-        if self.is_full(&written) && self.give_back()? > 0 {
-            written = self.wal.append(&batch);
+        let mut taken = self.append_restart();
+        if self.is_full(&taken) && self.give_back()? > 0 {
+            taken = self.append_restart();
         }
+        let written = taken.and_then(|()| self.sync());
         if self.is_full(&written) {
-            let job = &mut self.held[0];
-            (job.restart, job.hard_state) = (Some(marker), hard_state);
             return Ok(false);
         }
         written?;
-        self.wal.release(marker.index)?;
-        // This marker replaces any older checkpoint to which the log was not cut yet.
-        self.release = None;
         self.take_done(1)?;
         Ok(true)
     }
 
+    /// Appends the marker of the first job. Afterwards the job only waits for a sync.
+    fn append_restart(&mut self) -> Result<(), Fault> {
+        let job = &mut self.held[0];
+        assert!(job.entries.is_empty(), "a restart has no entries");
+        self.wal.append(&Batch {
+            hard_state: job.hard_state.as_ref(),
+            marker: job.restart.as_deref(),
+            ..Batch::default()
+        })?;
+        self.cut = job.restart.take().map(|marker| marker.index);
+        (job.hard_state, job.must_sync) = (None, true);
+        // This marker replaces any older checkpoint to which the log was not cut yet.
+        self.release = None;
+        Ok(())
+    }
+
     /// Writes the first `count` jobs with one write and one sync. False if the disk is full.
     fn write_first(&mut self, count: usize) -> Result<bool, Fault> {
-        let merged = Merged::of(&self.held[..count]);
-        let mut written = self.write(&merged);
+        let mut written = self.write(count);
         if self.is_full(&written) {
             for job in &mut self.held[..count] {
                 self.release = job.release.take().or(self.release.take());
             }
             if self.give_back()? > 0 {
-                written = self.write(&merged);
+                written = self.write(count);
             }
         }
         if self.is_full(&written) {
@@ -155,50 +160,66 @@ impl LogWorker {
     /// Cuts the log to the newest checkpoint, if possible, and returns the number of segments
     /// dropped. If the marker finds no room, the next jobs try again, because no call waits for it.
     fn give_back(&mut self) -> Result<usize, Fault> {
-        let last = self.wal.last_index();
-        let Some(release) = self.release.take_if(|release| release.0.index <= last) else {
-            return Ok(0);
-        };
-        let batch = Batch {
-            marker: Some(&release.0),
-            sync: true,
-            ..Batch::default()
-        };
-        let marked = self.wal.append(&batch);
-        if self.is_full(&marked) {
-            self.release = Some(release);
+        let released = self.cut_to_checkpoint();
+        if self.is_full(&released) {
             return Ok(0);
         }
-        marked.and_then(|()| self.wal.release(release.1))
+        released
     }
 
-    /// Whether a write failed only for lack of room, and left the log unchanged.
-    fn is_full(&self, result: &Result<(), Fault>) -> bool {
+    fn cut_to_checkpoint(&mut self) -> Result<usize, Fault> {
+        if let Some((marker, index)) = self.release.as_deref()
+            && marker.index <= self.wal.last_index()
+        {
+            self.wal.append(&Batch {
+                marker: Some(marker),
+                ..Batch::default()
+            })?;
+            self.cut = self.cut.max(Some(*index));
+            self.release = None;
+        }
+        let Some(index) = self.cut else {
+            return Ok(0);
+        };
+        self.sync()?;
+        let released = self.wal.release(index)?;
+        self.cut = None;
+        Ok(released)
+    }
+
+    /// Whether a call failed only for lack of room, and may be repeated.
+    fn is_full<T>(&self, result: &Result<T, Fault>) -> bool {
         result
             .as_ref()
             .is_err_and(|fault| fault.kind() == FaultKind::NoSpace)
             && self.wal.poisoned().is_none()
     }
 
-    fn write(&mut self, merged: &Merged) -> Result<(), Fault> {
-        if !merged.must_sync {
+    /// Appends the first `count` jobs and syncs. Jobs lose the records that the log has taken, so
+    /// that no attempt appends them twice.
+    fn write(&mut self, count: usize) -> Result<(), Fault> {
+        if !self.held[..count].iter().any(|job| job.must_sync) {
             return Ok(());
         }
-        let (last, earlier) = merged
-            .runs
-            .split_last()
-            .map_or((&[][..], &[][..]), |((_, last), rest)| (&last[..], rest));
-        for (hard_state, entries) in earlier {
+        let mut first = 0;
+        while first < count {
+            let run = Run::first_of(&self.held[first..count]);
             self.wal.append(&Batch {
-                hard_state: hard_state.as_ref(),
-                entries,
+                hard_state: run.hard_state.as_ref(),
+                entries: &run.entries,
                 ..Batch::default()
             })?;
+            for job in &mut self.held[first..first + run.jobs] {
+                (job.hard_state, job.entries) = (None, Vec::new());
+            }
+            first += run.jobs;
         }
+        self.sync()
+    }
+
+    fn sync(&mut self) -> Result<(), Fault> {
         self.wal.append(&Batch {
-            hard_state: merged.hard_state.as_ref(),
-            entries: last,
-            sync: merged.must_sync,
+            sync: true,
             ..Batch::default()
         })
     }
@@ -220,41 +241,31 @@ impl LogWorker {
     }
 }
 
-/// All jobs merged into one write: the last hard state, and runs of consecutive entries.
+/// Jobs merged into one write: their last hard state, and their consecutive entries.
 ///
-/// There is one run, unless raft replaced a tail between two jobs. Each run but the last is written
-/// with the hard state from before the next run. A later hard state could commit entries that are
-/// about to be replaced.
+/// All waiting jobs are one run, unless raft replaced a tail between two of them. A run never has the
+/// hard state of a later one, which could commit entries that are about to be replaced.
 #[derive(Debug, Default)]
-struct Merged {
+struct Run {
+    jobs: usize,
     hard_state: Option<raftpb::HardState>,
-    runs: Vec<(Option<raftpb::HardState>, Vec<raftpb::Entry>)>,
-    must_sync: bool,
+    entries: Vec<raftpb::Entry>,
 }
 
-impl Merged {
-    fn of(jobs: &[LogJob]) -> Self {
-        let mut merged = Merged::default();
+impl Run {
+    fn first_of(jobs: &[LogJob]) -> Self {
+        let mut run = Run::default();
         for job in jobs {
-            merged.must_sync |= job.must_sync;
-            let before = merged.hard_state;
-            merged.hard_state = job.hard_state.or(before);
-            let Some(first) = job.entries.first() else {
-                continue;
-            };
-            match merged.runs.last_mut() {
-                Some((_, run)) if run.last().map(|e| e.index() + 1) == Some(first.index()) => {
-                    run.extend(job.entries.iter().cloned());
-                }
-                replaced => {
-                    if let Some((hard_state, _)) = replaced {
-                        *hard_state = before;
-                    }
-                    merged.runs.push((None, job.entries.clone()));
-                }
+            if let (Some(last), Some(next)) = (run.entries.last(), job.entries.first())
+                && last.index() + 1 != next.index()
+            {
+                break;
             }
+            run.jobs += 1;
+            run.hard_state = job.hard_state.or(run.hard_state);
+            run.entries.extend(job.entries.iter().cloned());
         }
-        merged
+        run
     }
 }
 
@@ -264,6 +275,7 @@ mod tests {
     use std::path::Path;
     use std::sync::Arc;
     use storage::disk::MemDisk;
+    use storage::disk::memory::NoRoom;
     use storage::wal::{Identity, Options};
 
     const DIR: &str = "wal";
@@ -366,6 +378,76 @@ mod tests {
         assert_eq!(done.expect("room again").number, held);
         assert!(!log.is_held());
         assert_eq!(last_index(&disk), held);
+    }
+
+    /// Appends, a tail that a new leader replaces, a checkpoint, and a snapshot.
+    fn history() -> Vec<Vec<LogJob>> {
+        let state = |term, commit| {
+            Some(raftpb::HardState {
+                term: Some(term),
+                vote: Some(0),
+                commit: Some(commit),
+            })
+        };
+        let of_term = |term, commit, mut job: LogJob| {
+            job.entries.iter_mut().for_each(|e| e.term = Some(term));
+            job.hard_state = state(term, commit);
+            job
+        };
+        let restart = LogJob {
+            number: 12,
+            hard_state: state(3, 20),
+            restart: Some(Box::new(Marker {
+                index: 20,
+                term: 3,
+                restart: true,
+                ..Marker::default()
+            })),
+            ..LogJob::default()
+        };
+        let mut history: Vec<_> = (1..=8)
+            .map(|index| vec![entries(index, index..=index, 1000)])
+            .collect();
+        history.extend([
+            vec![
+                of_term(1, 8, entries(9, 9..=11, 700)),
+                of_term(2, 9, entries(10, 10..=11, 700)),
+                of_term(3, 11, entries(11, 11..=11, 700)),
+            ],
+            vec![checkpoint(8)],
+            vec![restart],
+            vec![of_term(3, 22, entries(13, 21..=22, 1000))],
+        ]);
+        history
+    }
+
+    #[test]
+    fn a_disk_without_room_for_any_operation_only_delays_the_jobs() {
+        for only_syncs in [false, true] {
+            for after in 0.. {
+                let disk = MemDisk::new();
+                let mut log = log(&disk);
+                let full = NoRoom {
+                    after,
+                    only_syncs,
+                    error: std::io::ErrorKind::StorageFull,
+                };
+                disk.faults(|faults| faults.no_room = Some(full));
+                for jobs in history() {
+                    log.run(jobs).expect("a full disk is no fault");
+                }
+                let was_held = log.is_held();
+                disk.faults(|faults| faults.no_room = None);
+                let done = log.retry().expect("no fault").expect("room");
+                assert_eq!(done.number, if was_held { 13 } else { 0 }, "{full:?}");
+                disk.crash(&mut |_: usize| 0);
+                assert_eq!(last_index(&disk), 22, "{full:?}");
+                if !was_held {
+                    assert!(after > 40, "{after}");
+                    break;
+                }
+            }
+        }
     }
 
     #[test]

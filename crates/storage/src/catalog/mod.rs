@@ -217,6 +217,8 @@ pub struct Catalog {
     base_end: u64,
     tables: Tables,
     mark: Option<Mark>,
+    /// The file of the previous generation. It stays until the name of this one is durable.
+    replaced: Option<PathBuf>,
     poison: Option<Fault>,
     /// [`GARBAGE_BYTES_MIN`]; tests may lower it.
     pub(crate) garbage_bytes_min: u64,
@@ -267,6 +269,11 @@ impl Catalog {
         // example by restarting the raft log after it), so it must be durable first.
         file.sync()
             .map_err(|error| Fault::sync_failed(path.display(), &error))?;
+        if !generations.strays.is_empty() {
+            // The name of the newest generation may not be durable yet.
+            disk.sync_dir(&dir)
+                .map_err(|error| Fault::sync_failed(dir.display(), &error))?;
+        }
         for name in &generations.strays {
             let stray = dir.join(name);
             disk.remove(&stray)
@@ -291,6 +298,7 @@ impl Catalog {
             base_end,
             tables,
             mark,
+            replaced: None,
             poison: None,
             garbage_bytes_min: GARBAGE_BYTES_MIN,
         };
@@ -322,8 +330,8 @@ impl Catalog {
     /// If garbage outweighs content afterwards, also writes the next generation.
     ///
     /// # Errors
-    /// [`FaultKind::NoSpace`] if the disk is full: nothing has changed, and the same commit may be
-    /// tried again. Any other [`Fault`] is final: every later commit returns it again.
+    /// [`FaultKind::NoSpace`] if the disk is full: the same commit may be tried again. A crash
+    /// meanwhile leaves this commit or the one before. Any other [`Fault`] is final: every later commit returns it again.
     ///
     /// # Panics
     /// If the applied index is lower than in the last commit.
@@ -337,12 +345,14 @@ impl Catalog {
             "applied index goes back from {before} to {}",
             commit.applied.0
         );
-        let result = self.write_commit(commit);
+        let result = self
+            .remove_replaced()
+            .and_then(|()| self.write_commit(commit));
         self.keep_poison(result)?;
         if self.end - self.base_end > self.garbage_bytes_min + self.tables.bytes {
             let result = self.next_generation();
             match self.keep_poison(result) {
-                // The commit itself is durable. The next commit tries again to write a generation.
+                // The commit itself is durable. The next commit goes on with the generation.
                 Err(fault) if fault.kind() == FaultKind::NoSpace => {}
                 result => result?,
             }
@@ -374,6 +384,8 @@ impl Catalog {
 
     fn create(disk: Arc<dyn Disk>, dir: PathBuf) -> Result<Catalog, Fault> {
         let made = write_generation(&*disk, &dir, 1, &Tables::default(), None)?;
+        disk.sync_dir(&dir)
+            .map_err(|error| Fault::sync_failed(dir.display(), &error))?;
         let Made { file, writer, end } = made;
         Ok(Catalog {
             disk,
@@ -385,6 +397,7 @@ impl Catalog {
             base_end: end,
             tables: Tables::default(),
             mark: None,
+            replaced: None,
             poison: None,
             garbage_bytes_min: GARBAGE_BYTES_MIN,
         })
@@ -432,9 +445,24 @@ impl Catalog {
             end: self.end,
         } = made;
         self.base_end = self.end;
+        self.replaced = Some(old);
+        self.remove_replaced()
+    }
+
+    /// Makes the name of this generation durable, and removes the one before. No commit may come
+    /// earlier: a crash could bring back the old generation, which lacks it.
+    fn remove_replaced(&mut self) -> Result<(), Fault> {
+        let Some(old) = &self.replaced else {
+            return Ok(());
+        };
         self.disk
-            .remove(&old)
-            .map_err(|error| Fault::write_failed(old.display(), &error))
+            .sync_dir(&self.dir)
+            .map_err(|error| Fault::sync_failed(self.dir.display(), &error))?;
+        self.disk
+            .remove(old)
+            .map_err(|error| Fault::write_failed(old.display(), &error))?;
+        self.replaced = None;
+        Ok(())
     }
 
     fn keep_poison(&mut self, result: Result<(), Fault>) -> Result<(), Fault> {
@@ -463,7 +491,7 @@ fn new_path(dir: &Path, generation: u64) -> PathBuf {
     dir.join(format!("catalog-{generation:016x}.new"))
 }
 
-/// A new generation, complete and durable under its final name.
+/// A new generation, complete and synced. Its final name is not durable yet.
 struct Made {
     file: Arc<dyn File>,
     writer: FrameWriter,
@@ -480,19 +508,18 @@ fn write_generation(
     mark: Option<&Mark>,
 ) -> Result<Made, Fault> {
     let (new, log) = (new_path(dir, generation), log_path(dir, generation));
-    let result = fill_generation(disk, &new, generation, tables, mark);
+    let result = fill_generation(disk, &new, generation, tables, mark).and_then(|made| {
+        disk.rename(&new, &log)
+            .map_err(|error| Fault::write_failed(log.display(), &error))?;
+        Ok(made)
+    });
     if let Err(fault) = &result
         && fault.kind() == FaultKind::NoSpace
     {
         // Best effort. If the removal fails, the next open removes the file.
         let _ = disk.remove(&new);
     }
-    let made = result?;
-    disk.rename(&new, &log)
-        .map_err(|error| Fault::write_failed(log.display(), &error))?;
-    disk.sync_dir(dir)
-        .map_err(|error| Fault::sync_failed(dir.display(), &error))?;
-    Ok(made)
+    result
 }
 
 fn fill_generation(

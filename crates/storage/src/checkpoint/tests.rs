@@ -24,7 +24,9 @@ use prost::Message;
 use super::*;
 use crate::catalog::{Recovered, Table};
 use crate::disk::enumerate::{Limits, crash_states};
+use crate::disk::memory::NoRoom;
 use crate::disk::{Disk, File, Lock, MemDisk, Open};
+use crate::fault::FaultKind;
 use crate::segments::{Revision, Segments, SegmentsOptions};
 
 const DIR: &str = "member/store";
@@ -151,7 +153,10 @@ impl Store {
     }
 
     /// Applies a batch, compacts, rewrites segments if worthwhile, and makes a checkpoint.
-    fn round(&mut self, run: Run) -> Result<(), Fault> {
+    fn round(
+        &mut self,
+        run: impl FnOnce(&mut CheckpointJob, &mut Catalog) -> Result<CheckpointDone, Fault>,
+    ) -> Result<(), Fault> {
         for n in self.applied + 1..=self.applied + BATCH {
             self.segments.append(rev(n), deletes(n), kv(n));
         }
@@ -164,8 +169,12 @@ impl Store {
         }
         self.segments.check();
         if let Some(job) = self.segments.rewrite(0.8) {
-            let rewritten = job.run()?;
-            self.segments.rewritten(rewritten);
+            match job.run() {
+                Err(fault) if fault.kind() == FaultKind::NoSpace => {
+                    self.segments.rewrite_abandoned();
+                }
+                rewritten => self.segments.rewritten(rewritten?),
+            }
         }
         let ops = vec![(
             Table::Meta,
@@ -192,15 +201,29 @@ fn crash_everywhere(wrap: Wrap, run: Run, rounds: u64) -> (u64, Vec<String>, u64
         store.round(run).unwrap();
         acknowledged.push((disk.recorded(), store.applied));
     }
+    let (states, bad) = crash_recorded(&disk, &acknowledged, 256, wrap, run);
+    (states, bad, store.catalog.generation())
+}
+
+/// Opens the states that a crash may leave after each recorded operation. `acknowledged` has the
+/// number of operations and the applied index of each checkpoint.
+fn crash_recorded(
+    disk: &MemDisk,
+    acknowledged: &[(usize, u64)],
+    states_max: u64,
+    wrap: Wrap,
+    run: Run,
+) -> (u64, Vec<String>) {
     let (mut states, mut bad) = (0, Vec::new());
     for (at, (op, after)) in disk.recording().into_iter().enumerate() {
+        after.faults(|faults| faults.no_room = None);
         let least = acknowledged
             .iter()
             .rfind(|(recorded, _)| *recorded <= at + 1)
             .unwrap()
             .1;
         let limits = Limits {
-            states_max: 256,
+            states_max,
             seed: at as u64,
         };
         crash_states(&after, &limits, |crashed| {
@@ -211,7 +234,7 @@ fn crash_everywhere(wrap: Wrap, run: Run, rounds: u64) -> (u64, Vec<String>, u64
             }
         });
     }
-    (states, bad, store.catalog.generation())
+    (states, bad)
 }
 
 /// Opens a crashed disk. With `again`, also continues from there and crashes that everywhere.
@@ -279,6 +302,40 @@ fn no_crash_loses_a_checkpoint_or_damages_what_it_names() {
         bad.len(),
         bad[0]
     );
+}
+
+/// Each round runs out of room after the same number of operations, for every such number.
+#[test]
+fn no_crash_loses_a_checkpoint_while_overwrites_syncs_and_renames_lack_room() {
+    for (after, only_syncs) in (0..26).flat_map(|after| [(after, false), (after, true)]) {
+        let disk = MemDisk::new();
+        let mut store = Store::open(honest(disk.clone())).unwrap();
+        disk.record();
+        let mut acknowledged = vec![(0, 0)];
+        let full = NoRoom {
+            after,
+            only_syncs,
+            error: std::io::ErrorKind::QuotaExceeded,
+        };
+        for _ in 0..4 {
+            disk.faults(|faults| faults.no_room = Some(full));
+            let patiently = |job: &mut CheckpointJob, catalog: &mut Catalog| {
+                for _ in 0..2 {
+                    match job.run(catalog) {
+                        Err(fault) if fault.kind() == FaultKind::NoSpace => {}
+                        done => return done,
+                    }
+                }
+                disk.faults(|faults| faults.no_room = None);
+                job.run(catalog)
+            };
+            store.round(patiently).unwrap();
+            acknowledged.push((disk.recorded(), store.applied));
+        }
+        assert!(store.catalog.generation() > 1, "{full:?}");
+        let (_, bad) = crash_recorded(&disk, &acknowledged, 2, honest, CheckpointJob::run);
+        assert!(bad.is_empty(), "{full:?}: {}", bad[0]);
+    }
 }
 
 #[test]

@@ -26,7 +26,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use super::{Disk, File, Lock, Open};
+use super::{Disk, File, Lock, Open, SECTOR_BYTES};
 use tree::Tree;
 
 /// Decides what a crash leaves on the disk.
@@ -53,6 +53,8 @@ pub struct Faults {
     /// Capacity of the disk, counted as the sum of its files' lengths. A write beyond it fails with
     /// `StorageFull` after writing the part that fits.
     pub capacity_bytes: Option<u64>,
+    /// A full file system that copies on write, where allocated files reserve nothing.
+    pub no_room: Option<NoRoom>,
     /// If true, every change fails with `ReadOnlyFilesystem`.
     pub read_only: bool,
     /// Reads, writes and syncs of a file opened by one of these names fail with an I/O error.
@@ -60,6 +62,17 @@ pub struct Faults {
     /// After this many further changing operations every operation fails, as if the device had been
     /// removed.
     pub operations_left: Option<u64>,
+}
+
+/// Lack of room that also stops overwrites, syncs, renames and removals, as on ZFS or btrfs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NoRoom {
+    /// Changing operations and syncs that still succeed.
+    pub after: u64,
+    /// Whether only syncs fail, as on NFS. Either way, a failed sync of a file loses its data.
+    pub only_syncs: bool,
+    /// `StorageFull` or `QuotaExceeded`.
+    pub error: io::ErrorKind,
 }
 
 /// One changing operation, as recorded by [`MemDisk::record`].
@@ -232,6 +245,22 @@ impl MemDisk {
 impl Shared {
     /// Fails if the active faults forbid a change.
     fn admit(&mut self) -> io::Result<()> {
+        self.need_device()?;
+        self.need_room(false)
+    }
+
+    /// Fails if [`Faults::no_room`] stops this change or sync.
+    fn need_room(&mut self, is_sync: bool) -> io::Result<()> {
+        match &mut self.faults.no_room {
+            Some(full) if full.after > 0 => full.after -= 1,
+            Some(full) if is_sync || !full.only_syncs => return Err(full.error.into()),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Fails if the device takes no changes.
+    fn need_device(&mut self) -> io::Result<()> {
         if self.faults.read_only {
             return Err(io::ErrorKind::ReadOnlyFilesystem.into());
         }
@@ -345,7 +374,8 @@ impl Disk for MemDisk {
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let mut shared = self.lock_shared();
-        shared.admit()?;
+        shared.need_device()?;
+        shared.need_room(true)?;
         if shared.faults.failing_syncs > 0 {
             shared.faults.failing_syncs -= 1;
             return Err(io::Error::other("input/output error"));
@@ -419,7 +449,7 @@ impl MemFile {
                 "file was opened for reading",
             ));
         }
-        shared.admit()?;
+        shared.need_device()?;
         Ok(shared)
     }
 }
@@ -439,6 +469,11 @@ impl File for MemFile {
             .min(len.saturating_add(shared.room(len, end)))
             .saturating_sub(offset);
         let fits = usize::try_from(fits).map_or(bytes.len(), |fits| fits.min(bytes.len()));
+        let room = shared.need_room(false);
+        // Without room, the sectors before the middle are written.
+        let middle = offset + bytes.len() as u64 / 2;
+        let half = (middle - middle % SECTOR_BYTES as u64).saturating_sub(offset) as usize;
+        let fits = if room.is_ok() { fits } else { fits.min(half) };
         let written = bytes.get(..fits).unwrap_or(bytes);
         shared.tree.file_mut(self.ino)?.write(offset, written);
         shared.note(|| Op::Write {
@@ -446,6 +481,7 @@ impl File for MemFile {
             offset,
             len: written.len(),
         });
+        room?;
         if written.len() < bytes.len() {
             Err(io::ErrorKind::StorageFull.into())
         } else {
@@ -459,6 +495,7 @@ impl File for MemFile {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         let mut shared = self.shared_for_change()?;
+        shared.need_room(false)?;
         let old = shared.tree.file_mut(self.ino)?.len();
         if len > old && shared.room(old, len) < len - old {
             return Err(io::ErrorKind::StorageFull.into());
@@ -478,6 +515,10 @@ impl File for MemFile {
             shared.faults.failing_syncs -= 1;
             shared.tree.file_mut(self.ino)?.lose();
             return Err(io::Error::other("input/output error"));
+        }
+        if let Err(error) = shared.need_room(true) {
+            shared.tree.file_mut(self.ino)?.lose();
+            return Err(error);
         }
         if shared.faults.operations_left == Some(0) {
             return Err(io::Error::other("device gone"));

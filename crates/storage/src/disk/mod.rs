@@ -11,7 +11,10 @@
 //! - A file's new length is durable after the same sync.
 //! - A created, renamed or removed name is durable after [`Disk::sync_dir`] of its directory, and
 //!   not before. Syncing the file does not make its name durable.
-//! - A failed sync has lost its data. A later successful sync does not bring them back.
+//! - A failed sync has lost its data. A later successful sync does not bring them back, unless they
+//!   were written again.
+//! - Every change and every sync may fail for lack of room, an overwrite and a removal too. A sync of
+//!   a directory that failed for this reason may be repeated.
 //!
 //! This module never interprets what is written. Start with [`Disk`].
 
@@ -106,8 +109,8 @@ pub trait File: Send + Sync {
     fn set_len(&self, len: u64) -> io::Result<()>;
 
     /// Makes everything written to this file durable, with its length. After an error, everything
-    /// written since the last good sync may be lost, and the caller must stop (see
-    /// [`crate::fault::FaultKind::SyncFailed`]).
+    /// written since the last good sync may be lost. The caller must stop (see
+    /// [`crate::fault::FaultKind::SyncFailed`]), or on a full disk write all of it again.
     fn sync(&self) -> io::Result<()>;
 }
 

@@ -34,7 +34,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 
 use crate::disk::Disk;
-use crate::fault::Fault;
+use crate::fault::{Fault, FaultKind};
 use block::{BlockBuilder, Segment};
 use cache::Cache;
 use format::{HEADER_BYTES, RECORD_HEADER_BYTES, SegmentId};
@@ -456,7 +456,11 @@ impl Segments {
     /// A [`Fault`] if an existing file cannot be removed.
     pub fn discard(self) -> Result<(), Fault> {
         for segment in self.frozen.iter() {
-            flush::remove_if_there(&*self.disk, &segment.path)?;
+            match flush::remove_if_there(&*self.disk, &segment.path) {
+                // The first checkpoint after a restart or a snapshot removes the file.
+                Err(fault) if fault.kind() == FaultKind::NoSpace => {}
+                removed => removed?,
+            }
         }
         Ok(())
     }

@@ -175,9 +175,9 @@ pub(super) struct Start<'a> {
     pub(super) marker: Option<&'a Marker>,
 }
 
-/// Turns `spare` into the segment that `start` describes, and makes it durable: writes and syncs
-/// the opening, then renames the file and syncs the directory. Records may follow only after that.
-/// Returns the end of the opening and the chain after it.
+/// Turns `spare` into the segment that `start` describes: writes and syncs the opening, then renames
+/// the file. Records may follow only after [`sync_new_name`]. Returns the end of the opening and the
+/// chain after it.
 ///
 /// If the result is `NoSpace`, the log has not changed.
 pub(super) fn open_segment(
@@ -185,11 +185,10 @@ pub(super) fn open_segment(
     dir: &Path,
     spare: &Spare,
     start: &Start,
-    buffer: &mut Vec<u8>,
 ) -> Result<(u64, Chain), Fault> {
     let opening = &start.opening;
     let name = segment_name(opening.sequence, opening.first_index);
-    buffer.clear();
+    let buffer = &mut Vec::new();
     let chain = Chain {
         tag: opening.tag(),
         previous: opening.previous_checksum,
@@ -219,10 +218,19 @@ pub(super) fn open_segment(
         .map_err(|error| Fault::sync_failed(display(&name), &error))?;
     disk.rename(&dir.join(&spare.name), &dir.join(&name))
         .map_err(write_failed)?;
-    planted!(NoDirSync => return Ok((buffer.len() as u64, chain)));
-    disk.sync_dir(dir)
-        .map_err(|error| Fault::sync_failed(dir.display(), &error))?;
     Ok((buffer.len() as u64, chain))
+}
+
+/// Makes the name of a new segment durable.
+pub(super) fn sync_new_name(disk: &dyn Disk, dir: &Path) -> Result<(), Fault> {
+    planted!(NoDirSync => return Ok(()));
+    sync_names(disk, dir)
+}
+
+/// Makes the names in the log's directory durable.
+pub(super) fn sync_names(disk: &dyn Disk, dir: &Path) -> Result<(), Fault> {
+    disk.sync_dir(dir)
+        .map_err(|error| Fault::sync_failed(dir.display(), &error))
 }
 
 #[cfg(test)]

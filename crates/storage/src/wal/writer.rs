@@ -38,8 +38,12 @@ pub struct Wal {
     /// The last snapshot marker.
     marker: Option<Marker>,
     last_index: u64,
-    /// Encoding buffer, reused for every batch.
-    buffer: Vec<u8>,
+    /// The records from `synced_end` to `end` of the active segment.
+    unsynced: Vec<u8>,
+    /// A write or sync of `unsynced` met a full disk, so the file may lack any part of it.
+    is_tail_unwritten: bool,
+    /// A sync of the directory met a full disk.
+    are_names_unsynced: bool,
     poisoned: Option<Fault>,
 }
 
@@ -133,13 +137,13 @@ impl Wal {
             previous_checksum: 0,
             zeroed: true,
         };
-        let mut buffer = Vec::new();
         let start = Start {
             opening,
             hard_state: None,
             marker: None,
         };
-        let (end, chain) = segment::open_segment(&*disk, dir, &spare, &start, &mut buffer)?;
+        let (end, chain) = segment::open_segment(&*disk, dir, &spare, &start)?;
+        segment::sync_new_name(&*disk, dir)?;
         Ok(Wal {
             disk,
             dir: dir.into(),
@@ -153,7 +157,9 @@ impl Wal {
             hard_state: None,
             marker: None,
             last_index: 0,
-            buffer,
+            unsynced: Vec::new(),
+            is_tail_unwritten: false,
+            are_names_unsynced: false,
             poisoned: None,
         })
     }
@@ -193,8 +199,7 @@ impl Wal {
         write_again(&*file, unsure_from, last.end)
             .map_err(|error| Fault::write_failed(&name, &error))?;
         sync_tail(&*file).map_err(|error| Fault::sync_failed(&name, &error))?;
-        disk.sync_dir(dir)
-            .map_err(|error| Fault::sync_failed(dir.display(), &error))?;
+        segment::sync_names(&*disk, dir)?;
 
         let mut wal = Wal {
             active: Active {
@@ -216,7 +221,9 @@ impl Wal {
                 .then_some(recovered.hard_state),
             marker: recovered.marker.clone(),
             last_index: recovered.last_index,
-            buffer: Vec::new(),
+            unsynced: Vec::new(),
+            is_tail_unwritten: false,
+            are_names_unsynced: false,
             poisoned: None,
             identity: recovered.identity,
             disk,
@@ -280,17 +287,18 @@ impl Wal {
     ///
     /// Two kinds of failure:
     ///
-    /// - [`FaultKind::NoSpace`] while [`Wal::poisoned`] is `None`: the segment is full and the disk
-    ///   has no room for the next. Nothing of the batch was written, and everything before it is
-    ///   safe. The caller may repeat the call after space was freed, for example by
-    ///   [`Wal::release`]. Meanwhile the member is *unavailable* for writes, not broken.
+    /// - [`FaultKind::NoSpace`] while [`Wal::poisoned`] is `None`: the disk is full, and everything
+    ///   promised before is safe. The member is *unavailable* for writes, not broken. A batch without
+    ///   `sync` was not taken, and may be repeated after space was freed. A batch with `sync` may
+    ///   have been taken: a caller that waits for room appends without `sync`, and then repeats only
+    ///   the sync.
     /// - Anything else: the content of the disk is unknown. The log is poisoned: every later call
     ///   returns the same fault, and the member stops.
     ///
     /// Panics if the batch contradicts the log (a gap, a term that falls, an overwritten snapshot):
     /// that is a bug in the caller.
     pub fn append(&mut self, batch: &Batch) -> Result<(), Fault> {
-        self.check_poisoned()?;
+        self.catch_up()?;
         self.check_batch(batch);
         let early = self.early_state(batch);
         let bytes = batch_bytes(batch, early.as_ref());
@@ -304,17 +312,58 @@ impl Wal {
 
     /// Makes everything appended so far durable.
     pub fn sync(&mut self) -> Result<(), Fault> {
+        self.catch_up()?;
+        self.sync_active()
+    }
+
+    /// Repeats what a full disk has interrupted. The log takes nothing new until this succeeds.
+    ///
+    /// After a failed sync the system may show bytes that it will never write. So the records come
+    /// from our own memory. They are the same bytes at the same place, so a crash meanwhile leaves a
+    /// usual torn tail.
+    fn catch_up(&mut self) -> Result<(), Fault> {
         self.check_poisoned()?;
-        if self.active.synced_end == self.active.end {
-            return Ok(());
+        if self.are_names_unsynced {
+            let synced = segment::sync_names(&*self.disk, &self.dir);
+            self.names_synced(synced)?;
         }
-        let synced = self.active.file.sync();
-        planted!(FailedSyncForgotten: synced = Ok(()));
-        if let Err(error) = synced {
-            return Err(self.poison(Fault::sync_failed(display(&self.active.name), &error)));
+        if self.is_tail_unwritten {
+            self.write_unsynced(0)?;
+            self.sync_active()?;
+        }
+        Ok(())
+    }
+
+    fn sync_active(&mut self) -> Result<(), Fault> {
+        if self.active.synced_end < self.active.end {
+            let synced = self.active.file.sync();
+            planted!(FailedSyncForgotten: synced = Ok(()));
+            if let Err(error) = synced {
+                self.is_tail_unwritten = true;
+                let fault = Fault::sync_failed(display(&self.active.name), &error);
+                return Err(self.poison_unless_full(fault));
+            }
         }
         self.active.synced_end = self.active.end;
+        self.unsynced.clear();
+        self.is_tail_unwritten = false;
         Ok(())
+    }
+
+    /// Writes the unsynced records, without their first `skip` bytes.
+    fn write_unsynced(&mut self, skip: usize) -> Result<(), Fault> {
+        let offset = self.active.synced_end + skip as u64;
+        let written = self.active.file.write_at(offset, &self.unsynced[skip..]);
+        written.map_err(|error| {
+            self.is_tail_unwritten = true;
+            self.poison_unless_full(Fault::write_failed(display(&self.active.name), &error))
+        })
+    }
+
+    /// Notes the result of a sync of the directory.
+    fn names_synced(&mut self, synced: Result<(), Fault>) -> Result<(), Fault> {
+        self.are_names_unsynced = synced.is_err();
+        synced.map_err(|fault| self.poison_unless_full(fault))
     }
 
     /// Releases the segments that hold only entries up to `index`, which must not be beyond the
@@ -322,7 +371,7 @@ impl Wal {
     /// removed. Returns the number of released segments.
     ///
     /// First makes the marker durable. Each removal is durable before the next one begins, so that
-    /// a crash leaves a log without holes.
+    /// a crash leaves a log without holes. After [`FaultKind::NoSpace`] the call may be repeated.
     pub fn release(&mut self, index: u64) -> Result<usize, Fault> {
         self.check_poisoned()?;
         let covered = self.marker.as_ref().map_or(0, |marker| marker.index);
@@ -338,10 +387,7 @@ impl Wal {
         {
             planted!(ReleaseBeforeSync => self.active.synced_end = self.active.end);
             self.sync()?;
-            let old = self.older.pop_front().expect("just seen");
-            if let Err(fault) = self.retire(old) {
-                return Err(self.poison(fault));
-            }
+            self.retire_oldest()?;
             released += 1;
         }
         Ok(released)
@@ -375,9 +421,9 @@ impl Wal {
                 self.spares.push(spare);
                 Ok(())
             }
-            Ok(spare) => {
-                remove(&*self.disk, &self.dir.join(&spare.name)).map_err(|fault| self.poison(fault))
-            }
+            // A file that a full disk can't remove stays until the next start.
+            Ok(spare) => remove(&*self.disk, &self.dir.join(&spare.name))
+                .map_err(|fault| self.poison_unless_full(fault)),
             Err(fault) if fault.kind() == FaultKind::NoSpace => Err(fault),
             Err(fault) => Err(self.poison(fault)),
         }
@@ -413,9 +459,9 @@ impl Wal {
     fn write(&mut self, batch: &Batch, early: Option<&HardState>, bytes: u64) -> Result<(), Fault> {
         let active = &mut self.active;
         let synced = u32::try_from(active.synced_end).expect("a segment is smaller than 4 GiB");
-        self.buffer.clear();
+        let before = self.unsynced.len();
         let mut encoder = Encoder {
-            buffer: &mut self.buffer,
+            buffer: &mut self.unsynced,
             chain: active.chain,
             synced,
         };
@@ -433,18 +479,18 @@ impl Wal {
         }
         let chain = encoder.chain;
         assert_eq!(
-            self.buffer.len() as u64,
+            (self.unsynced.len() - before) as u64,
             bytes,
             "a batch takes the room that was made for it"
         );
-        if let Err(error) = active.file.write_at(active.end, &self.buffer) {
-            let fault = Fault::write_failed(display(&active.name), &error);
-            return Err(self.poison(fault));
-        }
         active.end += bytes;
         active.chain = chain;
         self.remember(batch);
-        Ok(())
+        match self.write_unsynced(before) {
+            // The batch is taken. The next call writes it again, and reports a disk that stays full.
+            Err(fault) if fault.kind() == FaultKind::NoSpace => Ok(()),
+            written => written,
+        }
     }
 
     /// The hard state to write before marker and entries. Term and vote are the new ones. The
@@ -601,7 +647,7 @@ impl Wal {
             hard_state: self.hard_state.as_ref(),
             marker: self.marker.as_ref(),
         };
-        match segment::open_segment(&*self.disk, &self.dir, &spare, &start, &mut self.buffer) {
+        match segment::open_segment(&*self.disk, &self.dir, &spare, &start) {
             Ok((end, chain)) => {
                 let active = Active::new(spare, &start.opening, end, chain);
                 let old = std::mem::replace(&mut self.active, active);
@@ -611,7 +657,8 @@ impl Wal {
                     file_bytes: old.file_bytes,
                     last_index,
                 });
-                Ok(())
+                let synced = segment::sync_new_name(&*self.disk, &self.dir);
+                self.names_synced(synced)
             }
             Err(fault) => {
                 // If the disk was full, keep the file as a spare for the next attempt. It is no
@@ -637,33 +684,39 @@ impl Wal {
         }
     }
 
-    /// Turns a released segment into a spare or removes it, durably.
-    fn retire(&mut self, old: Older) -> Result<(), Fault> {
+    /// Turns the oldest segment into a spare or removes it, durably.
+    fn retire_oldest(&mut self) -> Result<(), Fault> {
+        let old = self.older.pop_front().expect("a segment to release");
         let path = self.dir.join(&old.name);
         let keep = self.spares.len() < self.options.spares_max
             && old.file_bytes == self.options.segment_bytes;
-        if keep {
-            let name = segment::spare_name(self.next_spare_number());
-            let to = self.dir.join(&name);
-            self.disk
-                .rename(&path, &to)
-                .map_err(|e| Fault::write_failed(display(&old.name), &e))?;
-            let file = self
-                .disk
-                .open(&to, Open::Write)
-                .map_err(|e| Fault::write_failed(to.display(), &e))?;
-            self.spares.push(Spare {
-                file,
-                name,
-                bytes: old.file_bytes,
-                zeroed: false,
-            });
+        let retired = if keep {
+            self.recycle(&path)
         } else {
-            remove(&*self.disk, &path)?;
+            remove(&*self.disk, &path)
+        };
+        if let Err(fault) = retired {
+            self.older.push_front(old);
+            return Err(self.poison_unless_full(fault));
         }
-        self.disk
-            .sync_dir(&self.dir)
-            .map_err(|error| Fault::sync_failed(self.dir.display(), &error))
+        let synced = segment::sync_names(&*self.disk, &self.dir);
+        self.names_synced(synced)
+    }
+
+    /// Makes a spare of a released segment. After an error the segment still has its name.
+    fn recycle(&mut self, path: &Path) -> Result<(), Fault> {
+        let failed = |error| Fault::write_failed(path.display(), &error);
+        let name = segment::spare_name(self.next_spare_number());
+        let file = self.disk.open(path, Open::Write).map_err(failed)?;
+        let renamed = self.disk.rename(path, &self.dir.join(&name));
+        renamed.map_err(failed)?;
+        self.spares.push(Spare {
+            file,
+            name,
+            bytes: self.options.segment_bytes,
+            zeroed: false,
+        });
+        Ok(())
     }
 
     /// Takes over the spares left by the previous process. Removes unfinished ones, and those of

@@ -6,6 +6,7 @@
 
 use super::*;
 use crate::disk::enumerate::{Limits, Rng, crash_states};
+use crate::disk::memory::NoRoom;
 use crate::planted::{Defect, choose};
 
 /// Expected content of a log.
@@ -226,19 +227,22 @@ impl History {
         self.before.push(before);
         self.begun.push((disk.recorded(), before + states.len()));
         self.states.extend(states);
-        wal.append(&step.batch()).unwrap();
+        let batch = |sync, batch| Batch { sync, ..batch };
+        patiently(disk, || wal.append(&batch(false, step.batch())));
         if step.sync {
+            patiently(disk, || wal.append(&batch(true, Batch::default())));
             self.promised.push((disk.recorded(), self.states.len() - 1));
         }
         if let Some(index) = step.release
-            && wal.release(index).unwrap() > 0
+            && patiently(disk, || wal.release(index)) > 0
         {
             self.promised.push((disk.recorded(), self.states.len() - 1));
         }
-        if step.spare
-            && let Some(job) = wal.spare_job()
-        {
-            wal.install_spare(job.run()).unwrap();
+        if step.spare {
+            patiently(disk, || match wal.spare_job() {
+                Some(job) => wal.install_spare(job.run()),
+                None => Ok(()),
+            });
         }
     }
 
@@ -260,6 +264,22 @@ impl History {
             .unwrap_or(0);
         least..=most.max(least)
     }
+}
+
+/// Repeats a call that meets a full disk. There is room for the third attempt, and for a few
+/// operations after it.
+fn patiently<T>(disk: &MemDisk, mut call: impl FnMut() -> Result<T, Fault>) -> T {
+    for attempt in 1..100 {
+        match call() {
+            Ok(done) => return done,
+            Err(fault) => assert_eq!(fault.kind(), FaultKind::NoSpace, "{fault}"),
+        }
+        if attempt > 1 {
+            let after = attempt + disk.operations() % 7;
+            disk.faults(|faults| faults.no_room.as_mut().unwrap().after = after);
+        }
+    }
+    panic!("the call gets nowhere");
 }
 
 #[derive(Default)]
@@ -332,9 +352,22 @@ fn recover(
 /// Runs a script and tries every crash after every operation. From every `again`-th crashed disk,
 /// continues with one more step and tries the crashes of that too, including those during recovery.
 fn enumerate(seed: u64, steps: usize, options: &Options, states_max: u64, again: u64) -> Outcome {
+    enumerate_on(None, seed, steps, options, states_max, again)
+}
+
+/// The same on a disk that runs out of room again and again.
+fn enumerate_on(
+    no_room: Option<NoRoom>,
+    seed: u64,
+    steps: usize,
+    options: &Options,
+    states_max: u64,
+    again: u64,
+) -> Outcome {
     let script = script(seed, steps);
     let disk = MemDisk::new();
     let mut wal = Wal::create(Arc::new(disk.clone()), dir(), options.clone(), ID).unwrap();
+    disk.faults(|faults| faults.no_room = no_room);
     disk.record();
     let mut history = History::new(Model::default());
     for step in &script {
@@ -343,6 +376,7 @@ fn enumerate(seed: u64, steps: usize, options: &Options, states_max: u64, again:
     let mut outcome = Outcome::default();
     let mut turn = 0;
     for (at, (_, after)) in disk.recording().into_iter().enumerate() {
+        after.faults(|faults| faults.no_room = None);
         crash_states(
             &after,
             &Limits {
@@ -440,6 +474,24 @@ fn no_crash_loses_a_promise_or_invents_an_entry() {
     }
     println!("{states} crash states");
     assert!(states > 20_000, "{states}");
+}
+
+#[test]
+fn no_crash_loses_a_promise_while_overwrites_syncs_and_renames_lack_room() {
+    use std::io::ErrorKind::{QuotaExceeded, StorageFull};
+    for seed in 300..312 {
+        let no_room = NoRoom {
+            after: seed % 5,
+            only_syncs: seed % 2 == 0,
+            error: [StorageFull, QuotaExceeded][seed as usize / 2 % 2],
+        };
+        let outcome = enumerate_on(Some(no_room), seed, 40, &tiny(), 1 << 4, 32);
+        assert!(
+            outcome.violations.is_empty(),
+            "seed {seed}: {:#?}",
+            outcome.violations
+        );
+    }
 }
 
 /// The same over a short history, with every subset of unsynced writes where there are at most
