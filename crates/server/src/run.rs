@@ -17,6 +17,7 @@ use std::time::Duration;
 use replica::boot::{self, Booted};
 use storage::datadir::Layout;
 use storage::disk::{Disk, OsDisk, OsDiskUnsynced};
+use storage::fault::FaultKind;
 use tokio::sync::oneshot;
 
 use crate::calls::watching::{self, Hubs, Streams};
@@ -37,7 +38,7 @@ use crate::peer::{self, Peers};
 use crate::service::Service;
 use crate::signals::{self, NotStarted, Signals};
 use crate::threads::metered::MeteredDisk;
-use crate::threads::{Inboxes, ThreadContext, Threads, Workers};
+use crate::threads::{Inboxes, NO_SPACE_RETRY, ThreadContext, Threads, Workers};
 use leadership::{elect_early, hand_over, until_published};
 use lines::{greeting, log_identity, log_ready, log_start};
 use listeners::{Listening, accept_all, bind_all};
@@ -306,8 +307,8 @@ impl Running {
             runtime.block_on(signals.or_stop(begin))?
         };
         let memory = Arc::new(Memory::new(config.memory_limit));
-        let booted = boot::start(disk.clone(), boot_params(config, &beginning, &memory))
-            .map_err(|fault| fault.to_string())?;
+        let params = || boot_params(config, &beginning, &memory);
+        let booted = boot_when_there_is_room(&disk, params, signals)?;
         signals.check()?;
         if booted.is_blank && !booted.is_new {
             let cluster = bootstrap::cluster_to_join(config, &asker);
@@ -457,6 +458,29 @@ impl Running {
         member.close_records();
         log("closed etcd server");
         ended
+    }
+}
+
+/// Opens the member's data. A start writes the ends of its files again, and a file system that copies
+/// on write needs room for that.
+fn boot_when_there_is_room(
+    disk: &Arc<dyn Disk>,
+    params: impl Fn() -> boot::Params,
+    signals: &mut Signals,
+) -> Result<Booted, NotStarted> {
+    let has_data = disk.exists(&params().layout.member_dir()).unwrap_or(false);
+    let mut is_reported = false;
+    loop {
+        match boot::start(disk.clone(), params()) {
+            Err(fault) if has_data && fault.kind() == FaultKind::NoSpace => {
+                if !std::mem::replace(&mut is_reported, true) {
+                    tracing::error!(error = %fault, "the disk is full: the start waits until there is room");
+                }
+                std::thread::sleep(NO_SPACE_RETRY);
+                signals.check()?;
+            }
+            booted => return Ok(booted.map_err(|fault| fault.to_string())?),
+        }
     }
 }
 

@@ -74,7 +74,7 @@ const HUB_DOZE: Duration = Duration::from_millis(5);
 /// Most inputs taken at once. Bounds the wait of the first one for the end of the step.
 const DRAIN_MAX: usize = 4_096;
 /// Pause before a retry after the disk was full.
-const NO_SPACE_RETRY: Duration = Duration::from_millis(500);
+pub const NO_SPACE_RETRY: Duration = Duration::from_millis(500);
 
 /// Give up the last checkpoint if the disk finishes no write or sync for this long.
 const DISK_PATIENCE: Duration = Duration::from_millis(1_400);
