@@ -3,6 +3,8 @@
 //! Each seed draws its own set of faults ("swarm testing"), because a fault that is always on hides
 //! bugs that appear only without it.
 
+use storage::disk::memory::NoRoom;
+
 use crate::dice::Dice;
 
 /// Options set by the caller. The seed draws the rest.
@@ -190,6 +192,22 @@ impl Plan {
         let live_bytes = self.keys * (self.value_bytes + 300);
         let has_quota = self.seed % 4 == 1 && self.compactions > 0 && !self.leader_stays_full;
         has_quota.then(|| 2 * live_bytes + 4 * self.segment_bytes)
+    }
+
+    /// In an eighth of the worlds, a full disk has no room for overwrites either. In half of those,
+    /// only a sync shows it. `operations` still succeed.
+    #[must_use]
+    pub fn no_room(&self, operations: u64) -> Option<NoRoom> {
+        let only_syncs = match self.seed % 16 {
+            0 => false,
+            5 => true,
+            _ => return None,
+        };
+        Some(NoRoom {
+            after: operations,
+            only_syncs,
+            error: std::io::ErrorKind::StorageFull,
+        })
     }
 
     /// Draws the plan of a seed.

@@ -373,9 +373,10 @@ impl World {
             .disk
             .faults(|faults| faults.capacity_bytes = Some(BOUNDLESS));
         let used = BOUNDLESS - machine.disk.free_space("/".as_ref()).unwrap_or(BOUNDLESS);
-        machine
-            .disk
-            .faults(|faults| faults.capacity_bytes = Some(used + room));
+        machine.disk.faults(|faults| {
+            faults.capacity_bytes = Some(used + room);
+            faults.no_room = self.plan.no_room(room % 16);
+        });
     }
 
     /// Blocks links: those of one member, those between two groups, or one direction only.
@@ -437,7 +438,7 @@ impl World {
         self.machines[member].is_full = false;
         self.machines[member]
             .disk
-            .faults(|faults| faults.capacity_bytes = None);
+            .faults(|faults| (faults.capacity_bytes, faults.no_room) = (None, None));
     }
 
     /// Starts a member. Sometimes the power fails again during its recovery, or soon after.

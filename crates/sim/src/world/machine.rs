@@ -544,7 +544,7 @@ impl World {
             return;
         }
         let machine = &self.machines[member];
-        if !machine.expects_end {
+        if !machine.expects_end || fault.kind() == FaultKind::NoSpace {
             let id = machine.id;
             self.fail(format!("member {id} stops without a cause: {fault}"));
             return;
