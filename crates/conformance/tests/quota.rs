@@ -1,5 +1,5 @@
 //! A member without room in a mixed cluster: all members reject new data, and only that. The alarm
-//! ends by itself when the member has room again, also for the members of etcd.
+//! ends by itself when the member has room again, also for the members of etcd, and not before.
 
 mod several;
 
@@ -7,8 +7,10 @@ use conformance::cluster::admin;
 use conformance::grpc::{self, Failure};
 use conformance::need;
 use conformance::programs;
+use conformance::server::{Launch, http_get};
 use prost::Message;
 use proto::etcdserverpb as pb;
+use rustix::process::Signal;
 use several::{PATIENCE, Several};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -70,24 +72,8 @@ fn without_room_only_new_data_is_rejected_until_there_is_room_again() {
 
     let revoke = pb::LeaseRevokeRequest { id: 7 };
     must::<_, pb::LeaseRevokeResponse>(ours, grpc::LEASE_REVOKE, &revoke);
-    let everything = pb::DeleteRangeRequest {
-        key: "k".into(),
-        range_end: "l".into(),
-        ..Default::default()
-    };
-    let deleted: pb::DeleteRangeResponse = must(ours, grpc::DELETE_RANGE, &everything);
-    assert!(deleted.deleted > 50, "{deleted:?}");
-    let compaction = pb::CompactionRequest {
-        revision: admin::revision(ours).expect("a revision"),
-        physical: false,
-    };
-    must::<_, pb::CompactionResponse>(ours, grpc::COMPACT, &compaction);
-
-    let until = Instant::now() + PATIENCE;
-    while !alarms(etcd).is_empty() {
-        assert!(Instant::now() < until, "the alarm stays on");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    assert!(delete_and_compact(ours) > 50);
+    wait_until("the alarm ends", || alarms(etcd).is_empty());
     for member in [ours, etcd, other] {
         put(member, "k").expect("there is room again");
     }
@@ -97,4 +83,133 @@ fn without_room_only_new_data_is_rejected_until_there_is_room_again() {
         admin::hash_kv(member, revision).expect("a hash")
     });
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:?}");
+}
+
+/// Writes a value of this size under a key that begins with `k`.
+type Write = fn(SocketAddr, usize, usize) -> Result<(), Failure>;
+
+fn put_of(turn: usize, bytes: usize) -> pb::PutRequest {
+    pb::PutRequest {
+        key: format!("k{turn}").into(),
+        value: vec![b'v'; bytes].into(),
+        ..Default::default()
+    }
+}
+
+fn by_put(member: SocketAddr, turn: usize, bytes: usize) -> Result<(), Failure> {
+    admin::call::<_, pb::PutResponse>(member, grpc::PUT, &put_of(turn, bytes)).map(drop)
+}
+
+fn by_txn(member: SocketAddr, turn: usize, bytes: usize) -> Result<(), Failure> {
+    let puts = (0..4).map(|at| pb::RequestOp {
+        request: Some(pb::request_op::Request::RequestPut(put_of(
+            4 * turn + at,
+            bytes / 4,
+        ))),
+    });
+    let request = pb::TxnRequest {
+        success: puts.collect(),
+        ..Default::default()
+    };
+    admin::call::<_, pb::TxnResponse>(member, grpc::TXN, &request).map(drop)
+}
+
+fn fill(member: SocketAddr, write: Write, bytes: usize) {
+    let refused = (0..100).find_map(|turn| write(member, turn, bytes).err());
+    assert_eq!(refused.expect("the quota is reached").message(), NO_SPACE);
+}
+
+/// Checks that the alarm outlasts the time in which a member would end it: five heartbeats.
+fn assert_alarm_stays(member: SocketAddr, case: &str) {
+    let until = Instant::now() + Duration::from_millis(500);
+    while Instant::now() < until {
+        assert!(!alarms(member).is_empty(), "{case}: the alarm has ended");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    let refused = [by_put(member, 0, 1), grant(member, 8).map(drop)];
+    for refusal in refused {
+        assert_eq!(refusal.expect_err(case).message(), NO_SPACE, "{case}");
+    }
+}
+
+/// Returns the number of deleted keys.
+fn delete_and_compact(member: SocketAddr) -> i64 {
+    let everything = pb::DeleteRangeRequest {
+        key: "k".into(),
+        range_end: "l".into(),
+        ..Default::default()
+    };
+    let deleted: pb::DeleteRangeResponse = must(member, grpc::DELETE_RANGE, &everything);
+    let compaction = pb::CompactionRequest {
+        revision: admin::revision(member).expect("a revision"),
+        physical: false,
+    };
+    must::<_, pb::CompactionResponse>(member, grpc::COMPACT, &compaction);
+    deleted.deleted
+}
+
+fn wait_until(what: &str, is_true: impl Fn() -> bool) {
+    let until = Instant::now() + PATIENCE;
+    while !is_true() {
+        assert!(Instant::now() < until, "never true: {what}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+#[test]
+fn the_alarm_ends_only_after_space_came_back() {
+    let program = &need!(SUITE, programs::quorate());
+    let cases: [(&str, usize, Write, usize, Signal); 4] = [
+        ("a tiny quota", 5_120, by_put, 1_024, Signal::TERM),
+        ("transactions", 8_192, by_txn, 2_048, Signal::KILL),
+        ("large puts", 2_000_000, by_put, 1_200_000, Signal::KILL),
+        ("small puts", 100_000, by_put, 2_000, Signal::TERM),
+    ];
+    let check = |(case, quota, write, bytes, signal)| {
+        let quota = format!("--quota-backend-bytes={quota}");
+        let mut server = Launch::new(program).flags([quota]).start();
+        let member = server.socket();
+        fill(member, write, bytes);
+        assert_alarm_stays(member, case);
+        server.stop(signal).expect("ended");
+        server.start_without_waiting().expect("started");
+        wait_until("it serves", || admin::revision(member).is_ok());
+        assert_alarm_stays(member, case);
+        delete_and_compact(member);
+        wait_until(case, || alarms(member).is_empty());
+        write(member, 0, bytes).expect("there is room again");
+    };
+    std::thread::scope(|scope| {
+        for case in cases {
+            scope.spawn(move || check(case));
+        }
+    });
+}
+
+#[test]
+fn the_alarm_of_a_follower_outlasts_its_leader_and_ends_with_a_larger_quota() {
+    let mut several = Several::new(&need!(SUITE, programs::quorate()), 3);
+    let tiny = ["--quota-backend-bytes=5120"];
+    several.found(&tiny);
+    let members = [0, 1, 2].map(|member| several.members[member].socket());
+    let statuses = members.map(|member| admin::status(member).expect("a status"));
+    let id = |at: usize| statuses[at].header.as_ref().expect("a header").member_id;
+    let leader = (0..3)
+        .find(|at| id(*at) == statuses[0].leader)
+        .expect("a leader");
+    let follower = (leader + 1) % 3;
+    let member = members[follower];
+    // The store is empty, and nothing can be freed.
+    fill(member, by_put, 6_000);
+    assert_alarm_stays(member, "a follower");
+    admin::move_leader(members[leader], id(follower)).expect("moved");
+    assert_alarm_stays(member, "a new leader");
+
+    let checkpoints = "etcd_disk_backend_commit_duration_seconds_count 0";
+    let page = || http_get(member, "/metrics").expect("a page").body;
+    wait_until("a checkpoint", || !page().contains(checkpoints));
+    several.kill(follower);
+    several.start(follower, &["--quota-backend-bytes=100000"]);
+    several.wait_ready(follower);
+    assert_eq!(alarms(member), []);
 }

@@ -270,16 +270,16 @@ impl Scheduler {
         self.is_short_of_room = matches!(done, StoreDone::RewriteAbandoned(_));
         match self.apply.stored(done) {
             Stored::Checkpoint(marker) => {
-                let file_bytes = self.republish(effects);
-                effects.push(Effect::Report(crate::Input::Resized { file_bytes }));
+                let usage = self.republish(effects);
+                effects.push(Effect::Report(crate::Input::Resized(usage)));
                 effects.push(Effect::Report(crate::Input::Checkpointed(marker)));
                 if let Some(number) = self.defragmentation.checkpointed() {
                     effects.push(Effect::Defragmented(number));
                 }
             }
             Stored::Rewrite => {
-                let file_bytes = self.republish(effects);
-                effects.push(Effect::Report(crate::Input::Resized { file_bytes }));
+                let usage = self.republish(effects);
+                effects.push(Effect::Report(crate::Input::Resized(usage)));
             }
             Stored::Replaced(replaced) => self.replaced(*replaced, effects),
         }
@@ -323,16 +323,16 @@ impl Scheduler {
     /// Publishes a view with the same keys after background work. The last one still holds the
     /// memory and the files that the work has freed, and so do the views of the hubs. Returns the
     /// size of the files.
-    fn republish(&mut self, effects: &mut Vec<Effect>) -> u64 {
+    fn republish(&mut self, effects: &mut Vec<Effect>) -> state::quota::Usage {
         let published = self.apply.published();
-        let (view, file_bytes) = (published.view.clone(), published.view.file_bytes());
+        let view = published.view.clone();
         effects.push(Effect::Publish(published));
         // A hub that is behind gets its view with the next step.
         let hubs = self.hubs.iter_mut().enumerate();
         for (number, hub) in hubs.filter(|(_, hub)| !hub.is_behind) {
             effects.push(hub.view(number, &view, Arc::from([])));
         }
-        file_bytes
+        view.usage()
     }
 
     /// Passes new events to the hubs. A hub that has missed events gets only the view.

@@ -13,6 +13,7 @@
 use proto::error::RpcError;
 use proto::raftpb;
 use state::Applied;
+use state::quota::Usage;
 use storage::fault::Fault;
 use storage::wal::Marker;
 
@@ -102,8 +103,8 @@ pub enum Input {
     Persisted { number: u64 },
     /// The apply worker has applied a batch.
     Applied(ApplyDone),
-    /// Background work has changed the size of the history to so many bytes.
-    Resized { file_bytes: u64 },
+    /// Background work has changed the size of the history.
+    Resized(Usage),
     /// Use of the remaining times of leases in the log, from now on.
     LeaseCheckpoints(LeaseCheckpoints),
     /// Whether all members can apply entries of the v2 API, from now on. At first they can.

@@ -282,7 +282,7 @@ impl Replica {
                 }
             }
             Input::Applied(done) => self.batch_applied(now, done, effects),
-            Input::Resized { file_bytes } => self.duties.files_resized(file_bytes),
+            Input::Resized(usage) => self.duties.files_resized(usage),
             Input::LeaseCheckpoints(wanted) => self.duties.set_lease_checkpoints(wanted),
             Input::V2Entries { are_allowed } => self.duties.allow_v2_entries(are_allowed),
             Input::CheckpointWaits => self.checkpoint.waits_for_room = true,

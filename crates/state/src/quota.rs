@@ -4,16 +4,20 @@
 //! its response is "no space", and the member proposes an alarm, which then blocks such writes on
 //! all members. Source of the rules: upstream `server/storage/quota.go`, `apply/quota.go`.
 //!
-//! The alarm ends by itself once the files are smaller than [`healed_bytes`]. Meanwhile the member
+//! The alarm ends by itself once space has come back ([`Usage::is_healed`]). Meanwhile the member
 //! frees all the space that compactions have left.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use proto::error;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
+use storage::catalog::{Table, Tables};
 
-use crate::State;
 use crate::apply::Outputs;
 use crate::outcome::{Fact, ReadError, Response, reject};
+use crate::{ReadView, State};
 
 /// Estimated bytes for a key, besides the key itself and its value.
 const KV_OVERHEAD: u64 = 256;
@@ -42,11 +46,98 @@ fn op_cost(op: &pb::RequestOp) -> u64 {
     }
 }
 
-/// Size of the files in bytes at which the alarm of a member with this quota ends: a tenth below
-/// the quota. So an alarm that has ended does not come back with the next write.
+/// A tenth below this size. An alarm that ends there does not come back with the next write.
 #[must_use]
-pub fn healed_bytes(quota_bytes: u64) -> u64 {
-    quota_bytes - quota_bytes / 10
+pub fn healed_bytes(bytes: u64) -> u64 {
+    bytes - bytes / 10
+}
+
+/// The sizes that decide when a member's alarm ends.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Usage {
+    /// Size of the history in bytes.
+    pub file_bytes: u64,
+    /// That size when the alarm began. `None`: no alarm is on, the quota has been raised since, or
+    /// the files come from a snapshot.
+    pub alarm_bytes: Option<u64>,
+}
+
+impl Usage {
+    /// Whether the files have at most `bytes_max`, and have shrunk by a tenth since the alarm began.
+    /// A request that is large beside the quota raises the alarm far below `bytes_max`.
+    #[must_use]
+    pub fn is_healed(self, bytes_max: u64) -> bool {
+        let shrunk = self.alarm_bytes.map_or(u64::MAX, healed_bytes);
+        self.file_bytes <= bytes_max.min(shrunk)
+    }
+}
+
+/// The size of this member's files at the alarm. It differs between members.
+#[derive(Clone, Default)]
+pub(crate) struct AlarmLevel {
+    alarm_bytes: Option<u64>,
+    /// The size when the last request was rejected, or 0. Space may come back between that and the
+    /// entry of the alarm. All views share this value.
+    rejected_bytes: Arc<AtomicU64>,
+}
+
+/// Key in [`Table::Local`]: [`Usage::alarm_bytes`] and the quota of that time, 8 bytes each, big
+/// endian.
+const LEVEL_KEY: &[u8] = b"nospace";
+
+impl AlarmLevel {
+    /// The level that a checkpoint has stored.
+    pub(crate) fn stored(tables: &Tables, quota_bytes: Option<u64>) -> AlarmLevel {
+        let row = tables.get(Table::Local, LEVEL_KEY).unwrap_or_default();
+        let alarm_bytes = match row.as_chunks() {
+            ([level, quota], [])
+                if quota_bytes.unwrap_or(u64::MAX) <= u64::from_be_bytes(*quota) =>
+            {
+                Some(u64::from_be_bytes(*level))
+            }
+            _ => None,
+        };
+        AlarmLevel {
+            alarm_bytes,
+            ..AlarmLevel::default()
+        }
+    }
+}
+
+impl ReadView {
+    /// The sizes that decide when this member's alarm ends.
+    #[must_use]
+    pub fn usage(&self) -> Usage {
+        Usage {
+            file_bytes: self.file_bytes,
+            alarm_bytes: self.small.alarm_level.alarm_bytes,
+        }
+    }
+
+    /// Notes that the quota has no room for a request. Call it before proposing the alarm.
+    pub fn note_lack_of_room(&self) {
+        let rejected_bytes = &self.small.alarm_level.rejected_bytes;
+        rejected_bytes.store(self.file_bytes, Ordering::Relaxed);
+    }
+}
+
+/// Keeps the level after the alarm of any member was raised or cleared.
+pub(crate) fn alarms_changed(state: &mut State, is_raised: bool) {
+    let level = &state.small.alarm_level;
+    let alarm_bytes = if is_raised {
+        let rejected_bytes = level.rejected_bytes.load(Ordering::Relaxed);
+        let file_bytes = state.store.segments.total_bytes();
+        level.alarm_bytes.max(Some(rejected_bytes.max(file_bytes)))
+    } else if state.small.alarms.is_on(pb::AlarmType::Nospace) {
+        return;
+    } else {
+        level.rejected_bytes.store(0, Ordering::Relaxed);
+        None
+    };
+    let quota = state.params.quota_bytes.unwrap_or(u64::MAX);
+    let row = alarm_bytes.map(|bytes| [bytes, quota].map(u64::to_be_bytes).concat());
+    state.tables.note(Table::Local, LEVEL_KEY, row);
+    state.small_mut().alarm_level.alarm_bytes = alarm_bytes;
 }
 
 /// Whether an alarm blocks writes that would be allowed again if this member removed all dead
@@ -55,10 +146,18 @@ pub(crate) fn is_blocked_by_dead_records(state: &State) -> bool {
     let Some(quota) = state.params.quota_bytes else {
         return false;
     };
+    let is_healed_at = |file_bytes| {
+        let alarm_bytes = state.small.alarm_level.alarm_bytes;
+        let usage = Usage {
+            file_bytes,
+            alarm_bytes,
+        };
+        usage.is_healed(healed_bytes(quota))
+    };
     let segments = &state.store.segments;
     state.small.alarms.is_on(pb::AlarmType::Nospace)
-        && segments.total_bytes() > healed_bytes(quota)
-        && segments.live_bytes() <= healed_bytes(quota)
+        && !is_healed_at(segments.total_bytes())
+        && is_healed_at(segments.live_bytes())
 }
 
 /// Whether a request with this estimated size fits into the quota. Call it before applying the
@@ -81,6 +180,8 @@ pub(crate) fn answer(
         return Ok(response);
     }
     if !state.small.alarms.is_on(pb::AlarmType::Nospace) {
+        let rejected_bytes = &state.small.alarm_level.rejected_bytes;
+        rejected_bytes.store(state.store.segments.total_bytes(), Ordering::Relaxed);
         outputs.facts.push(Fact::QuotaExceeded);
     }
     reject(&error::NO_SPACE)

@@ -44,6 +44,7 @@ pub(crate) fn state(
         members: members_of(&rows)?,
         version,
         alarms: alarms_of(&rows)?,
+        alarm_level: Default::default(),
         auth,
     };
     let leases = leases_of(&rows)?;

@@ -7,6 +7,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use proto::etcdserverpb::AlarmType;
 use proto::raftpb::Entry;
 use storage::catalog::{Recovered, Table};
 use storage::checkpoint::{CheckpointDone, CheckpointJob};
@@ -123,7 +124,12 @@ impl State {
             return Err(fault);
         }
         let rows = restore::rows_of(&tables);
-        restore::state(params, segments, loader, rows, applied)
+        let alarm_level = quota::AlarmLevel::stored(&tables, params.quota_bytes);
+        let mut state = restore::state(params, segments, loader, rows, applied)?;
+        if state.small.alarms.is_on(AlarmType::Nospace) {
+            state.small_mut().alarm_level = alarm_level;
+        }
+        Ok(state)
     }
 
     pub(crate) fn new(params: Params, store: Store, tables: Tables) -> State {

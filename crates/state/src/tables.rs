@@ -49,7 +49,7 @@ impl Tables {
         self.changed.insert((table, key), None);
     }
 
-    /// Adds the change of a row that is stored elsewhere (a lease).
+    /// Adds the change of a row that is stored elsewhere (a lease, or local data).
     pub(crate) fn note(&mut self, table: Table, key: impl Into<Vec<u8>>, value: Option<Vec<u8>>) {
         self.changed.insert((table, key.into()), value);
     }

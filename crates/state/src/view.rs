@@ -53,6 +53,7 @@ pub struct ReadView {
 pub(crate) struct SmallTables {
     pub members: Membership,
     pub alarms: alarm::Table,
+    pub alarm_level: crate::quota::AlarmLevel,
     pub auth: auth::Store,
     pub version: ClusterVersion,
 }

@@ -15,6 +15,7 @@ use proto::etcdserverpb::{
     AlarmRequest, AlarmType, CompactionRequest, InternalRaftRequest, LeaseCheckpoint,
     LeaseCheckpointRequest, LeaseRevokeRequest, RequestHeader,
 };
+use state::quota::Usage;
 use state::{Fact, ReadView, membership};
 
 pub use compactor::AutoCompaction;
@@ -42,8 +43,8 @@ pub struct Config {
     /// Election timeout. A new leader extends all leases by it.
     pub election_us: u64,
     pub auto_compaction: AutoCompaction,
-    /// Size of the history in bytes at or below which this member ends its alarm NOSPACE; see
-    /// [`state::quota::healed_bytes`]. `None`: an operator must end it, as in etcd.
+    /// Size of the history in bytes above which this member's alarm NOSPACE stays; see
+    /// [`Usage::is_healed`]. `None`: an operator must end it, as in etcd.
     pub quota_heals_at_bytes: Option<u64>,
     /// Largest error of the remaining time of a lease in the log, in microseconds. Source: upstream
     /// `defaultLeaseCheckpointInterval`.
@@ -158,9 +159,9 @@ impl Duties {
         self.v2_clock.is_stopped = !are_allowed;
     }
 
-    /// Notes the size of the history in bytes.
-    pub fn files_resized(&mut self, file_bytes: u64) {
-        self.quota_alarm.resized(file_bytes);
+    /// Notes the size of the history.
+    pub fn files_resized(&mut self, usage: Usage) {
+        self.quota_alarm.resized(usage);
     }
 
     /// Sets the use of the remaining times of leases in the log.

@@ -1,8 +1,8 @@
 //! Raises this member's alarm NOSPACE when its files exceed the quota, and ends it when they have
 //! become smaller.
 //!
-//! The alarm begins at the quota and ends a tenth below it ([`state::quota::healed_bytes`]), so a
-//! member that is nearly full does not raise and end it all the time. Both are entries of the log,
+//! The alarm ends a tenth below the quota and below the size at which it began
+//! ([`Usage::is_healed`]), so a member does not raise and end it all the time. Both are entries of the log,
 //! so all members apply them at the same place. A member ends only its own alarm: it does not know
 //! the files of the others. The leader ends the alarms of members that were removed.
 
@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 
 use proto::etcdserverpb::AlarmType;
 use proto::etcdserverpb::alarm_request::AlarmAction;
+use state::quota::Usage;
 use state::{Fact, ReadView};
 
 use super::REPEAT_US;
@@ -18,9 +19,9 @@ use crate::{MemberId, Now};
 #[derive(Debug)]
 pub(super) struct QuotaAlarm {
     me: u64,
-    /// Size of the files in bytes at or below which the alarm ends. `None`: an operator ends it.
+    /// Size of the files in bytes above which the alarm stays. `None`: an operator ends it.
     heals_at_bytes: Option<u64>,
-    file_bytes: u64,
+    usage: Usage,
     /// Members with the alarm.
     on: BTreeSet<u64>,
     /// Removed members with the alarm.
@@ -36,7 +37,7 @@ impl QuotaAlarm {
         QuotaAlarm {
             me: me.0,
             heals_at_bytes,
-            file_bytes: 0,
+            usage: Usage::default(),
             on: BTreeSet::new(),
             left_behind: BTreeSet::new(),
             is_exceeded: false,
@@ -49,11 +50,11 @@ impl QuotaAlarm {
         self.on = on.into_iter().map(|alarm| alarm.member_id).collect();
         let removed = &view.members().removed;
         self.left_behind = self.on.intersection(removed).copied().collect();
-        self.file_bytes = view.file_bytes();
+        self.usage = view.usage();
     }
 
-    pub fn resized(&mut self, file_bytes: u64) {
-        self.file_bytes = file_bytes;
+    pub fn resized(&mut self, usage: Usage) {
+        self.usage = usage;
     }
 
     pub fn observe(&mut self, fact: &Fact) {
@@ -80,7 +81,7 @@ impl QuotaAlarm {
             return Some((AlarmAction::Activate, self.me));
         }
         let heals_at_bytes = self.heals_at_bytes?;
-        let member = if self.on.contains(&self.me) && self.file_bytes <= heals_at_bytes {
+        let member = if self.on.contains(&self.me) && self.usage.is_healed(heals_at_bytes) {
             self.me
         } else {
             *self.left_behind.first().filter(|_| is_leader)?
@@ -116,6 +117,23 @@ mod tests {
         }
     }
 
+    fn usage(file_bytes: u64, alarm_bytes: u64) -> Usage {
+        Usage {
+            file_bytes,
+            alarm_bytes: Some(alarm_bytes),
+        }
+    }
+
+    #[test]
+    fn an_alarm_that_began_far_below_the_quota_ends_only_when_the_files_have_shrunk() {
+        let mut alarm = QuotaAlarm::new(MemberId(1), Some(90));
+        alarm.observe(&raised(1));
+        for (file_bytes, ends) in [(50, false), (46, false), (45, true)] {
+            alarm.resized(usage(file_bytes, 50));
+            assert_eq!(alarm.tick(Now::at(0), false).is_some(), ends);
+        }
+    }
+
     #[test]
     fn an_alarm_ends_when_the_files_are_clearly_below_the_quota() {
         let mut alarm = QuotaAlarm::new(MemberId(1), Some(90));
@@ -123,9 +141,9 @@ mod tests {
         let begun = alarm.tick(Now::at(0), false);
         assert_eq!(begun, Some((AlarmAction::Activate, 1)));
         alarm.observe(&raised(1));
-        alarm.resized(91);
+        alarm.resized(usage(91, 120));
         assert_eq!(alarm.tick(Now::at(1), false), None);
-        alarm.resized(90);
+        alarm.resized(usage(90, 120));
         let ended = Some((AlarmAction::Deactivate, 1));
         assert_eq!(alarm.tick(Now::at(2), false), ended);
         assert_eq!(alarm.tick(Now::at(3), false), None, "it was just proposed");

@@ -52,7 +52,7 @@ impl Replica {
         self.applied = done.index;
         self.revision = done.revision;
         self.duties.v2_keys_expire(done.v2_keys_expire);
-        self.duties.files_resized(done.file_bytes);
+        self.duties.files_resized(done.usage);
         self.duties.applied(done.index);
         self.checkpoint.bytes += done.bytes;
         let is_change = |fact: &Fact| matches!(fact, Fact::ConfChanged { .. });
@@ -73,6 +73,7 @@ impl Replica {
             if matches!(fact, Fact::MemberRemoved { id } if *id == self.config.member.0) {
                 self.removed_us = Some(now.monotonic_us);
             }
+            self.checkpoint.is_urgent |= matches!(fact, Fact::AlarmRaised { .. });
             self.duties.observe(now, fact);
             self.renewals_applied(fact, effects);
         }

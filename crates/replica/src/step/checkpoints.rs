@@ -12,6 +12,9 @@ pub(super) struct CheckpointClock {
     pub(super) running: bool,
     /// The checkpoint under way can't end before the disk has room.
     pub(super) waits_for_room: bool,
+    /// An alarm has begun. Only a checkpoint keeps the quota of that time, by which the next start
+    /// knows whether the quota was raised.
+    pub(super) is_urgent: bool,
     /// Applied index when the last checkpoint started.
     pub(super) index: u64,
     pub(super) started_us: u64,
@@ -22,7 +25,8 @@ impl Replica {
     pub(super) fn start_checkpoint_if_due(&mut self, now: Now, effects: &mut Vec<Effect>) {
         let clock = &mut self.checkpoint;
         let elapsed = now.monotonic_us.saturating_sub(clock.started_us);
-        let due = elapsed >= self.config.checkpoint_every_us
+        let due = clock.is_urgent
+            || elapsed >= self.config.checkpoint_every_us
             || clock.bytes >= self.config.checkpoint_bytes;
         if clock.running || clock.index == self.applied || !due || self.installing.is_some() {
             return;
@@ -30,6 +34,7 @@ impl Replica {
         *clock = CheckpointClock {
             running: true,
             waits_for_room: false,
+            is_urgent: false,
             index: self.applied,
             started_us: now.monotonic_us,
             bytes: 0,

@@ -34,8 +34,8 @@ pub struct ApplyDone {
     pub facts: Vec<Fact>,
     /// Whether any v2 key has a TTL.
     pub v2_keys_expire: bool,
-    /// Size of the history in bytes, which the quota limits.
-    pub file_bytes: u64,
+    /// Size of the history, which the quota limits.
+    pub usage: state::quota::Usage,
     /// Size of the entries in bytes. It decides when the next checkpoint is due.
     pub bytes: u64,
     /// Jobs that were applied as this batch.
@@ -182,7 +182,7 @@ impl ApplyWorker {
         let view = self.state.view();
         done.revision = view.revision();
         done.v2_keys_expire = view.v2().expiring() > 0;
-        done.file_bytes = view.file_bytes();
+        done.usage = view.usage();
         Ok(ApplyOutput {
             published: Published {
                 view,

@@ -151,6 +151,45 @@ fn the_alarm_for_lack_of_space_ends_when_there_is_space() {
 }
 
 #[test]
+fn space_that_comes_back_between_a_rejection_and_its_alarm_ends_the_alarm() {
+    for is_rejected_before in [true, false] {
+        let mut params = params(1, 1, 1);
+        params.state.quota_bytes = Some(QUOTA_BYTES);
+        params.config.duties.quota_heals_at_bytes = Some(quota::healed_bytes(QUOTA_BYTES));
+        let mut cluster = Cluster::new(&[MemDisk::new()], 1);
+        cluster.nodes.insert(1, open_with(&MemDisk::new(), params));
+        cluster.settle();
+        while cluster.nodes[&1].view.file_bytes() < QUOTA_BYTES * 3 / 4 {
+            cluster.put(1, "a", &"x".repeat(2_000), 0);
+        }
+        let full = cluster.nodes[&1].view.clone();
+        if is_rejected_before {
+            full.note_lack_of_room();
+        }
+        let mut request = pb::InternalRaftRequest::default();
+        request.compaction.get_or_insert_default().revision = full.revision();
+        cluster.propose(1, request);
+        let node = cluster.nodes.get_mut(&1).expect("the member");
+        node.must_own(replica::housekeeping::Input::Defragment(1));
+        cluster.tick(2);
+        assert!(cluster.nodes[&1].view.file_bytes() < full.file_bytes() * 9 / 10);
+        let alarm = pb::AlarmRequest {
+            action: AlarmAction::Activate as i32,
+            member_id: 1,
+            alarm: pb::AlarmType::Nospace as i32,
+        };
+        let request = pb::InternalRaftRequest {
+            alarm: Some(alarm),
+            ..Default::default()
+        };
+        cluster.propose(1, request);
+        cluster.tick(10);
+        let alarms = cluster.nodes[&1].view.alarms();
+        assert_eq!(alarms.is_on(pb::AlarmType::Nospace), !is_rejected_before);
+    }
+}
+
+#[test]
 fn a_leader_with_wrong_data_hands_over_and_stays_a_voter() {
     let (mut cluster, leader) = led(3);
     let quarantine = pb::AlarmRequest {

@@ -150,6 +150,7 @@ pub async fn need_room(call: &Call, cost: u64) -> Result<(), Status> {
     if view.alarms().has(member_id, pb::AlarmType::Nospace) {
         return Err(Status::from(&error::NO_SPACE));
     }
+    view.note_lack_of_room();
     let alarm = pb::AlarmRequest {
         action: pb::alarm_request::AlarmAction::Activate as i32,
         member_id,

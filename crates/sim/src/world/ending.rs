@@ -185,7 +185,7 @@ impl World {
             return false;
         };
         let has_alarm = life.view.alarms().has(id, pb::AlarmType::Nospace);
-        let has_room = life.view.file_bytes() <= quota::healed_bytes(quota);
+        let has_room = life.view.usage().is_healed(quota::healed_bytes(quota));
         let state = life.scheduler.worker().state();
         has_alarm && (has_room || state.is_blocked_by_dead_records())
     }

@@ -9,6 +9,7 @@ use super::{Answer, Outputs};
 use crate::State;
 use crate::alarm::{QUARANTINE, row_key};
 use crate::outcome::{Fact, Response, reject};
+use crate::quota;
 
 /// An action that does not exist is rejected. (etcd gives no response to it, and the member that
 /// waits for the response then stops.)
@@ -19,6 +20,7 @@ pub(super) fn apply(
 ) -> Answer {
     let (member, kind) = (request.member_id, request.alarm);
     let none = kind == pb::AlarmType::None as i32;
+    let is_nospace = kind == pb::AlarmType::Nospace as i32;
     let changed = vec![pb::AlarmMember {
         member_id: member,
         alarm: kind,
@@ -37,6 +39,9 @@ pub(super) fn apply(
                     .tables
                     .set(Table::Alarm, row_key(member, kind), Vec::new());
                 outputs.facts.push(Fact::AlarmRaised { member, kind });
+                if is_nospace {
+                    quota::alarms_changed(state, true);
+                }
             }
             changed
         }
@@ -48,6 +53,9 @@ pub(super) fn apply(
             if is_cleared {
                 state.tables.remove(Table::Alarm, row_key(member, kind));
                 outputs.facts.push(Fact::AlarmCleared { member, kind });
+                if is_nospace {
+                    quota::alarms_changed(state, false);
+                }
             }
             if is_released || is_cleared {
                 changed
