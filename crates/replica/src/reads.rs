@@ -53,10 +53,34 @@ pub(crate) struct Reads {
     unseen: usize,
     /// Number of reads in all three stages.
     count: usize,
+    pub troubles: Troubles,
+}
+
+/// Counts rounds that went wrong, whether or not their clients still wait. Source: upstream
+/// `server/etcdserver/read/read.go`, where a round lasts until its answer, a timeout or a new leader.
+#[derive(Debug, Default)]
+pub(crate) struct Troubles {
+    /// Rounds without an answer within the request timeout.
+    pub slow: u64,
+    /// Rounds during which a leader was elected.
+    pub failed: u64,
+    /// Deadlines of the round, and of the newest read that arrived during it.
+    deadlines_us: [Option<u64>; 2],
+}
+
+impl Troubles {
+    /// Ends the round. The next one begins if `reads_wait`.
+    fn end_round(&mut self, reads_wait: bool) {
+        self.deadlines_us = [self.deadlines_us[1].filter(|_| reads_wait), None];
+    }
 }
 
 impl Reads {
     pub fn add(&mut self, ticket: Ticket, wanted: Wanted, deadline_us: u64) {
+        if wanted == Wanted::Barrier {
+            let deadlines_us = &mut self.troubles.deadlines_us;
+            deadlines_us[usize::from(deadlines_us[0].is_some())] = Some(deadline_us);
+        }
         self.count += 1;
         let waiting = &mut self.waiting;
         planted!(ReadJoinsRunningRound: waiting = match &mut self.round {
@@ -107,6 +131,13 @@ impl Reads {
         let round = self.round.take().expect("a round whose context matched");
         self.confirmed.push_back((index, round.reads));
         self.unseen += 1;
+        self.troubles.end_round(!self.waiting.is_empty());
+    }
+
+    /// Notes that another member than before is the leader. Call it after [`Reads::leader_changed`].
+    pub fn leader_elected(&mut self) {
+        self.troubles.failed += u64::from(self.troubles.deadlines_us[0].is_some());
+        self.troubles.end_round(!self.waiting.is_empty());
     }
 
     /// Removes and returns reads whose round is confirmed, although its index is not applied. Asks
@@ -153,6 +184,10 @@ impl Reads {
 
     /// Removes and returns the reads that have timed out.
     pub fn expire(&mut self, now: Now) -> Vec<Ticket> {
+        if self.troubles.deadlines_us[0].is_some_and(|deadline| deadline <= now.monotonic_us) {
+            self.troubles.slow += 1;
+            self.troubles.end_round(true);
+        }
         let mut expired = Vec::new();
         let mut keep = |reads: &mut Vec<Waiting>| {
             reads.retain(|read| {
@@ -236,6 +271,22 @@ mod tests {
         assert_eq!(early, vec![(Ticket(2), Wanted::LeaseRenew(7))]);
         assert_eq!(reads.take_ready(5), vec![(Ticket(1), Wanted::Barrier)]);
         assert_eq!(reads.len(), 0);
+    }
+
+    #[test]
+    fn troubles_count_by_round_and_not_by_read() {
+        let mut reads = Reads::default();
+        let counts = |reads: &Reads| (reads.troubles.slow, reads.troubles.failed);
+        (1..=20).for_each(|n| reads.add(Ticket(n), Wanted::Barrier, 10));
+        (9..20).for_each(|us| _ = reads.expire(at(us)));
+        assert_eq!(counts(&reads), (2, 0), "the first read, and all others");
+        (1..=20).for_each(|n| reads.add(Ticket(n), Wanted::Barrier, 30));
+        reads.leader_elected();
+        let context = Bytes::from(reads.start_round(at(21), 7));
+        reads.confirm(&context, 5);
+        reads.expire(at(99));
+        reads.leader_elected();
+        assert_eq!(counts(&reads), (2, 1));
     }
 
     #[test]

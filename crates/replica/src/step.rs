@@ -100,7 +100,9 @@ pub struct Status {
     pub is_learner: bool,
     pub committed: u64,
     pub applied: u64,
-    pub proposals_pending: u64,
+    /// Rounds of linearizable reads that timed out, and that a new leader ended.
+    pub slow_read_indexes: u64,
+    pub read_indexes_failed: u64,
     /// Leases that expired while this member led, so that it proposed to revoke them.
     pub leases_expired: u64,
     /// The published view is linearizable without asking other members. This member is the leader
@@ -537,6 +539,9 @@ impl Replica {
                 effects.push(Effect::Reply(ticket, Err(&error::LEADER_CHANGED)));
             }
         }
+        if after.leader != 0 && after.leader != before.leader {
+            self.reads.leader_elected();
+        }
         if !after.is_leader {
             self.lead_from = u64::MAX;
         } else if !before.is_leader || after.is_alone != before.is_alone {
@@ -584,7 +589,8 @@ impl Replica {
             is_learner: raft_state.is_learner,
             committed: raft_state.committed,
             applied: self.applied,
-            proposals_pending: self.pending.len() as u64,
+            slow_read_indexes: self.reads.troubles.slow,
+            read_indexes_failed: self.reads.troubles.failed,
             leases_expired: self.leases_expired,
             reads_are_local: raft_state.is_leader
                 && raft_state.is_alone

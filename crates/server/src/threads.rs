@@ -56,6 +56,7 @@ use crate::calls::inbox::Inbox;
 use crate::calls::watching;
 use crate::member::stages::Stage;
 use crate::member::{Core, Member};
+use crate::metrics::Heartbeats;
 use metered::Spent;
 use proto::error::RpcError;
 
@@ -286,6 +287,7 @@ impl Threads {
             clock,
             effects: Vec::new(),
             last_peer: 0,
+            heartbeats: Heartbeats::new(around.tick),
         });
         threads.spawn("replica", move || replica.run(around.tick, &alarm))?;
         Ok(threads)

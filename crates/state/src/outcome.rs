@@ -14,7 +14,7 @@ use storage::fault::Fault;
 use storage::segments::Revision;
 
 use crate::membership::Member;
-use crate::{Deferred, v2};
+use crate::{Deferred, Tally, v2};
 
 /// The result of applying one entry.
 ///
@@ -41,6 +41,8 @@ pub struct Applied {
     pub facts: Vec<Fact>,
     /// Changes of v2 keys, in order.
     pub v2: Vec<v2::Change>,
+    /// Operations on keys, for the metrics.
+    pub tally: Tally,
 }
 
 impl Applied {

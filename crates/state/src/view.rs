@@ -233,7 +233,7 @@ impl ReadView {
     pub fn txn_branch<'r>(
         &self,
         request: &'r pb::TxnRequest,
-    ) -> Result<(bool, Vec<&'r pb::RangeRequest>), ReadError> {
+    ) -> Result<txn::Branch<'r>, ReadError> {
         txn::read_only_branch(&self.reader(), request)
     }
 

@@ -38,6 +38,8 @@ pub struct ApplyDone {
     pub usage: state::quota::Usage,
     /// Size of the entries in bytes. It decides when the next checkpoint is due.
     pub bytes: u64,
+    /// Operations on keys, for the metrics.
+    pub operations: state::Operations,
     /// Jobs that were applied as this batch.
     pub jobs: usize,
 }
@@ -156,6 +158,7 @@ impl ApplyWorker {
                 "the state applied another entry than it was given"
             );
             done.bytes += entry.data.as_ref().map_or(0, |data| data.len() as u64) + ENTRY_OVERHEAD;
+            done.operations.add(&applied.tally, ticket.is_some());
             events.append(&mut applied.events);
             v2.append(&mut applied.v2);
             let physical = applied.facts.iter().find_map(|fact| match fact {

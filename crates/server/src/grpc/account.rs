@@ -13,6 +13,7 @@ use transport::Caller;
 
 use super::body::Pieces;
 use super::call::{Call, Work};
+use super::frame::PREFIX_BYTES;
 use super::spans;
 use super::status::Status;
 use super::{refused, stats};
@@ -64,16 +65,16 @@ impl<C: Deref<Target = Call>> Account<C> {
         if let Some(trace) = &self.call.trace {
             trace.request(message);
         }
-        self.call.metrics().received.inc();
-        let received = &self.call.session.metrics.received_bytes;
-        received.add(bytes as u64);
+        self.call.received(message);
         self.received_bytes.set(bytes);
     }
 
     pub fn sent(&self, messages: usize, bytes: usize) {
-        self.call.metrics().sent.add(messages as u64);
+        if !is_unary(&self.call) {
+            self.call.metrics().sent.add(messages as u64);
+        }
         let sent = &self.call.session.metrics.sent_bytes;
-        sent.add(bytes as u64);
+        sent.add(bytes.saturating_sub(messages * PREFIX_BYTES) as u64);
         self.sent_bytes.set(self.sent_bytes.get() + bytes);
     }
 
@@ -113,7 +114,7 @@ impl<C: Deref<Target = Call>> Account<C> {
 impl<C: Deref<Target = Call>> Drop for Account<C> {
     fn drop(&mut self) {
         let code = self.code.get();
-        self.call.metrics().handled(code);
+        count_end(&self.call, code);
         let Some(begun) = self.begun else {
             return;
         };
@@ -200,28 +201,44 @@ impl Drop for Sending {
     }
 }
 
+/// Counts the end of a call as etcd 3.7 does.
+fn count_end(call: &Call, code: Code) {
+    let metrics = call.metrics();
+    match call.method.info().kind {
+        // An error counts as the message.
+        Kind::Unary => metrics.sent.inc(),
+        // The end of the client's direction counts as a message.
+        Kind::BidiStream => metrics.received.inc(),
+        _ => {}
+    }
+    // grpc-go cancels a call at its deadline. etcd's alerts take `DeadlineExceeded` for a failure of
+    // the server.
+    let is_given_up = code == Code::DeadlineExceeded && call.is_overdue();
+    metrics.handled(if is_given_up { Code::Canceled } else { code });
+}
+
 fn is_unary(call: &Call) -> bool {
     call.method.info().kind == Kind::Unary
 }
 
-/// Records the duration of a range, and logs calls that took too long. The line does not contain
+/// Logs calls that took too long. The line does not contain
 /// the request, because keys and values do not belong in a log. Source of the texts: upstream
 /// `server/etcdserver/txn/util.go`, `api/v3rpc/interceptor.go`.
 fn log_slow(call: &Call, code: Code, (begun, took): (Instant, Duration), received_bytes: usize) {
-    let (metrics, settings) = (&call.session.metrics, call.member().settings());
-    if call.method == Method::Range {
-        metrics.range_durations[usize::from(code == Code::Ok)].observe(took);
-        if took > settings.warning_apply && code != Code::ResourceExhausted {
-            tracing::warn!(
-                took = format!("{took:?}"),
-                "expected-duration" = format!("{:?}", settings.warning_apply),
-                prefix = "read-only range ",
-                response = response(call),
-                "waited-for-leader" = waited(call),
-                "likely-cause" = cause_of_read(call, took),
-                "apply request took too long"
-            );
-        }
+    let settings = call.member().settings();
+    if call.method == Method::Range
+        && took > settings.warning_apply
+        && code != Code::ResourceExhausted
+    {
+        tracing::warn!(
+            took = format!("{took:?}"),
+            "expected-duration" = format!("{:?}", settings.warning_apply),
+            prefix = "read-only range ",
+            response = response(call),
+            "waited-for-leader" = waited(call),
+            "likely-cause" = cause_of_read(call, took),
+            "apply request took too long"
+        );
     }
     if took > settings.warning_unary_request {
         let split = split(call, begun);

@@ -113,10 +113,23 @@ impl Call {
         &self.session.metrics.methods[self.method as usize]
     }
 
+    /// Counts a message of the client.
+    pub fn received(&self, message: &[u8]) {
+        self.metrics().received.inc();
+        let received_bytes = &self.session.metrics.received_bytes;
+        received_bytes.add(message.len() as u64);
+    }
+
+    /// Whether the client's deadline has passed.
+    pub fn is_overdue(&self) -> bool {
+        let now = tokio::time::Instant::now;
+        self.deadline.is_some_and(|deadline| deadline <= now())
+    }
+
     /// Returns the request of a method whose client sends only one and receives a stream.
     pub async fn only<M: Message + Default>(&self, messages: &mut Messages) -> Result<M, Status> {
         let message = messages.only().await?;
-        self.metrics().received.inc();
+        self.received(&message);
         self.room.keeps(message.len());
         audit::begin(self, Some(&message));
         if let Some(trace) = &self.trace {

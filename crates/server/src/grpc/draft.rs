@@ -46,6 +46,8 @@ pub struct Draft {
     /// Of the whole message.
     pub length: usize,
     pub pairs: usize,
+    /// Comparisons and ranges, if it answers a read-only transaction.
+    pub reads: u64,
 }
 
 /// A part of a message. It ends behind a field, or behind the length of an inner message.
@@ -131,13 +133,14 @@ impl<'a> Drafter<'a> {
         header: Option<pb::ResponseHeader>,
         request: &pb::TxnRequest,
     ) -> Result<Draft, Status> {
-        let (succeeded, ranges) = self.view.txn_branch(request).map_err(read_failed)?;
+        let branch = self.view.txn_branch(request).map_err(read_failed)?;
         let mut draft = Draft::of(&pb::TxnResponse {
             header,
-            succeeded,
+            succeeded: branch.succeeded,
             responses: Vec::new(),
         });
-        for range in ranges {
+        draft.reads = u64::from(branch.compared) + branch.ranges.len() as u64;
+        for range in branch.ranges {
             let (result, unread) = self
                 .view
                 .range_head(range, self.room)

@@ -142,7 +142,7 @@ impl KeepAlives {
                 self.is_over = true;
                 break;
             };
-            self.call.metrics().received.inc();
+            self.call.received(&message);
             let pb::LeaseKeepAliveRequest { id } = frame::decode(message)?;
             access::need_service(self.member())?;
             let view = self.member().view.load();
@@ -174,7 +174,6 @@ impl KeepAlives {
                 self.under_way.pop_front().expect("the front was just seen");
             match answer {
                 Ok(ttl) => {
-                    self.member().metrics.leases_renewed.add(u64::from(ttl > 0));
                     frame::append(&mut data, &pb::LeaseKeepAliveResponse { header, id, ttl });
                     messages += 1;
                 }

@@ -16,6 +16,7 @@ use super::draft::{self, Drafter};
 use super::invoke::Answer;
 use super::status::Status;
 use super::{frame, large_range, range, room};
+use crate::metrics::GivenUp;
 use crate::reserves;
 
 /// Bytes of a write that cost as much as the write itself.
@@ -46,7 +47,11 @@ async fn write(
 ) -> Result<Answer, Status> {
     need_room(call, cost).await?;
     let cost = usize::try_from(1 + cost / COST_BYTES).unwrap_or(usize::MAX);
-    let turn = call.turn(&call.session.writes, cost).await?;
+    // etcd would have proposed the write by now.
+    let given_up = GivenUp::new(|| call.session.metrics.proposals_failed.inc());
+    let turn = call.turn(&call.session.writes, cost).await;
+    given_up.disarm();
+    let turn = turn?;
     let mut applied = {
         let proposal = pin!({
             let mut entry = pb::InternalRaftRequest::default();

@@ -5,7 +5,6 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use arc_swap::Guard;
 use bytes::Bytes;
@@ -20,7 +19,7 @@ use super::invoke::Answer;
 use super::status::Status;
 use super::{large_range, room};
 use crate::member::reads::{beside, read_failed};
-use crate::metrics::RequestType;
+use crate::metrics::CountedRange;
 
 /// Ranges over more keys than this are prepared on another thread, because others would wait.
 pub const LONG_KEYS: i64 = 10_000;
@@ -31,29 +30,23 @@ pub async fn range(call: &Call, request: pb::RangeRequest) -> Result<Answer, Sta
         return Err(Status::from(&error::NOT_SUPPORTED_FOR_LEARNER));
     }
     validate::range(&request)?;
-    let begun = Instant::now();
-    let answer = read_range(call, request, begun).await;
-    let metrics = &call.session.metrics;
-    metrics.request(RequestType::RANGE, answer.is_ok(), begun.elapsed());
+    let mut counted = call.session.count_range();
+    let answer = read_range(call, request, &mut counted).await;
+    counted.is_well = answer.is_ok();
     answer
 }
 
 async fn read_range(
     call: &Call,
     request: pb::RangeRequest,
-    begun: Instant,
+    counted: &mut CountedRange<'_>,
 ) -> Result<Answer, Status> {
     let is_local = request.serializable || call.member().raft.reads_are_local();
     let view = call.session.view(request.serializable).await?;
-    // Reading the clock is not free, and most reads do not wait.
-    let waited = if is_local {
-        Duration::ZERO
-    } else {
-        begun.elapsed()
-    };
     call.permit(&view, |auth, user| {
         auth.may_read(user, &request.key, &request.range_end)
     })?;
+    let waited = counted.reads(!is_local);
     let keys = keys_visited(&view, &request);
     let header = call.member().header(view.revision());
     let share_max = room::share_max(call);
@@ -75,7 +68,6 @@ async fn read_range(
             (draft.pairs, large_range::answer(call, view, draft)?)
         }
     };
-    call.session.metrics.ranges.inc();
     call.work.set(Work::Read {
         waited,
         keys,

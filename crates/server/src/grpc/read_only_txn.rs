@@ -1,6 +1,7 @@
 //! Answers a transaction that only reads. It is treated like a range: a long one waits for its turn
 //! and is prepared on another thread, and a large answer is read while it is sent.
 
+use std::sync::Arc;
 use std::time::Instant;
 
 use arc_swap::Guard;
@@ -18,18 +19,24 @@ use crate::metrics::RequestType;
 
 /// `request` must be valid and read-only.
 pub async fn answer(call: &Call, request: pb::TxnRequest) -> Result<Answer, Status> {
+    let is_serializable = validate::is_serializable(&request);
+    let view = call.session.view(is_serializable).await?;
+    // As in etcd, the time does not include the wait for the leader.
     let begun = Instant::now();
-    let answer = read(call, request).await;
-    let metrics = &call.session.metrics;
-    metrics.request(RequestType::READ_ONLY_TXN, answer.is_ok(), begun.elapsed());
+    let answer = read(call, view, request).await;
+    let (metrics, took) = (&call.session.metrics, begun.elapsed());
+    metrics.request(RequestType::READ_ONLY_TXN, answer.is_ok(), took);
+    if took > call.member().settings().warning_apply {
+        metrics.slow_reads.inc();
+    }
     answer
 }
 
-async fn read(call: &Call, request: pb::TxnRequest) -> Result<Answer, Status> {
-    let view = call
-        .session
-        .view(validate::is_serializable(&request))
-        .await?;
+async fn read(
+    call: &Call,
+    view: Guard<Arc<ReadView>>,
+    request: pb::TxnRequest,
+) -> Result<Answer, Status> {
     call.permit(&view, |auth, user| {
         auth.may_txn(user, view.leases(), &request)
     })?;
@@ -41,6 +48,7 @@ async fn read(call: &Call, request: pb::TxnRequest) -> Result<Answer, Status> {
         Ok((draft.bytes(), draft))
     };
     let draft = range::read_with_room(call, &view, keys, read).await?;
+    call.session.metrics.read_only_txn(draft.reads);
     large_range::answer(call, Guard::into_inner(view), draft)
 }
 
@@ -58,7 +66,7 @@ fn keys_visited(view: &ReadView, request: &pb::TxnRequest) -> i64 {
         return compared + read;
     }
     // Only the other branch may be long. An error is reported when it is read.
-    let (_, chosen) = view.txn_branch(request).unwrap_or_default();
+    let chosen = view.txn_branch(request).unwrap_or_default().ranges;
     compared
         + chosen
             .iter()

@@ -27,7 +27,7 @@ pub fn reflect(call: Rc<Call>, messages: Messages) -> Pieces {
             let Some(message) = messages.next().await? else {
                 return Ok(None);
             };
-            call.metrics().received.inc();
+            call.received(&message);
             let response = respond(frame::decode(message)?);
             Ok(Some((Piece::one(frame::encode(&response)), messages)))
         }

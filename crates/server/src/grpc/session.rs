@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use arc_swap::Guard;
 use proto::error::{self, RpcError};
@@ -20,7 +20,7 @@ use crate::calls::turns::Turns;
 use crate::calls::watching::{self, Streams};
 use crate::calls::{self, Calls};
 use crate::member::{Member, audit};
-use crate::metrics::{CallMetrics, RequestType};
+use crate::metrics::{CallMetrics, CountedRange, RequestType};
 use crate::reserves;
 
 /// Cost of the writes under way on all threads. More of them would make the batches of the log no
@@ -29,8 +29,6 @@ const WRITES_COST_MAX: usize = 2_048;
 const WRITES_COST_LEAST: usize = 64;
 /// Calls of one thread that may wait for their turn, for each kind of turn.
 const WAITING_MAX: usize = 100_000;
-/// Linearizable reads that wait longer than this count as slow.
-const SLOW_READ: Duration = Duration::from_secs(1);
 /// Time after which a member that stops looks for new watches to end.
 const END_AGAIN: Duration = Duration::from_millis(50);
 
@@ -186,32 +184,30 @@ impl Session {
     ) -> Result<Box<Applied>, &'static RpcError> {
         let member = &self.member;
         if data.len() > member.limits.request_bytes_max {
+            self.metrics.request(kind, true, Duration::ZERO);
             return Err(&error::REQUEST_TOO_LARGE);
         }
-        let begun = Instant::now();
+        let counted = self.metrics.proposal(kind, member.raft.has_leader());
+        let begun = counted.begun;
         let answer = self.question(Request::Propose { id, data }).await;
-        self.metrics.request(kind, answer.is_ok(), begun.elapsed());
+        counted.end(answer.as_ref().err().copied());
         match answer {
             Ok(Reply::Applied(applied)) => Ok(applied),
             Ok(_) => Err(&error::UNKNOWN_METHOD),
-            Err(why) => {
-                member.metrics.proposals_failed.inc();
-                Err(member.why_late(why, begun))
-            }
+            Err(why) => Err(member.why_late(why, begun)),
         }
+    }
+
+    /// Begins to count a range.
+    pub fn count_range(&self) -> CountedRange<'_> {
+        self.metrics.range(self.member.settings().warning_apply)
     }
 
     /// Returns a view that contains everything acknowledged before the call. For a serializable
     /// read, any recent view. Clone the view to keep it for longer than an answer takes.
     pub async fn view(&self, serializable: bool) -> Result<Guard<Arc<ReadView>>, Status> {
         if !serializable && !self.member.raft.reads_are_local() {
-            let metrics = &self.member.metrics;
-            let begun = Instant::now();
-            let ready = self.ask(Request::ReadBarrier).await;
-            if begun.elapsed() > SLOW_READ {
-                metrics.slow_read_indexes.inc();
-            }
-            ready.inspect_err(|_| metrics.read_indexes_failed.inc())?;
+            self.ask(Request::ReadBarrier).await?;
         }
         Ok(self.member.view.load())
     }

@@ -89,7 +89,7 @@ impl Watch {
                         break;
                     }
                     Poll::Ready(Some(message)) => {
-                        self.call.metrics().received.inc();
+                        self.call.received(&message);
                         message
                     }
                 },

@@ -167,7 +167,7 @@ const TABLE: &[Row] = &[
     counter("etcd_debugging_lease_renewed_total", "The number of renewed leases seen by the leader.", |now| now.metrics.leases_renewed.get()),
     counter("etcd_debugging_lease_revoked_total", "The total number of revoked leases.", |now| now.metrics.leases_revoked.get()),
     histogram("etcd_debugging_lease_ttl_total", "Bucketed histogram of lease TTLs.", |metrics| &metrics.lease_ttls),
-    gauge("etcd_debugging_mvcc_compact_revision", "The revision of the last compaction in store.", |now| number(now.view.compact_revision())),
+    row("etcd_debugging_mvcc_compact_revision", "gauge", "The revision of the last compaction in store.", |lines, now| lines.put(&[], now.view.compact_revision())),
     gauge("etcd_debugging_mvcc_current_revision", "The current revision of store.", |now| number(now.view.revision())),
     counter("etcd_debugging_mvcc_db_compaction_keys_total", "Total number of db keys compacted.", |now| now.metrics.compacted_keys.get()),
     gauge("etcd_debugging_mvcc_db_compaction_last", "The unix time of the last db compaction. Resets to 0 on start.", |now| now.metrics.compaction_last.get()),
@@ -206,8 +206,8 @@ const TABLE: &[Row] = &[
     histogram("etcd_mvcc_hash_duration_seconds", "The latency distribution of storage hash operation.", |metrics| &metrics.hash),
     histogram("etcd_mvcc_hash_rev_duration_seconds", "The latency distribution of storage hash by revision operation.", |metrics| &metrics.hash_rev),
     counter("etcd_mvcc_put_total", "Total number of puts seen by this member.", |now| now.metrics.puts.get()),
-    counter("etcd_mvcc_range_total", "Total number of ranges seen by this member.", |now| now.calls.ranges.get()),
-    counter("etcd_mvcc_txn_total", "Total number of txns seen by this member.", |now| now.metrics.txns.get()),
+    counter("etcd_mvcc_range_total", "Total number of ranges seen by this member.", |now| now.metrics.ranges.get() + now.calls.ranges.get()),
+    counter("etcd_mvcc_txn_total", "Total number of txns seen by this member.", |now| now.metrics.txns.get() + now.calls.txns.get()),
 
     counter("etcd_network_client_grpc_received_bytes_total", "The total number of bytes received from grpc clients.", |now| now.calls.received_bytes.get()),
     counter("etcd_network_client_grpc_sent_bytes_total", "The total number of bytes sent to grpc clients.", |now| now.calls.sent_bytes.get()),
@@ -249,22 +249,22 @@ const TABLE: &[Row] = &[
     counter("etcd_server_learner_promote_successes", "The total number of successful learner promotions while this member is leader.", |now| now.metrics.learner_promotions.get()),
     gauge("etcd_server_proposals_applied_total", "The total number of consensus proposals applied.", |now| now.view.applied().0),
     gauge("etcd_server_proposals_committed_total", "The total number of consensus proposals committed.", |now| now.raft.committed),
-    counter("etcd_server_proposals_failed_total", "The total number of failed proposals seen.", |now| now.metrics.proposals_failed.get()),
-    gauge("etcd_server_proposals_pending", "The current number of pending proposals to commit.", |now| now.raft.proposals_pending),
+    counter("etcd_server_proposals_failed_total", "The total number of failed proposals seen.", |now| now.calls.proposals_failed.get()),
+    gauge("etcd_server_proposals_pending", "The current number of pending proposals to commit.", |now| now.calls.proposals_pending(now.raft.leader != 0)),
     gauge("etcd_server_quota_backend_bytes", "Current backend storage quota size in bytes.", |now| now.member.settings().quota_shown),
     row("etcd_server_range_duration_seconds", "histogram", "The latency distributions of txn.Range",
         |lines, now| for (success, took) in ["false", "true"].iter().zip(&now.calls.range_durations) {
             lines.buckets(&[("success", success)], took);
         }),
-    counter("etcd_server_read_indexes_failed_total", "The total number of failed read indexes seen.", |now| now.metrics.read_indexes_failed.get()),
+    counter("etcd_server_read_indexes_failed_total", "The total number of failed read indexes seen.", |now| now.raft.read_indexes_failed),
     row("etcd_server_request_duration_seconds", "histogram", "Response latency distribution in seconds for each type.",
         |lines, now| for (kind, outcomes) in REQUEST_TYPES.iter().zip(&now.calls.requests) {
             for (success, took) in ["false", "true"].iter().zip(outcomes) {
                 lines.buckets(&[("success", success), ("type", kind)], took);
             }
         }),
-    counter("etcd_server_slow_apply_total", "The total number of slow apply requests (likely overloaded from slow disk).", |now| now.metrics.slow_applies.get()),
-    counter("etcd_server_slow_read_indexes_total", "The total number of pending read indexes not in sync with leader's or timed out read index requests.", |now| now.metrics.slow_read_indexes.get()),
+    counter("etcd_server_slow_apply_total", "The total number of slow apply requests (likely overloaded from slow disk).", |now| now.metrics.slow_applies.get() + now.calls.slow_reads.get()),
+    counter("etcd_server_slow_read_indexes_total", "The total number of pending read indexes not in sync with leader's or timed out read index requests.", |now| now.raft.slow_read_indexes),
     gauge("etcd_server_snapshot_apply_in_progress_total", "1 if the server is applying the incoming snapshot. 0 if none.", |now| now.metrics.is_installing.get()),
     row("etcd_server_version", "gauge", "Which version is running. 1 for 'server_version' label with current version.",
         |lines, _| lines.put(&[("server_version", VERSION_ETCD)], 1)),

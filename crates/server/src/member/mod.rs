@@ -408,12 +408,11 @@ impl Member {
 
     /// Puts a request of the member itself into the log, and waits until it is applied.
     pub async fn propose(&self, request: InternalRaftRequest) -> Answer {
-        let (kind, begun) = (RequestType::of(&request), Instant::now());
+        let calls = &self.metrics.own_calls;
+        let counted = calls.proposal(RequestType::of(&request), self.raft.has_leader());
         let (id, data) = self.proposal(request, Caller::NOBODY);
         let answer = self.ask(Request::Propose { id, data }).await;
-        self.metrics
-            .own_calls
-            .request(kind, answer.is_ok(), begun.elapsed());
+        counted.end(answer.as_ref().err().copied());
         answer
     }
 
@@ -556,7 +555,8 @@ pub struct RaftStatus {
     is_learner: AtomicBool,
     committed: AtomicU64,
     applied: AtomicU64,
-    proposals_pending: AtomicU64,
+    slow_read_indexes: AtomicU64,
+    read_indexes_failed: AtomicU64,
     leases_expired: AtomicU64,
     reads_are_local: AtomicBool,
     is_quarantined: AtomicBool,
@@ -602,8 +602,10 @@ impl RaftStatus {
         self.is_learner.store(status.is_learner, Ordering::Relaxed);
         self.committed.store(status.committed, Ordering::Relaxed);
         self.applied.store(status.applied, Ordering::Relaxed);
-        self.proposals_pending
-            .store(status.proposals_pending, Ordering::Relaxed);
+        self.slow_read_indexes
+            .store(status.slow_read_indexes, Ordering::Relaxed);
+        self.read_indexes_failed
+            .store(status.read_indexes_failed, Ordering::Relaxed);
         self.leases_expired
             .store(status.leases_expired, Ordering::Relaxed);
         self.reads_are_local
@@ -628,7 +630,8 @@ impl RaftStatus {
             is_learner: self.is_learner.load(Ordering::Relaxed),
             committed: self.committed.load(Ordering::Relaxed),
             applied: self.applied.load(Ordering::Relaxed),
-            proposals_pending: self.proposals_pending.load(Ordering::Relaxed),
+            slow_read_indexes: self.slow_read_indexes.load(Ordering::Relaxed),
+            read_indexes_failed: self.read_indexes_failed.load(Ordering::Relaxed),
             leases_expired: self.leases_expired.load(Ordering::Relaxed),
             reads_are_local: self.reads_are_local.load(Ordering::Acquire),
             is_quarantined: self.is_quarantined(),

@@ -7,7 +7,7 @@ use std::sync::{Arc, RwLock};
 
 use proto::error::Code;
 use proto::methods::{self, Kind};
-use transport::counters::{Counter, Histogram};
+use transport::counters::{Counter, Gauge, Histogram};
 
 use super::{Metrics, REQUEST_TYPES, V2Metrics};
 
@@ -65,8 +65,15 @@ pub struct CallMetrics {
     pub received_bytes: Counter,
     pub sent_bytes: Counter,
     pub clients: Clients,
-    /// Ranges as etcd's `mvcc` counts them.
+    /// Ranges and transactions of reads, as etcd's `mvcc` counts them.
     pub ranges: Counter,
+    pub txns: Counter,
+    /// Reads that took longer than `--warning-apply-duration`.
+    pub slow_reads: Counter,
+    /// Proposals without an answer from the log: timed out, or given up by their clients.
+    pub proposals_failed: Counter,
+    /// Proposals that a call waits for: first those made without a leader, then the others.
+    pub proposals_waiting: [Gauge; 2],
     /// Durations of ranges: first of failed ones, then of successful ones.
     pub range_durations: [Histogram; 2],
     /// Time until a request was answered, for each of [`REQUEST_TYPES`]: first of failed ones, then
@@ -84,6 +91,10 @@ impl Default for CallMetrics {
             sent_bytes: Counter::default(),
             clients: Clients::default(),
             ranges: Counter::default(),
+            txns: Counter::default(),
+            slow_reads: Counter::default(),
+            proposals_failed: Counter::default(),
+            proposals_waiting: Default::default(),
             range_durations: [(); 2].map(|()| Histogram::new(0.0001, 20)),
             requests: REQUEST_TYPES
                 .iter()
@@ -95,6 +106,12 @@ impl Default for CallMetrics {
 }
 
 impl CallMetrics {
+    /// Proposals that raft has taken and that a call waits for. Raft takes none without a leader.
+    pub fn proposals_pending(&self, has_leader: bool) -> u64 {
+        let [early, taken] = self.proposals_waiting.each_ref().map(Gauge::get);
+        taken + if has_leader { early } else { 0 }
+    }
+
     fn merge(&self, other: &Self) {
         for (to, from) in self.methods.iter().zip(&other.methods) {
             to.merge(from);
@@ -104,6 +121,12 @@ impl CallMetrics {
         self.clients.merge(&other.clients);
         self.v2.merge(&other.v2);
         self.ranges.add(other.ranges.get());
+        self.txns.add(other.txns.get());
+        self.slow_reads.add(other.slow_reads.get());
+        self.proposals_failed.add(other.proposals_failed.get());
+        for (to, from) in self.proposals_waiting.iter().zip(&other.proposals_waiting) {
+            to.set(to.get() + from.get());
+        }
         for (to, from) in self.range_durations.iter().zip(&other.range_durations) {
             to.merge(from);
         }

@@ -8,20 +8,20 @@
 //! gauges are called `_total`.
 
 mod calls;
+mod heartbeats;
 mod requests;
 mod v2;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use prost::Message;
-use proto::mvccpb::KeyValue;
 use replica::watch::Stats;
-use state::{Event, EventKind};
+use state::Operations;
 use transport::counters::{Counter, Gauge, Histogram};
 
 pub use calls::{CallMetrics, MethodMetrics};
-pub use requests::{REQUEST_TYPES, RequestType};
+pub use heartbeats::Heartbeats;
+pub use requests::{CountedProposal, CountedRange, GivenUp, REQUEST_TYPES, RequestType};
 pub use v2::{Reads, V2Metrics};
 
 /// Time to encode the messages of watch streams.
@@ -43,20 +43,17 @@ pub struct Metrics {
     /// Requests of the member itself.
     pub own_calls: CallMetrics,
 
-    /// Operations as etcd's `mvcc` counts them.
+    /// Operations of applied entries, as etcd's `mvcc` counts them.
+    pub ranges: Counter,
     pub puts: Counter,
     /// Bytes of the keys and values of all puts.
     pub put_bytes: Counter,
     pub deletes: Counter,
     pub txns: Counter,
 
-    /// Proposals without an answer from the log: refused, timed out, or without a leader.
-    pub proposals_failed: Counter,
-    pub read_indexes_failed: Counter,
     pub slow_applies: Counter,
     /// Time to apply a batch of entries.
     pub applied_batches: Histogram,
-    pub slow_read_indexes: Counter,
     pub heartbeat_send_failures: Counter,
 
     pub leases_granted: Counter,
@@ -109,15 +106,13 @@ impl Default for Metrics {
         Metrics {
             threads: Mutex::default(),
             own_calls: CallMetrics::default(),
+            ranges: Counter::default(),
             puts: Counter::default(),
             put_bytes: Counter::default(),
             deletes: Counter::default(),
             txns: Counter::default(),
-            proposals_failed: Counter::default(),
-            read_indexes_failed: Counter::default(),
             slow_applies: Counter::default(),
             applied_batches: Histogram::new(0.0001, 20),
-            slow_read_indexes: Counter::default(),
             heartbeat_send_failures: Counter::default(),
             leases_granted: Counter::default(),
             lease_ttls: Histogram::new(1.0, 24),
@@ -155,31 +150,13 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// Counts the changes of an applied batch. Called by the apply thread. The events are in order
-    /// of revision.
-    pub fn applied(&self, events: &[Event]) {
-        let puts = events
-            .iter()
-            .filter(|event| event.kind == EventKind::Put)
-            .count();
-        let several = |pair: &&[Event]| pair[0].revision.main == pair[1].revision.main;
-        // A transaction of n changes has n - 1 pairs of neighbours with the same revision. Only the
-        // first pair begins with sub 0.
-        let txns = events
-            .windows(2)
-            .filter(several)
-            .filter(|pair| pair[0].revision.sub == 0)
-            .count();
-        let put_bytes = |event: &Event| {
-            let value = KeyValue::decode(event.kv.clone()).map_or(0, |kv| kv.value.len());
-            (event.key.len() + value) as u64
-        };
-        let puts_only = |event: &&Event| event.kind == EventKind::Put;
-        self.put_bytes
-            .add(events.iter().filter(puts_only).map(put_bytes).sum());
-        self.puts.add(puts as u64);
-        self.deletes.add((events.len() - puts) as u64);
-        self.txns.add(txns as u64);
+    /// Counts the operations of an applied batch.
+    pub fn applied(&self, operations: &Operations) {
+        self.ranges.add(operations.ranges);
+        self.puts.add(operations.puts);
+        self.put_bytes.add(operations.put_bytes);
+        self.deletes.add(operations.deletes);
+        self.txns.add(operations.txns);
     }
 
     /// Counts a refused promotion of a learner.
@@ -252,39 +229,4 @@ pub struct Check {
     pub is_well: bool,
     pub successes: u64,
     pub errors: u64,
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use state::Revision;
-
-    #[test]
-    fn a_transaction_counts_once_whatever_it_changes() {
-        let event = |main, sub, kind| Event {
-            revision: Revision { main, sub },
-            kind,
-            is_creation: false,
-            key: "k".into(),
-            kv: KeyValue {
-                key: "k".into(),
-                value: "value".into(),
-                ..Default::default()
-            }
-            .encode_to_vec()
-            .into(),
-        };
-        let metrics = Metrics::default();
-        metrics.applied(&[
-            event(2, 0, EventKind::Put),
-            event(3, 0, EventKind::Put),
-            event(3, 1, EventKind::Delete),
-            event(3, 2, EventKind::Put),
-            event(4, 0, EventKind::Delete),
-        ]);
-        assert_eq!(metrics.puts.get(), 3);
-        assert_eq!(metrics.put_bytes.get(), 3 * 6);
-        assert_eq!(metrics.deletes.get(), 2);
-        assert_eq!(metrics.txns.get(), 1);
-    }
 }

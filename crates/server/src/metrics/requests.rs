@@ -1,8 +1,13 @@
-//! Measures the duration of requests by etcd's types.
+//! Counts proposals and ranges, and measures their duration by etcd's types.
+//!
+//! A call that its client gives up is dropped where it waits. So guards do the counting.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use proto::error::{self, RpcError};
 use proto::etcdserverpb::InternalRaftRequest;
+
+use transport::counters::InProgress;
 
 use super::CallMetrics;
 
@@ -82,6 +87,120 @@ impl CallMetrics {
     /// Records the duration of an answered request.
     pub fn request(&self, kind: RequestType, is_well: bool, took: Duration) {
         self.requests[kind.0][usize::from(is_well)].observe(took);
+    }
+
+    /// Begins to count a proposal.
+    pub fn proposal(&self, kind: RequestType, has_leader: bool) -> CountedProposal<'_> {
+        CountedProposal {
+            calls: self,
+            kind,
+            begun: Instant::now(),
+            is_proposed: has_leader,
+            has_failed: true,
+            _pending: self.proposals_waiting[usize::from(has_leader)].begin(),
+        }
+    }
+
+    /// Begins to count a range. It is slow if it takes longer than `time_max`.
+    pub fn range(&self, time_max: Duration) -> CountedRange<'_> {
+        CountedRange {
+            calls: self,
+            time_max,
+            begun: Instant::now(),
+            waited: None,
+            is_well: false,
+        }
+    }
+
+    /// Counts a read-only transaction that made this many comparisons and ranges.
+    pub fn read_only_txn(&self, ranges: u64) {
+        self.ranges.add(ranges);
+        self.txns.add(u64::from(ranges > 1));
+    }
+}
+
+/// A proposal under way. It has failed if it is dropped before [`CountedProposal::end`]. Source of
+/// the rules: upstream `server/etcdserver/v3_server.go`, `processInternalRaftRequestOnce`.
+pub struct CountedProposal<'a> {
+    calls: &'a CallMetrics,
+    kind: RequestType,
+    pub begun: Instant,
+    /// etcd's label `success` only says that raft took the proposal.
+    is_proposed: bool,
+    has_failed: bool,
+    _pending: InProgress<'a>,
+}
+
+impl CountedProposal<'_> {
+    /// `why` is the reason for having no answer from the log.
+    pub fn end(mut self, why: Option<&RpcError>) {
+        let unproposed = [&error::TOO_MANY_REQUESTS, &error::STOPPED];
+        self.has_failed = why.is_some_and(|why| !unproposed.contains(&why));
+        self.is_proposed |= why.is_none();
+    }
+}
+
+impl Drop for CountedProposal<'_> {
+    fn drop(&mut self) {
+        let took = self.begun.elapsed();
+        self.calls.request(self.kind, self.is_proposed, took);
+        if self.has_failed {
+            self.calls.proposals_failed.inc();
+        }
+    }
+}
+
+/// A range under way, which counts when it is dropped.
+pub struct CountedRange<'a> {
+    calls: &'a CallMetrics,
+    time_max: Duration,
+    begun: Instant,
+    /// Time until the keys could be read. `None`: they were not.
+    waited: Option<Duration>,
+    pub is_well: bool,
+}
+
+impl CountedRange<'_> {
+    /// The keys are read now. Returns the time until then.
+    pub fn reads(&mut self, has_waited: bool) -> Duration {
+        // Reading the clock is not free, and most reads do not wait.
+        let waited = has_waited.then(|| self.begun.elapsed());
+        *self.waited.insert(waited.unwrap_or_default())
+    }
+}
+
+impl Drop for CountedRange<'_> {
+    fn drop(&mut self) {
+        let (calls, took) = (self.calls, self.begun.elapsed());
+        calls.request(RequestType::RANGE, self.is_well, took);
+        if took > self.time_max {
+            calls.slow_reads.inc();
+        }
+        if let Some(waited) = self.waited {
+            calls.ranges.inc();
+            calls.range_durations[usize::from(self.is_well)].observe(took - waited);
+        }
+    }
+}
+
+/// Runs a function when it is dropped before [`GivenUp::disarm`].
+pub struct GivenUp<F: FnOnce()>(Option<F>);
+
+impl<F: FnOnce()> GivenUp<F> {
+    pub fn new(count: F) -> Self {
+        GivenUp(Some(count))
+    }
+
+    pub fn disarm(mut self) {
+        self.0 = None;
+    }
+}
+
+impl<F: FnOnce()> Drop for GivenUp<F> {
+    fn drop(&mut self) {
+        if let Some(count) = self.0.take() {
+            count();
+        }
     }
 }
 

@@ -295,15 +295,16 @@ impl Applier {
             if let Effect::Report(input) = effect {
                 member.credentials.learn(input);
             }
+            // A client that has its answer finds its request in the metrics.
+            if let Effect::Report(Input::Applied(done)) = effect {
+                member.metrics.applied(&done.operations);
+            }
         }
         // The view before this batch. `Publish` always comes before `Report`.
         let mut before = None;
         for effect in self.effects.drain(..) {
             match effect {
                 Effect::Publish(published) => {
-                    if !published.events.is_empty() {
-                        member.metrics.applied(&published.events);
-                    }
                     let compacted = published.view.compact_revision();
                     let view = Arc::new(published.view);
                     let replaced = member.view.swap(view.clone());

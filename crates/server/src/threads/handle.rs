@@ -16,9 +16,9 @@ use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 use std::time::{Duration, Instant};
 
 use proto::error::{self, RpcError};
-use proto::raftpb::{Entry, MessageType};
+use proto::raftpb::{Entry, Message, MessageType};
 use replica::duties::LeaseCheckpoints;
-use replica::{Effect, Input, MemberId, Replica, Ticket, housekeeping};
+use replica::{Effect, Input, MemberId, Replica, Reply, Ticket, housekeeping};
 use state::membership::id_to_hex;
 
 use super::apply::{ApplyHandle, ApplyInput};
@@ -30,6 +30,7 @@ use crate::links::codec;
 use crate::member::Member;
 use crate::member::events;
 use crate::member::stages::Stage;
+use crate::metrics::Heartbeats;
 use crate::reserves::{self, Burst};
 
 /// Most bytes of peers' messages that may wait. More are dropped, and raft sends them again.
@@ -279,6 +280,7 @@ pub(super) struct ReplicaDriver {
     pub effects: Vec<Effect>,
     /// The member that has acknowledged entries last, or 0.
     pub last_peer: u64,
+    pub heartbeats: Heartbeats,
 }
 
 impl ReplicaDriver {
@@ -329,7 +331,12 @@ impl ReplicaDriver {
                     self.apply
                         .send(ApplyInput::Work(housekeeping::Input::Checkpoint));
                 }
-                Effect::Reply(ticket, answer) => answers.add(ticket, answer),
+                Effect::Reply(ticket, answer) => {
+                    if let Ok(Reply::LeaseRenewed { ttl_s: Some(_) }) = answer {
+                        self.member.metrics.leases_renewed.inc();
+                    }
+                    answers.add(ticket, answer);
+                }
                 Effect::Status(status) => {
                     events::log_role_change(&self.member, &status);
                     self.member.raft.set(status);
@@ -339,7 +346,12 @@ impl ReplicaDriver {
                     "transferee-member-id" = id_to_hex(successor.0),
                     "the disk has completed no write while the other members commit: handing over the leadership"
                 ),
-                Effect::Send(_, message) => messages.push(*message),
+                Effect::Send(_, message) => {
+                    if message.r#type() == MessageType::MsgHeartbeat {
+                        warn_if_late(&self.member, &mut self.heartbeats, &message);
+                    }
+                    messages.push(*message);
+                }
                 Effect::SendSnapshot(to, message) => {
                     if !links.send_snapshot(to.0, message) {
                         next_inputs.push(Input::SnapshotSent { to, is_sent: false });
@@ -367,6 +379,21 @@ impl ReplicaDriver {
         answers.post(&self.mailboxes, &self.member.internal_calls);
         next_inputs
     }
+}
+
+/// Source of the text and the names: upstream `server/etcdserver/raft.go`.
+fn warn_if_late(member: &Member, heartbeats: &mut Heartbeats, heartbeat: &Message) {
+    let Some(exceeded) = heartbeats.sent(heartbeat.to(), heartbeat.term(), Instant::now()) else {
+        return;
+    };
+    member.metrics.heartbeat_send_failures.inc();
+    tracing::warn!(
+        to = id_to_hex(heartbeat.to()),
+        "heartbeat-interval" = format!("{:?}", heartbeats.interval),
+        "expected-duration" = format!("{:?}", 2 * heartbeats.interval),
+        "exceeded-duration" = format!("{exceeded:?}"),
+        "leader failed to send out heartbeat on time; took too long, leader is overloaded likely from slow disk"
+    );
 }
 
 /// Answers, sorted by the thread that sends them, so that each thread is woken once.

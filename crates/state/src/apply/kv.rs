@@ -1,5 +1,6 @@
 //! Applies ranges, puts, deletions, transactions and compactions.
 
+use proto::error;
 use proto::etcdserverpb as pb;
 use storage::catalog::Table;
 use storage::planted;
@@ -38,8 +39,12 @@ pub(super) fn put(
     auth::check_put(&state.small.auth, caller, state.leases.as_view(), request)?;
     let room = quota::has_room(state, quota::put_cost(request));
     let segments = state.store.segments.view();
-    txn::check_put(&state.store.reader(&segments), &state.leases, request)?;
-    let mut writer = Writer::new(&mut state.store, &mut state.leases, &mut outputs.events);
+    let checked = txn::check_put(&state.store.reader(&segments), &state.leases, request);
+    if matches!(&checked, Err(ReadError::Rejected(why)) if *why.0 == error::KEY_NOT_FOUND) {
+        outputs.tally.lookups += 1;
+    }
+    checked?;
+    let mut writer = Writer::new(&mut state.store, &mut state.leases, outputs);
     let mut reads = Reads::new(state.params.response_bytes);
     let response = txn::put(&mut writer, &mut reads, request)?;
     writer.finish();
@@ -55,7 +60,7 @@ pub(super) fn delete_range(
 ) -> Answer {
     state.small.alarms.refuses(Effect::Touches)?;
     state.small.auth.may_delete(caller, request)?;
-    let mut writer = Writer::new(&mut state.store, &mut state.leases, &mut outputs.events);
+    let mut writer = Writer::new(&mut state.store, &mut state.leases, outputs);
     let mut reads = Reads::new(state.params.response_bytes);
     let response = txn::delete(&mut writer, &mut reads, request)?;
     writer.finish();
@@ -81,8 +86,9 @@ pub(super) fn txn(
     let segments = state.store.segments.view();
     let reader = state.store.reader(&segments);
     let plan = txn::decide(&reader, request)?;
+    outputs.tally.checks = plan.checks();
     txn::check(&reader, &state.leases, &plan)?;
-    let mut writer = Writer::new(&mut state.store, &mut state.leases, &mut outputs.events);
+    let mut writer = Writer::new(&mut state.store, &mut state.leases, outputs);
     let mut reads = Reads::new(state.params.response_bytes);
     let mut response = match txn::execute(&mut writer, &mut reads, &plan) {
         Ok(response) => response,
@@ -107,6 +113,8 @@ pub(super) fn compaction(
     state.small.alarms.refuses(Effect::Touches)?;
     let revision = request.revision;
     state.store.compact(revision)?;
+    // etcd reads the revision for its answer with a range.
+    outputs.tally.lookups += 1;
     // Set both markers at once, on every member alike. The old versions are removed later, but
     // reads, hashes and snapshots leave them out from now on, so there is no difference between
     // "scheduled" and "finished".

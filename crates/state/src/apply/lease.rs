@@ -55,7 +55,7 @@ pub(super) fn revoke(
         return reject(&error::LEASE_NOT_FOUND);
     }
     let keys = state.leases.keys(id);
-    let mut writer = Writer::new(&mut state.store, &mut state.leases, &mut outputs.events);
+    let mut writer = Writer::new(&mut state.store, &mut state.leases, outputs);
     for key in &keys {
         let deleted = writer.delete(Keys::One(key));
         assert_eq!(

@@ -36,7 +36,7 @@ use storage::fault::{Fault, FaultKind};
 use crate::auth::Caller;
 use crate::digest::Mark;
 use crate::outcome::{Applied, Event, Fact, ReadError, Response};
-use crate::{Deferred, State};
+use crate::{Deferred, State, Tally};
 
 /// Events and facts of the entry being applied, collected on the way.
 #[derive(Default)]
@@ -45,6 +45,7 @@ pub(crate) struct Outputs {
     pub facts: Vec<Fact>,
     pub v2: Vec<crate::v2::Change>,
     pub deferred: Deferred,
+    pub tally: Tally,
 }
 
 /// An answer, a rejection, or a fault.
@@ -114,6 +115,7 @@ pub(crate) fn entry(state: &mut State, entry: &Entry) -> Result<Applied, Fault> 
         facts,
         v2,
         deferred,
+        tally,
     } = outputs;
     Ok(Applied {
         index: entry.index(),
@@ -124,6 +126,7 @@ pub(crate) fn entry(state: &mut State, entry: &Entry) -> Result<Applied, Fault> 
         events,
         facts,
         v2,
+        tally,
     })
 }
 

@@ -19,6 +19,7 @@ pub(crate) mod hash;
 pub(crate) mod history;
 pub(crate) mod load;
 pub(crate) mod old_versions;
+pub(crate) mod operations;
 pub(crate) mod read;
 pub(crate) mod record;
 pub mod tree;

@@ -34,15 +34,33 @@ use crate::outcome::{ReadError, header, reject};
 /// The chosen branches of a transaction.
 pub(crate) struct Plan<'a> {
     succeeded: bool,
+    /// Comparisons that were made: all up to the first that fails.
+    compared: u32,
     ops: &'a [pb::RequestOp],
     /// Plans of the nested transactions among `ops`, in order.
     nested: Vec<Plan<'a>>,
 }
 
+impl Plan<'_> {
+    /// Ranges with which etcd decides and checks the transaction.
+    pub(crate) fn checks(&self) -> u32 {
+        let puts = self.ops.iter().map(|op| match &op.request {
+            Some(Request::RequestPut(put)) => u32::from(needs_previous(put)),
+            _ => 0,
+        });
+        self.compared + puts.sum::<u32>() + self.nested.iter().map(Plan::checks).sum::<u32>()
+    }
+}
+
+fn needs_previous(put: &pb::PutRequest) -> bool {
+    put.prev_kv || put.ignore_value || put.ignore_lease
+}
+
 /// Chooses all branches.
 pub(crate) fn decide<'a>(reader: &Reader<'_>, txn: &'a pb::TxnRequest) -> Result<Plan<'a>, Fault> {
-    let mut succeeded = true;
+    let (mut succeeded, mut compared) = (true, 0);
     for compare in &txn.compare {
+        compared += 1;
         if !holds(reader, compare)? {
             succeeded = false;
             break;
@@ -59,6 +77,7 @@ pub(crate) fn decide<'a>(reader: &Reader<'_>, txn: &'a pb::TxnRequest) -> Result
     });
     Ok(Plan {
         succeeded,
+        compared,
         ops,
         nested: nested.collect::<Result<_, _>>()?,
     })
@@ -171,6 +190,7 @@ pub(crate) fn execute(
     for op in plan.ops {
         let response = match &op.request {
             Some(Request::RequestRange(request)) => {
+                writer.tally.ranges += 1;
                 Response::ResponseRange(with_reader(writer, |reader| reads.range(reader, request))?)
             }
             Some(Request::RequestPut(request)) => {
@@ -204,6 +224,7 @@ pub(crate) fn put(
     reads: &mut Reads,
     request: &pb::PutRequest,
 ) -> Result<pb::PutResponse, ReadError> {
+    writer.tally.lookups += u32::from(needs_previous(request));
     let mut prev_kv = None;
     if request.prev_kv {
         let range = pb::RangeRequest {
@@ -247,6 +268,7 @@ pub(crate) fn delete(
     request: &pb::DeleteRangeRequest,
 ) -> Result<pb::DeleteRangeResponse, ReadError> {
     let keys = Keys::new(&request.key, &request.range_end);
+    writer.tally.lookups += u32::from(request.prev_kv);
     let mut prev_kvs = Vec::new();
     if request.prev_kv {
         let range = pb::RangeRequest {
@@ -271,7 +293,9 @@ pub(crate) fn read_only(
     reader: &Reader<'_>,
     txn: &pb::TxnRequest,
 ) -> Result<pb::TxnResponse, ReadError> {
-    let (succeeded, ranges) = read_only_branch(reader, txn)?;
+    let Branch {
+        succeeded, ranges, ..
+    } = read_only_branch(reader, txn)?;
     let mut responses = Vec::with_capacity(ranges.len());
     for request in ranges {
         let response = response_of(reader.range(request)?)?;
@@ -286,17 +310,32 @@ pub(crate) fn read_only(
     })
 }
 
-/// Whether the comparisons of a read-only transaction hold, and the checked ranges of its branch.
+/// The chosen branch of a read-only transaction.
+#[derive(Debug, Default)]
+pub struct Branch<'a> {
+    /// Whether the comparisons hold.
+    pub succeeded: bool,
+    /// Comparisons that were made.
+    pub compared: u32,
+    /// The checked ranges.
+    pub ranges: Vec<&'a pb::RangeRequest>,
+}
+
+/// Chooses and checks the branch of a read-only transaction.
 pub(crate) fn read_only_branch<'a>(
     reader: &Reader<'_>,
     txn: &'a pb::TxnRequest,
-) -> Result<(bool, Vec<&'a pb::RangeRequest>), ReadError> {
+) -> Result<Branch<'a>, ReadError> {
     let plan = decide(reader, txn)?;
     let ranges = plan.ops.iter().map(|op| match &op.request {
         Some(Request::RequestRange(range)) => check_range(reader, range).map(|()| range),
         _ => reject(&error::KEY_NOT_FOUND),
     });
-    Ok((plan.succeeded, ranges.collect::<Result<_, _>>()?))
+    Ok(Branch {
+        succeeded: plan.succeeded,
+        compared: plan.compared,
+        ranges: ranges.collect::<Result<_, _>>()?,
+    })
 }
 
 /// Reads the state with the changes that the transaction has made so far.

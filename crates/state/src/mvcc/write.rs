@@ -8,9 +8,11 @@ use storage::segments::Revision;
 use super::Store;
 use super::compaction::Deletion;
 use super::history::{History, SUB_MAX, Stamp};
+use super::operations::Tally;
 use super::read::Keys;
 use super::record::{self, Encoded, Put};
 use super::tree::Change;
+use crate::apply::Outputs;
 use crate::lease;
 use crate::outcome::{Event, EventKind};
 
@@ -19,6 +21,7 @@ pub(crate) struct Writer<'a> {
     pub store: &'a mut Store,
     leases: &'a mut lease::Table,
     events: &'a mut Vec<Event>,
+    pub tally: &'a mut Tally,
     changes: u32,
 }
 
@@ -26,13 +29,15 @@ impl<'a> Writer<'a> {
     pub(crate) fn new(
         store: &'a mut Store,
         leases: &'a mut lease::Table,
-        events: &'a mut Vec<Event>,
+        outputs: &'a mut Outputs,
     ) -> Writer<'a> {
+        let Outputs { events, tally, .. } = outputs;
         assert!(events.is_empty(), "an entry has one transaction");
         Writer {
             store,
             leases,
             events,
+            tally,
             changes: 0,
         }
     }
@@ -45,6 +50,8 @@ impl<'a> Writer<'a> {
 
     /// Stores a value. `lease` must exist; 0 detaches the key from its lease.
     pub(crate) fn put(&mut self, key: &[u8], value: &[u8], lease: i64) {
+        self.tally.puts += 1;
+        self.tally.put_bytes += (key.len() + value.len()) as u64;
         let revision = self.next();
         let (mut created, mut version, mut was_leased) = (revision.main, 1, false);
         let Store {
@@ -89,6 +96,7 @@ impl<'a> Writer<'a> {
 
     /// Deletes all existing keys in `keys` and returns their number.
     pub(crate) fn delete(&mut self, keys: Keys<'_>) -> i64 {
+        self.tally.deletes += 1;
         match keys {
             Keys::One(key) => {
                 let live = self
