@@ -9,6 +9,7 @@ use proto::etcdserverpb::{AlarmType, RangeRequest};
 use super::{Query, error, with_type};
 use crate::grpc::session::Session;
 use crate::member::reads::read_failed;
+use crate::metrics::GivenUp;
 use transport::grpc::body::Body;
 use transport::grpc::status::Status;
 
@@ -16,6 +17,7 @@ use transport::grpc::status::Status;
 pub async fn health(session: &Session, query: &Query) -> Response<Body> {
     let serializable = query.get("serializable") == "true";
     let patience = session.member.settings().request_timeout;
+    let given_up = GivenUp::new(|| session.member.metrics.health_failures.inc());
     let outcome = match alarm(session, query) {
         Some(reason) => Err(reason),
         None if !serializable && !session.member.raft.has_leader() => {
@@ -25,6 +27,7 @@ pub async fn health(session: &Session, query: &Query) -> Response<Body> {
             .await
             .map_err(|why| format!("RANGE ERROR:{why}")),
     };
+    given_up.disarm();
     match outcome {
         Ok(()) => {
             session.member.metrics.health_success.inc();
@@ -103,8 +106,10 @@ pub async fn check(session: &Session, path: &str, query: &Query) -> Response<Bod
         if is_all && query.includes("exclude", name) {
             continue;
         }
-        let outcome = run(session, name).await;
         let metrics = &session.member.metrics;
+        let given_up = GivenUp::new(|| metrics.checked(kind, name, false));
+        let outcome = run(session, name).await;
+        given_up.disarm();
         metrics.checked(kind, name, outcome.is_ok());
         match outcome {
             Ok(()) => lines += &format!("[+]{name} ok\n"),
@@ -154,14 +159,18 @@ async fn run(session: &Session, name: &str) -> Result<(), String> {
 /// Does the cheapest possible read.
 async fn read(session: &Session, serializable: bool, patience: Duration) -> Result<(), String> {
     let outcome = tokio::time::timeout(patience, async {
+        let mut counted = session.count_range();
         let view = session.view(serializable).await?;
+        counted.reads(!serializable);
         let request = RangeRequest {
             key: "a".into(),
             keys_only: true,
             limit: 1,
             ..Default::default()
         };
-        view.range(&request).map(|_| ()).map_err(read_failed)
+        view.range(&request).map_err(read_failed)?;
+        counted.is_well = true;
+        Ok(())
     });
     match outcome.await {
         Ok(outcome) => outcome.map_err(|status: Status| status.message.into_owned()),

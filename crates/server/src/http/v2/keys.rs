@@ -19,6 +19,7 @@ use crate::grpc::access::need_service;
 use crate::grpc::session::Session;
 use crate::http::wrong_method;
 use crate::member::Member;
+use crate::metrics::GivenUp;
 
 pub const PREFIX: &[u8] = b"/v2/keys";
 const METHODS: [&str; 5] = ["HEAD", "GET", "PUT", "POST", "DELETE"];
@@ -86,7 +87,9 @@ pub async fn run(session: &Session, request: pb::Request) -> Result<Arc<Event>, 
     };
     let begun = Instant::now();
     metrics.received(label);
+    let given_up = GivenUp::new(|| metrics.failed(label, v2::error::RAFT_INTERNAL.status));
     let outcome = store::run(session, request).await;
+    given_up.disarm();
     match &outcome {
         Ok(_) => metrics.succeeded(label, begun.elapsed()),
         Err(refusal) => metrics.failed(label, refusal.status()),
