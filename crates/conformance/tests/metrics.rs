@@ -1,12 +1,17 @@
 //! Compares `/metrics` with real etcd's: the same names, types, labels and buckets, and the same
 //! counts after the same operations.
 
+#[path = "metrics/movements.rs"]
+mod movements;
+mod several;
+
 use conformance::grpc::{self, Grpc, block_on};
 use conformance::need;
 use conformance::programs;
 use conformance::server::{Launch, Server, http_get};
 use proto::etcdserverpb as pb;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 /// Metrics of real etcd that we do not have, as beginnings of names.
 const ABSENT: &[&str] = &[
@@ -83,8 +88,8 @@ struct Page {
 }
 
 impl Page {
-    fn of(server: &Server) -> Page {
-        let reply = http_get(server.socket(), "/metrics").expect("a page");
+    fn at(member: SocketAddr) -> Page {
+        let reply = http_get(member, "/metrics").expect("a page");
         assert_eq!(reply.status, 200);
         let mut page = Page {
             types: BTreeMap::new(),
@@ -143,7 +148,7 @@ fn the_page_has_etcds_names_types_and_labels_and_counts_the_same() {
     let (our_page, their_page) = block_on(async {
         // The pages count the watches, which end with this block.
         let _watches = [operate(&ours).await, operate(&theirs).await];
-        (Page::of(&ours), Page::of(&theirs))
+        (Page::at(ours.socket()), Page::at(theirs.socket()))
     });
 
     let mut wrong = Vec::new();
