@@ -20,6 +20,7 @@ mod http2;
 mod incoming;
 mod leaving;
 pub mod listen;
+pub mod lists;
 pub mod numbers;
 pub mod open_files;
 mod opening;
