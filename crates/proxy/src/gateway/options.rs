@@ -4,8 +4,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{ArgAction, Parser, Subcommand};
+use clap::{ArgAction, Parser};
+use transport::booleans::read_bool;
 use transport::durations::read_duration;
+use transport::go_errors::quote;
+use transport::lists::read_csv;
 
 const GATEWAY_HELP: &str = "\
 gateway related command
@@ -46,53 +49,74 @@ pub enum Parsed {
 }
 
 /// Flags of `gateway start`.
-#[derive(Clone, Debug, Parser)]
-#[command(no_binary_name = true, disable_help_subcommand = true)]
+#[derive(Clone, Debug)]
 pub struct Options {
-    #[command(subcommand)]
-    command: Option<Command>,
-    #[arg(long, global = true, default_value = "127.0.0.1:23790")]
     pub listen_addr: String,
-    #[arg(long, global = true, default_value = "")]
     pub discovery_srv: String,
-    #[arg(long, global = true, default_value = "")]
     pub discovery_srv_name: String,
-    #[arg(long, global = true, action = ArgAction::Set, num_args = 0..=1, require_equals = true,
-        default_value = "false", default_missing_value = "true")]
     pub insecure_discovery: bool,
-    #[arg(long, global = true)]
     pub trusted_ca_file: Option<PathBuf>,
-    #[arg(
-        long,
-        global = true,
-        value_delimiter = ',',
-        default_value = "127.0.0.1:2379"
-    )]
     pub endpoints: Vec<String>,
-    #[arg(long, global = true, value_parser = duration, default_value = "1m0s", allow_hyphen_values = true)]
     pub retry_delay: Duration,
 }
 
-#[derive(Clone, Copy, Debug, Subcommand)]
-enum Command {
-    Start,
+/// The line as it is written. `start` is an argument here, because clap does not add up a list that
+/// stands on both sides of a command.
+#[derive(Parser)]
+#[command(
+    no_binary_name = true,
+    args_override_self = true,
+    disable_help_flag = true
+)]
+struct Line {
+    words: Vec<String>,
+    #[arg(long, allow_hyphen_values = true, default_value = "127.0.0.1:23790")]
+    listen_addr: String,
+    #[arg(long, allow_hyphen_values = true, default_value = "")]
+    discovery_srv: String,
+    #[arg(long, allow_hyphen_values = true, default_value = "")]
+    discovery_srv_name: String,
+    #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true,
+        default_value = "false", default_missing_value = "true", value_parser = boolean)]
+    insecure_discovery: bool,
+    #[arg(long, allow_hyphen_values = true, default_value = "")]
+    trusted_ca_file: String,
+    #[arg(long, allow_hyphen_values = true, value_parser = read_csv, default_value = "127.0.0.1:2379")]
+    endpoints: Vec<List>,
+    #[arg(long, allow_hyphen_values = true, value_parser = duration, default_value = "1m0s")]
+    retry_delay: Duration,
+    #[arg(short, long, action = ArgAction::Set, num_args = 0..=1, require_equals = true,
+        default_value = "false", default_missing_value = "true", value_parser = boolean)]
+    help: bool,
 }
+
+/// One value of a flag. clap would take `Vec<Vec<String>>` for groups of values.
+type List = Vec<String>;
 
 /// Reads the arguments after the word `gateway`. Flags may stand on either side of `start`.
 pub fn parse(args: &[String]) -> Parsed {
-    let names_start = args.iter().any(|arg| arg == "start");
-    match Options::try_parse_from(args) {
-        Ok(mut options) if options.command.is_some() => {
-            options.endpoints.retain(|endpoint| !endpoint.is_empty());
-            Parsed::Start(options)
-        }
-        Err(why) if names_start && why.kind() != ErrorKind::DisplayHelp => {
+    let line = match Line::try_parse_from(args) {
+        Ok(line) if line.words.first().is_some_and(|word| word == "start") => line,
+        Err(why) if args.iter().any(|arg| arg == "start") => {
             let why = text_of(&why);
-            Parsed::Wrong(format!("Error: {why}\n{START_USAGE}\n"))
+            return Parsed::Wrong(format!("Error: {why}\n{START_USAGE}\n"));
         }
-        _ if names_start => Parsed::Help(format!("start the gateway\n\n{START_USAGE}")),
-        _ => Parsed::Help(GATEWAY_HELP.to_owned()),
+        _ => return Parsed::Help(GATEWAY_HELP.to_owned()),
+    };
+    if line.help {
+        return Parsed::Help(format!("start the gateway\n\n{START_USAGE}"));
     }
+    let endpoints = line.endpoints.into_iter().flatten();
+    let trusted_ca_file = Some(line.trusted_ca_file).filter(|path| !path.is_empty());
+    Parsed::Start(Options {
+        listen_addr: line.listen_addr,
+        discovery_srv: line.discovery_srv,
+        discovery_srv_name: line.discovery_srv_name,
+        insecure_discovery: line.insecure_discovery,
+        trusted_ca_file: trusted_ca_file.map(PathBuf::from),
+        endpoints: endpoints.filter(|endpoint| !endpoint.is_empty()).collect(),
+        retry_delay: line.retry_delay,
+    })
 }
 
 /// A wrong argument in the words of etcd's library.
@@ -105,6 +129,10 @@ fn text_of(error: &clap::Error) -> String {
     let flag = flag.split([' ', '=', '[']).next().unwrap_or_default();
     match error.kind() {
         ErrorKind::UnknownArgument if flag.starts_with("--") => format!("unknown flag: {flag}"),
+        ErrorKind::UnknownArgument => {
+            let letter = flag.chars().nth(1).unwrap_or('-');
+            format!("unknown shorthand flag: {letter:?} in {flag}")
+        }
         ErrorKind::InvalidValue if text(ContextKind::InvalidValue).is_empty() => {
             format!("flag needs an argument: {flag}")
         }
@@ -120,6 +148,11 @@ fn text_of(error: &clap::Error) -> String {
             first.trim_start_matches("error: ").to_owned()
         }
     }
+}
+
+fn boolean(text: &str) -> Result<bool, String> {
+    read_bool(text)
+        .ok_or_else(|| format!("strconv.ParseBool: parsing {}: invalid syntax", quote(text)))
 }
 
 fn duration(text: &str) -> Result<Duration, String> {
@@ -156,10 +189,66 @@ mod tests {
         }
     }
 
+    /// Source: upstream `server/etcdmain/gateway.go`, the same in 3.5.1 and 3.7.1.
+    #[test]
+    fn every_flag_has_its_type_of_go() {
+        for (line, expected) in [
+            (
+                "--endpoints a start --endpoints b,c",
+                r#"endpoints: ["a", "b", "c"]"#,
+            ),
+            (r#"start --endpoints "a,b",c"#, r#"endpoints: ["a,b", "c"]"#),
+            ("start --endpoints=", "endpoints: []"),
+            ("start", r#"endpoints: ["127.0.0.1:2379"]"#),
+            (
+                "--listen-addr start start --listen-addr b",
+                r#"listen_addr: "b""#,
+            ),
+            (
+                "start --discovery-srv a --discovery-srv -b",
+                r#"discovery_srv: "-b""#,
+            ),
+            (
+                "start --discovery-srv-name=a --discovery-srv-name=",
+                r#"srv_name: """#,
+            ),
+            (
+                "start --trusted-ca-file a --trusted-ca-file b",
+                r#"file: Some("b")"#,
+            ),
+            ("start --trusted-ca-file=", "trusted_ca_file: None"),
+            ("start --insecure-discovery=1", "insecure_discovery: true"),
+            (
+                "start --insecure-discovery false",
+                "insecure_discovery: true",
+            ),
+            (
+                "--insecure-discovery start --insecure-discovery=F",
+                "insecure_discovery: false",
+            ),
+            (
+                "start --retry-delay 1s --retry-delay +1m.5s",
+                "retry_delay: 60.5s",
+            ),
+            ("start --retry-delay -1s --help=false", "retry_delay: 0ns"),
+        ] {
+            let Parsed::Start(options) = parsed(line) else {
+                panic!("{line}: {:?}", parsed(line));
+            };
+            let options = format!("{options:?}");
+            assert!(options.contains(expected), "{line}: {options}");
+        }
+    }
+
     #[test]
     fn mistakes_have_etcds_texts() {
         for (line, expected) in [
             ("start --x", "Error: unknown flag: --x\nUsage:\n"),
+            ("start -x", "Error: unknown shorthand flag: 'x' in -x\n"),
+            (
+                "start --insecure-discovery=yes",
+                "Error: invalid argument \"yes\" for \"--insecure-discovery\" flag: strconv.ParseBool: parsing \"yes\": invalid syntax\n",
+            ),
             (
                 "start --retry-delay=5",
                 "Error: invalid argument \"5\" for \"--retry-delay\" flag: time: missing unit in duration \"5\"\n",
