@@ -22,7 +22,7 @@ use transport::grpc::status::Status;
 use transport::tls::ToolOptions;
 
 use crate::body::Body;
-use crate::endpoint::{Connections, Endpoint, first_open};
+use crate::endpoint::{Connections, Endpoint, first_open, shuffle};
 use crate::error::Error;
 use crate::greeting::Greeted;
 use crate::stream::Stream;
@@ -30,6 +30,13 @@ use crate::stream::Stream;
 /// Pause after no endpoint could be connected to. It doubles each time, up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// How long an endpoint may take before the next one is tried beside it.
+const HEAD_START: Duration = Duration::from_millis(100);
+/// The same for the first connection of a channel that spreads. etcd's client connects to all
+/// endpoints at once, so one that hangs must cost next to nothing.
+const HEAD_START_SPREADING: Duration = Duration::from_millis(3);
+/// Time for the answer to a ping, if none is given. Source: grpc-go, `defaults.go`.
+const PING_TIMEOUT: Duration = Duration::from_secs(20);
 /// Pause before a call is repeated. Source: upstream `client/v3/options.go`.
 const REPEAT_PAUSE: Duration = Duration::from_millis(25);
 /// How often a call is repeated. Source: as above.
@@ -49,11 +56,13 @@ const API_VERSION: HeaderValue = HeaderValue::from_static("3.7");
 pub struct Options {
     /// The servers of one cluster; at least one.
     pub endpoints: Vec<Endpoint>,
+    /// Whether the endpoints are tried in random order, so that many clients load all servers.
+    pub spreads: bool,
     /// Certificates and rules. `None`: TLS only where an endpoint asks for it.
     pub tls: Option<ToolOptions>,
     /// Who calls.
     pub credentials: Credentials,
-    /// Time limit for logging in.
+    /// Time limit for logging in. 0: none.
     pub dial_timeout: Duration,
     /// An idle server is asked this often whether it is there, and has this long to answer.
     pub keepalive: (Duration, Duration),
@@ -84,10 +93,11 @@ impl std::fmt::Debug for Credentials {
 }
 
 impl Options {
-    /// etcdctl's defaults for these endpoints.
+    /// etcdctl's limits for these endpoints, which are tried in their order.
     pub fn to(endpoints: Vec<Endpoint>) -> Self {
         Options {
             endpoints,
+            spreads: false,
             tls: None,
             credentials: Credentials::None,
             dial_timeout: Duration::from_secs(2),
@@ -126,8 +136,12 @@ impl Channel {
     ///
     /// # Errors
     /// A file cannot be read or does not hold what it should.
-    pub fn new(options: Options) -> Result<Self, String> {
+    pub fn new(mut options: Options) -> Result<Self, String> {
         assert!(!options.endpoints.is_empty(), "there is an endpoint");
+        Endpoint::follow_first(&mut options.endpoints);
+        if options.spreads {
+            shuffle(&mut options.endpoints);
+        }
         let connections = Connections::new(options.tls.as_ref(), &[b"h2"], None)?;
         let token = match &options.credentials {
             Credentials::Token(token) => {
@@ -159,16 +173,10 @@ impl Channel {
             name: name.clone(),
             password: password.clone(),
         };
-        let until = Instant::now() + self.options.dial_timeout;
-        let framed = frame::encode(&request);
-        let answer = timeout_at(
-            until,
-            self.repeated(Method::Authenticate, framed, Some(until)),
-        );
-        let answer = match answer.await {
-            Ok(answer) => answer,
-            Err(_) => Err(self.too_late().await),
-        };
+        let limit = Some(self.options.dial_timeout).filter(|limit| !limit.is_zero());
+        let until = limit.map(|limit| Instant::now() + limit);
+        let answer = self.repeated(Method::Authenticate, frame::encode(&request), until);
+        let answer = self.limited(until, answer).await;
         match answer {
             Ok(answer) => {
                 let answer: AuthenticateResponse = frame::decode(answer)?;
@@ -201,14 +209,7 @@ impl Channel {
             return Err(Status::new(Code::ResourceExhausted, why).into());
         }
         let answer = self.authenticated(method, frame::encode(request), deadline);
-        let answer = match deadline {
-            None => answer.await?,
-            Some(until) => match timeout_at(until, answer).await {
-                Ok(answer) => answer?,
-                Err(_) => return Err(self.too_late().await),
-            },
-        };
-        Ok(frame::decode(answer)?)
+        Ok(frame::decode(self.limited(deadline, answer).await?)?)
     }
 
     /// Opens a stream and sends its first message. Waits until a server has begun to answer.
@@ -389,7 +390,13 @@ impl Channel {
                 let connections = self.connections.clone();
                 open(connections, endpoint, self.options.keepalive)
             };
-            match first_open(&self.options.endpoints, state.next, open).await {
+            // After a failure the next endpoint gets its time: the one that failed may be faster.
+            let head_start = if self.options.spreads && state.next == 0 {
+                HEAD_START_SPREADING
+            } else {
+                HEAD_START
+            };
+            match first_open(&self.options.endpoints, state.next, head_start, open).await {
                 Ok((index, connected)) => {
                     state.next = index;
                     state.unreachable = None;
@@ -405,6 +412,20 @@ impl Channel {
             drop(state);
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(PAUSE_MAX);
+        }
+    }
+
+    async fn limited(
+        &self,
+        deadline: Option<Instant>,
+        answer: impl Future<Output = Result<Bytes, Error>>,
+    ) -> Result<Bytes, Error> {
+        let Some(until) = deadline else {
+            return answer.await;
+        };
+        match timeout_at(until, answer).await {
+            Ok(answer) => answer,
+            Err(_) => Err(self.too_late().await),
         }
     }
 
@@ -429,7 +450,11 @@ async fn open(
     settings
         .timer(TokioTimer::new())
         .keep_alive_interval((!every.is_zero()).then(|| every.max(PING_EVERY_MIN)))
-        .keep_alive_timeout(patience)
+        .keep_alive_timeout(if patience.is_zero() {
+            PING_TIMEOUT
+        } else {
+            patience
+        })
         .initial_stream_window_size(4 << 20)
         .initial_connection_window_size(16 << 20);
     let (stream, greeting) = Greeted::new(stream);

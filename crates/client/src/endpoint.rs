@@ -1,18 +1,19 @@
 //! Endpoints as people write them, and connections to the first one that answers.
 
 use std::fmt;
+use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
 use transport::dial::{Dialer, Stream};
+use transport::go_errors::quote;
 use transport::tls::{Connector, ToolOptions};
-use transport::url::Url;
 
-/// Port of an endpoint that names none.
+use crate::address::Address;
+
+/// Port of an endpoint of the v3 API that names none.
 const PORT: u16 = 2379;
-/// How long an endpoint may take before the next one is tried beside it.
-const HEAD_START: Duration = Duration::from_millis(100);
 /// Time limit for connecting to one endpoint.
 const CONNECT_MAX: Duration = Duration::from_secs(20);
 
@@ -20,62 +21,109 @@ const CONNECT_MAX: Duration = Duration::from_secs(20);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
     text: String,
-    url: Url,
-    names_scheme: bool,
+    /// An endpoint that is no address behaves like a server that is down.
+    address: Result<Address, String>,
+    /// Whether the scheme asks for TLS. `None`: [`Connections`] decides.
+    is_tls: Option<bool>,
+    /// What stands before the path of each request of the v2 API.
+    path: String,
 }
 
 impl Endpoint {
-    /// Reads one endpoint. Without a scheme, [`Connections`] decides about TLS.
+    /// Reads one endpoint of the v3 API.
     ///
     /// # Errors
     /// The text is no address.
     pub fn parse(text: &str) -> Result<Endpoint, String> {
+        let endpoint = Endpoint::in_list(text);
+        match endpoint.mistake() {
+            Some(why) => Err(why.to_owned()),
+            None => Ok(endpoint),
+        }
+    }
+
+    /// Reads one of several endpoints of the v3 API. If it is no address, the others are used.
+    /// Source: upstream `client/v3/internal/endpoint/endpoint.go`.
+    pub fn in_list(text: &str) -> Endpoint {
         let text = text.trim();
-        let is_socket = text.starts_with("unix:") || text.starts_with("unixs:");
-        let names_scheme = is_socket || text.contains("://");
-        let full = if names_scheme {
-            text.to_owned()
-        } else {
-            format!("http://{text}")
+        let (scheme, rest) = split_scheme(text);
+        let address = match scheme.as_str() {
+            "" | "http" | "https" => Address::tcp(split_url(rest).0, PORT),
+            "unix" | "unixs" => Address::socket(rest),
+            _ => Err("the scheme must be http, https, unix or unixs".to_owned()),
         };
-        // gRPC also writes `unix:PATH`.
-        let full = match full.split_once(':') {
-            Some((scheme, path)) if is_socket && !path.starts_with("//") => {
-                format!("{scheme}://{path}")
-            }
-            _ => full,
+        let is_tls = match scheme.as_str() {
+            "http" => Some(false),
+            "https" | "unixs" => Some(true),
+            _ => None,
         };
-        let full = full.trim_end_matches('/');
-        let host = full.split_once("://").map_or("", |(_, host)| host);
-        let has_port = match host.rsplit_once(']') {
-            Some((_, port)) => port.starts_with(':'),
-            None => host.contains(':'),
-        };
-        let url = if is_socket || has_port || host.is_empty() {
-            Url::parse(full)
-        } else {
-            Url::parse(&format!("{full}:{PORT}"))
-        };
-        let url = url.map_err(|why| format!("endpoint {text:?}: {why}"))?;
-        Ok(Endpoint {
+        Endpoint {
             text: text.to_owned(),
-            url,
-            names_scheme,
+            address: address.map_err(|why| format!("endpoint {}: {why}", quote(text))),
+            is_tls,
+            path: String::new(),
+        }
+    }
+
+    /// Reads one endpoint of the v2 API, which is an URL like any other: its default port is that
+    /// of its scheme, and it may have a path. Source: upstream 3.4 `client/client.go`.
+    ///
+    /// # Errors
+    /// The text is no URL. One without a host or with another scheme fails when it is used.
+    pub fn of_v2(text: &str) -> Result<Endpoint, String> {
+        let text = text.trim();
+        let (scheme, rest) = split_scheme(text);
+        let rest = rest.strip_prefix("//").unwrap_or(rest);
+        let is_tls = matches!(scheme.as_str(), "https" | "unixs");
+        let wrong = |why| format!("parse {}: {why}", quote(text));
+        let (address, path) = match (scheme.as_str(), split_url(rest)) {
+            ("" | "http" | "https", ("", _)) => {
+                (Err("http: no Host in request URL".to_owned()), "")
+            }
+            ("" | "http" | "https", (host, path)) => {
+                let port = if is_tls { 443 } else { 80 };
+                (Ok(Address::tcp(host, port).map_err(wrong)?), path)
+            }
+            ("unix" | "unixs", _) => (Ok(Address::socket(rest).map_err(wrong)?), ""),
+            _ => (
+                Err(format!("unsupported protocol scheme {}", quote(&scheme))),
+                "",
+            ),
+        };
+        Ok(Endpoint {
+            text: match scheme.as_str() {
+                "" => format!("http://{rest}"),
+                _ => text.to_owned(),
+            },
+            address,
+            is_tls: Some(is_tls),
+            path: path.trim_end_matches('/').to_owned(),
         })
     }
 
-    /// The address with its scheme.
-    pub fn url(&self) -> &Url {
-        &self.url
+    /// The reason why this endpoint is no address.
+    pub fn mistake(&self) -> Option<&str> {
+        self.address.as_ref().err().map(String::as_str)
+    }
+
+    /// Lets the scheme of the first endpoint decide about TLS for all, as in etcd's client. Unlike
+    /// there, an endpoint that asks for TLS always gets it.
+    pub(crate) fn follow_first(endpoints: &mut [Endpoint]) {
+        let first = endpoints.first().and_then(|first| first.is_tls);
+        for endpoint in endpoints {
+            if endpoint.is_tls != Some(true) {
+                endpoint.is_tls = first;
+            }
+        }
     }
 
     /// What a request names as its server.
     pub(crate) fn authority(&self) -> &str {
-        if self.url.is_socket() {
-            "localhost"
-        } else {
-            self.url.host_port()
-        }
+        self.address.as_ref().map_or("", Address::authority)
+    }
+
+    pub(crate) fn path(&self) -> &str {
+        &self.path
     }
 }
 
@@ -85,10 +133,34 @@ impl fmt::Display for Endpoint {
     }
 }
 
+/// The scheme in small letters, empty if there is none, and the text behind it.
+fn split_scheme(text: &str) -> (String, &str) {
+    let (scheme, rest) = match text.split_once(':') {
+        // gRPC also writes `unix:PATH`.
+        Some((scheme @ ("unix" | "unixs"), path)) if !path.starts_with("//") => (scheme, path),
+        _ => text.split_once("://").unwrap_or(("", text)),
+    };
+    (scheme.to_ascii_lowercase(), rest)
+}
+
+/// `host:port` and path of an URL without its scheme. Go's clients ignore user, query and fragment.
+fn split_url(text: &str) -> (&str, &str) {
+    let text = text.split(['?', '#']).next().unwrap_or_default();
+    let (authority, path) = text.split_at(text.find('/').unwrap_or(text.len()));
+    (authority.rsplit('@').next().unwrap_or_default(), path)
+}
+
+/// Puts endpoints in random order.
+pub fn shuffle(endpoints: &mut [Endpoint]) {
+    // Each hasher has other keys, which derive from a seed of the system.
+    endpoints.sort_by_cached_key(|_| RandomState::new().hash_one(()));
+}
+
 /// Connects to endpoints.
 #[derive(Clone, Debug)]
 pub struct Connections {
     dialer: Dialer,
+    connector: Connector,
     /// Whether endpoints without a scheme use TLS.
     prefers_tls: bool,
 }
@@ -108,18 +180,10 @@ impl Connections {
         options.protocols = protocols.iter().map(|name| name.to_vec()).collect();
         let connector = Connector::for_tool(&options)?;
         Ok(Connections {
-            dialer: Dialer::new(timeout.unwrap_or(CONNECT_MAX), None, connector),
+            dialer: Dialer::new(timeout.unwrap_or(CONNECT_MAX), None, connector.clone()),
+            connector,
             prefers_tls: tls.is_some(),
         })
-    }
-
-    /// The URL to dial, and whether it is secure.
-    fn target(&self, endpoint: &Endpoint) -> Url {
-        let url = endpoint.url();
-        if endpoint.names_scheme || !self.prefers_tls {
-            return url.clone();
-        }
-        Url::parse(&format!("https://{}", url.host_port())).unwrap_or_else(|_| url.clone())
     }
 
     /// Connects to one endpoint.
@@ -127,23 +191,31 @@ impl Connections {
     /// # Errors
     /// Nobody listens there, it took too long, or its certificate is not good.
     pub async fn connect(&self, endpoint: &Endpoint) -> io::Result<Stream> {
-        self.dialer.dial(&self.target(endpoint)).await
+        let address = endpoint.address.as_ref();
+        let address = address.map_err(|why| io::Error::new(io::ErrorKind::Unsupported, &**why))?;
+        let stream = address.dial(&self.dialer).await?;
+        if !self.is_secure(endpoint) {
+            return Ok(stream);
+        }
+        let server = address.server()?;
+        Ok(Box::new(self.connector.secure(&server, stream).await?))
     }
 
     /// Whether calls to this endpoint are encrypted.
     pub(crate) fn is_secure(&self, endpoint: &Endpoint) -> bool {
-        self.target(endpoint).is_tls()
+        endpoint.is_tls.unwrap_or(self.prefers_tls)
     }
 }
 
 /// Opens endpoints, beginning with number `first`, and returns the first that is open. One that does
-/// not answer delays the others only by [`HEAD_START`].
+/// not answer delays the others only by `head_start`.
 ///
 /// # Errors
-/// No endpoint can be opened; the reason is that of the last one.
+/// No endpoint can be opened; the reason is that of the last one that is an address.
 pub(crate) async fn first_open<T: Send + 'static, F>(
     endpoints: &[Endpoint],
     first: usize,
+    head_start: Duration,
     open: impl Fn(Endpoint) -> F,
 ) -> Result<(usize, T), String>
 where
@@ -152,7 +224,7 @@ where
     let count = endpoints.len();
     let mut waiting = (0..count).map(|turn| (first + turn) % count);
     let mut opening = JoinSet::new();
-    let mut why = String::from("no endpoint is given");
+    let mut why = String::new();
     loop {
         let next = waiting.next();
         if let Some(index) = next {
@@ -162,11 +234,15 @@ where
         tokio::select! {
             done = opening.join_next() => match done {
                 Some(Ok((index, Ok(opened)))) => return Ok((index, opened)),
-                Some(Ok((_, Err(error)))) => why = error,
+                Some(Ok((index, Err(error)))) => {
+                    if why.is_empty() || endpoints[index].mistake().is_none() {
+                        why = error;
+                    }
+                }
                 Some(Err(error)) => why = error.to_string(),
                 None => return Err(why),
             },
-            () = tokio::time::sleep(HEAD_START), if next.is_some() => {}
+            () = tokio::time::sleep(head_start), if next.is_some() => {}
         }
     }
 }
@@ -177,24 +253,101 @@ mod tests {
 
     use super::*;
 
+    /// Whether it asks for TLS, where it is, and its path.
+    fn shown(endpoint: &Endpoint) -> String {
+        let tls = match endpoint.is_tls {
+            Some(true) => "tls",
+            Some(false) => "plain",
+            None => "either",
+        };
+        let address = match &endpoint.address {
+            Ok(Address::Tcp { url, .. }) => url.host_port().to_owned(),
+            Ok(Address::Socket(path)) => format!("socket {path}"),
+            Err(why) => return why.clone(),
+        };
+        format!("{tls} {address}{}", endpoint.path)
+    }
+
     #[test]
-    fn endpoints_need_neither_scheme_nor_port() {
-        let url = |text: &str| Endpoint::parse(text).map(|endpoint| endpoint.url().to_string());
+    fn endpoints_of_v3_are_read_as_by_gos_client() {
         for (text, expected) in [
-            ("127.0.0.1:2379", "http://127.0.0.1:2379"),
-            ("localhost", "http://localhost:2379"),
-            ("https://a.example/", "https://a.example:2379"),
-            ("[::1]", "http://[::1]:2379"),
-            ("http://[::1]:1", "http://[::1]:1"),
-            ("unix:///run/etcd.sock", "unix:///run/etcd.sock"),
-            ("unix:/run/etcd.sock", "unix:///run/etcd.sock"),
-            ("unix:localhost:1", "unix://localhost:1"),
-            ("unix7", "http://unix7:2379"),
+            ("127.0.0.1:2379", "either 127.0.0.1:2379"),
+            (" a:1\t", "either a:1"),
+            (":1", "either 127.0.0.1:1"),
+            ("http://:1", "plain 127.0.0.1:1"),
+            ("a:+01", "either a:1"),
+            ("a:https", "either a:443"),
+            ("[a]:1", "either a:1"),
+            ("[127.0.0.1]:1", "either 127.0.0.1:1"),
+            ("HTTPS://a:1", "tls a:1"),
+            ("http://u:p@a:1/v3/x?y#z", "plain a:1"),
+            ("http://[::1]:1", "plain [::1]:1"),
+            ("[fe80::1%lo]:1", "either [fe80::1%lo]:1"),
+            ("http://[fe80::1%25lo]:1", "plain [fe80::1%lo]:1"),
+            ("unix:///run/etcd.sock", "either socket /run/etcd.sock"),
+            ("unix:/run/etcd.sock", "either socket /run/etcd.sock"),
+            ("unix://./a b:c", "either socket ./a b:c"),
+            ("unix:localhost:1", "either socket localhost:1"),
+            ("unixs://localhost:1", "tls socket localhost:1"),
+            ("unixs:@a", "tls socket @a"),
+            // Go's client needs a port.
+            ("localhost", "either localhost:2379"),
+            ("https://a.example/", "tls a.example:2379"),
+            ("[::1]", "either [::1]:2379"),
+            ("unix7", "either unix7:2379"),
         ] {
-            assert_eq!(url(text).as_deref(), Ok(expected), "{text}");
+            assert_eq!(shown(&Endpoint::in_list(text)), expected, "{text}");
         }
-        assert!(url("").is_err() && url("http://").is_err());
-        assert!(url("a:1 b").is_err() && url("ftp://a:1").is_err());
+        for text in [
+            "",
+            "http://",
+            "unix://",
+            "a:1 b",
+            "a b:1",
+            "a:65536",
+            "::1",
+            "ftp://a:1",
+            "dns:///a:1",
+        ] {
+            assert!(Endpoint::parse(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn endpoints_of_v2_are_urls() {
+        for (text, expected) in [
+            ("http://:1", "plain 127.0.0.1:1"),
+            ("a:1", "plain a:1"),
+            ("//a:1", "plain a:1"),
+            ("a", "plain a:80"),
+            ("http://a:", "plain a:80"),
+            ("https://a/", "tls a:443"),
+            ("HTTP://u:p@a:1/etcd/?x", "plain a:1/etcd"),
+            ("unix://a:1", "plain socket a:1"),
+            ("unixs:///run/a", "tls socket /run/a"),
+            ("", "http: no Host in request URL"),
+            ("tcp://a:1", "unsupported protocol scheme \"tcp\""),
+        ] {
+            assert_eq!(shown(&Endpoint::of_v2(text).expect(text)), expected);
+        }
+        assert!(Endpoint::of_v2("http://a b").is_err());
+    }
+
+    #[test]
+    fn the_first_endpoint_decides_about_tls_but_https_is_never_plain() {
+        for (list, expected) in [
+            ("https://a,b,http://c", [Some(true); 3]),
+            (
+                "http://a,b,https://c",
+                [Some(false), Some(false), Some(true)],
+            ),
+            ("a,http://b,https://c", [None, None, Some(true)]),
+        ] {
+            let mut endpoints: Vec<_> = list.split(',').map(Endpoint::in_list).collect();
+            Endpoint::follow_first(&mut endpoints);
+            let found: Vec<_> = endpoints.iter().map(|endpoint| endpoint.is_tls).collect();
+            assert_eq!(found, expected, "{list}");
+        }
     }
 
     #[tokio::test]
@@ -215,10 +368,12 @@ mod tests {
             }
         };
         for first in 0..3 {
-            let connected = first_open(&endpoints, first, open).await;
+            let connected = first_open(&endpoints, first, CONNECT_MAX, open).await;
             assert_eq!(connected.map(|(index, _)| index), Ok(1));
         }
-        let why = first_open(&endpoints[..1], 0, open).await.err();
+        let why = first_open(&endpoints[..1], 0, CONNECT_MAX, open)
+            .await
+            .err();
         let expected = format!("dial tcp {nowhere}: connect: connection refused");
         assert_eq!(why, Some(expected));
     }

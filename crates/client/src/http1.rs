@@ -1,6 +1,6 @@
 //! HTTP/1 requests, for the v2 API.
 
-use std::io;
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,6 +24,8 @@ pub struct Error {
     pub text: String,
     /// Whether the connection failed, and not what was asked or the server's certificate.
     pub is_connection: bool,
+    /// Whether the server may have received the request.
+    pub may_have_arrived: bool,
 }
 
 /// Sends requests, each on a connection of its own.
@@ -54,13 +56,21 @@ impl Http {
         let failed = |text| Error {
             text,
             is_connection: true,
+            may_have_arrived: true,
         };
         let stream = self.connections.connect(endpoint).await;
         let stream = stream.map_err(|why| Error {
             text: go_errors::of_io(&why),
-            // What TLS has against the other side comes with this kind.
-            is_connection: why.kind() != io::ErrorKind::InvalidData,
+            // These kinds are an objection of TLS, and an endpoint that is no address.
+            is_connection: !matches!(why.kind(), ErrorKind::InvalidData | ErrorKind::Unsupported),
+            may_have_arrived: false,
         })?;
+        if !endpoint.path().is_empty() {
+            let path = format!("{}{}", endpoint.path(), request.uri());
+            *request.uri_mut() = path
+                .parse()
+                .map_err(|why| failed(format!("{path}: {why}")))?;
+        }
         let host = HeaderValue::try_from(endpoint.authority());
         let host = host.map_err(|why| failed(why.to_string()))?;
         request.headers_mut().insert(header::HOST, host);

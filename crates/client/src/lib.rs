@@ -8,6 +8,7 @@
 
 #![forbid(unsafe_code)]
 
+mod address;
 mod body;
 mod channel;
 mod endpoint;
@@ -20,7 +21,7 @@ pub mod turns;
 pub mod watch;
 
 pub use channel::{Channel, Credentials, Options};
-pub use endpoint::{Connections, Endpoint};
+pub use endpoint::{Connections, Endpoint, shuffle};
 pub use error::Error;
 pub use stream::{Sender, Stream};
 /// The address of `host:port`.
@@ -31,3 +32,5 @@ pub use transport::open_files::command;
 pub use transport::tls::ToolOptions as TlsOptions;
 /// URLs as etcd accepts them.
 pub use transport::url::Url;
+/// Values in Go's notation, for the flags of the tools.
+pub use transport::{booleans, durations, lists, numbers};

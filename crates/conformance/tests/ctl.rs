@@ -9,6 +9,9 @@
 //! For the v2 API both tools run, each on a new server of etcd 3.4. And etcd's tools of 3.4 and 3.5
 //! run on that server and on ours.
 
+#[path = "ctl/scripts.rs"]
+mod scripts;
+
 use conformance::ctl::lines::{
     AUTH, Difference, SCENARIOS, Step, in_our_words, play, show, without,
 };

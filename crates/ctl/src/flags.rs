@@ -1,14 +1,63 @@
 //! Flags as etcd's tools have them, for tables of commands.
 //!
-//! The name of a value is its type: [`crate::usage`] shows it, and decides by it how to show a
-//! default.
+//! The name of a value is its type, as pflag calls it. [`crate::line`] checks values by it, and
+//! [`crate::usage`] shows it.
 
 use std::ffi::OsString;
 use std::time::Duration;
 
-use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use clap::{Arg, ArgAction, ArgMatches, value_parser};
+use client::lists::read_csv;
 
 use crate::go;
+
+/// The type of a flag in Go. Of a flag that is given twice the last value counts, except for lists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Bool,
+    Int,
+    Uint,
+    Duration,
+    /// Values with commas between them.
+    List,
+    Text,
+}
+
+impl Kind {
+    pub(crate) fn of(flag: &Arg) -> Kind {
+        let name = flag.get_value_names().and_then(<[_]>::first);
+        match name.map(|name| name.as_str()) {
+            Some("bool") => Kind::Bool,
+            Some("int") => Kind::Int,
+            Some("uint") => Kind::Uint,
+            Some("duration") => Kind::Duration,
+            Some("strings") => Kind::List,
+            _ => Kind::Text,
+        }
+    }
+
+    /// Whether `text` is a value of this type. The error has Go's words.
+    pub(crate) fn check(self, text: &str) -> Result<(), String> {
+        match self {
+            Kind::Bool => go::boolean(text).map(drop),
+            Kind::Int => go::int(text).map(drop),
+            Kind::Uint => go::uint(text).map(drop),
+            Kind::Duration => go::duration(text).map(drop),
+            Kind::List => read_csv(text).map(drop),
+            Kind::Text => Ok(()),
+        }
+    }
+}
+
+/// Whether a flag needs no value.
+pub(crate) fn is_switch(flag: &Arg) -> bool {
+    Kind::of(flag) == Kind::Bool
+}
+
+/// `--help`, which every command has.
+pub(crate) fn help() -> Arg {
+    switch("help", "").short('h')
+}
 
 /// `--name` or `--name=false`.
 pub(crate) fn switch(name: &'static str, help: &'static str) -> Arg {
@@ -23,7 +72,6 @@ pub(crate) fn switch(name: &'static str, help: &'static str) -> Arg {
         .hide_default_value(true)
         .default_missing_value("true")
         .value_parser(go::boolean)
-        .overrides_with(name)
 }
 
 /// `--name TEXT`.
@@ -39,18 +87,30 @@ pub(crate) fn number(name: &'static str, help: &'static str) -> Arg {
         .value_parser(go::int)
 }
 
+/// `--name NUMBER`, without a sign.
+pub(crate) fn unsigned(name: &'static str, help: &'static str) -> Arg {
+    value(name, help, "uint").value_parser(go::uint)
+}
+
+/// `--name A,B --name C`.
+pub(crate) fn list(name: &'static str, help: &'static str) -> Arg {
+    value(name, help, "strings")
+        .action(ArgAction::Append)
+        .value_parser(read_csv)
+}
+
+/// `--name A --name B`. A comma is part of the value.
+pub(crate) fn repeated(name: &'static str, help: &'static str) -> Arg {
+    value(name, help, "stringArray").action(ArgAction::Append)
+}
+
 /// `--name DURATION`.
 pub(crate) fn duration(name: &'static str, help: &'static str) -> Arg {
     value(name, help, "duration").value_parser(go::duration)
 }
 
 fn value(name: &'static str, help: &'static str, kind: &'static str) -> Arg {
-    Arg::new(name)
-        .long(name)
-        .help(help)
-        .value_name(kind)
-        .allow_hyphen_values(true)
-        .overrides_with(name)
+    Arg::new(name).long(name).help(help).value_name(kind)
 }
 
 /// Everything that is no flag. Keys and values are bytes, not always text.
@@ -61,75 +121,14 @@ pub(crate) fn rest() -> Arg {
         .value_parser(value_parser!(OsString))
 }
 
-/// Moves the flags of a command that stand before its name behind it: etcd's tools accept
-/// `etcdctl --rev 3 get a`. `args` begins with the first argument.
-pub(crate) fn behind_their_command(table: &Command, args: &[OsString]) -> Vec<OsString> {
-    let (mut moved, mut early) = (Vec::new(), Vec::new());
-    let mut rest = args.iter().cloned().peekable();
-    while let Some(arg) = rest.next_if(is_flag) {
-        let text = arg.to_string_lossy().into_owned();
-        let (name, value) = text
-            .split_once('=')
-            .map_or((&*text, None), |(n, v)| (n, Some(v)));
-        let mut flags: Vec<&Arg> = find(table, name).into_iter().collect();
-        let mut place = &mut moved;
-        if flags.is_empty() {
-            find_below(table, name, &mut flags);
-            if !flags.is_empty() {
-                place = &mut early;
-            }
-        }
-        place.push(arg);
-        // `--prefix` has a value in some commands. Before the name of a command it has none.
-        let has_none = |flag: &&Arg| flag.is_require_equals_set();
-        let is_command = |word: &OsString| table.find_subcommand(word).is_some();
-        let may_have_none = flags.iter().any(has_none) && rest.peek().is_some_and(is_command);
-        if value.is_none() && !may_have_none && !flags.iter().all(has_none) {
-            place.extend(rest.next());
-        }
-    }
-    let mut command = Some(table);
-    while let Some(group) = command.filter(|command| command.has_subcommands()) {
-        let Some(word) = rest.next_if(|arg| !is_flag(arg)) else {
-            break;
-        };
-        let mut commands = group.get_subcommands();
-        command = commands.find(|command| command.get_name() == word);
-        moved.push(word);
-    }
-    moved.extend(early);
-    moved.extend(rest);
-    moved
-}
-
-fn is_flag(arg: &OsString) -> bool {
-    arg.len() > 1 && arg != "--" && arg.as_encoded_bytes()[0] == b'-'
-}
-
-/// The flag `--name` or `-n` of a command.
-fn find<'a>(command: &'a Command, name: &str) -> Option<&'a Arg> {
-    let mut flags = command.get_arguments();
-    if let Some(name) = name.strip_prefix("--") {
-        return flags.find(|flag| flag.get_long() == Some(name));
-    }
-    let letter = name.chars().nth(1).filter(|_| name.chars().count() == 2)?;
-    flags.find(|flag| flag.get_short() == Some(letter))
-}
-
-/// The same of all commands in a table.
-fn find_below<'a>(table: &'a Command, name: &str, found: &mut Vec<&'a Arg>) {
-    for command in table.get_subcommands() {
-        found.extend(find(command, name));
-        find_below(command, name, found);
-    }
-}
-
 /// Values of parsed flags, by name. The table guarantees that they are there.
 pub(crate) trait Given {
     fn is_on(&self, name: &str) -> bool;
     fn text(&self, name: &str) -> &str;
     fn number(&self, name: &str) -> i64;
+    fn unsigned(&self, name: &str) -> u64;
     fn duration(&self, name: &str) -> Duration;
+    fn list(&self, name: &str) -> Vec<&str>;
     /// What [`rest`] has collected.
     fn args(&self) -> Vec<Vec<u8>>;
 }
@@ -147,8 +146,17 @@ impl Given for ArgMatches {
         self.get_one(name).copied().unwrap_or_default()
     }
 
+    fn unsigned(&self, name: &str) -> u64 {
+        self.get_one(name).copied().unwrap_or_default()
+    }
+
     fn duration(&self, name: &str) -> Duration {
         self.get_one(name).copied().unwrap_or_default()
+    }
+
+    fn list(&self, name: &str) -> Vec<&str> {
+        let lists = self.get_many::<Vec<String>>(name).unwrap_or_default();
+        lists.flatten().map(String::as_str).collect()
     }
 
     fn args(&self) -> Vec<Vec<u8>> {

@@ -2,16 +2,32 @@
 
 use std::time::Duration;
 
-/// Parses a number of `strconv.ParseInt` with base 0 or 10.
+use client::booleans::read_bool;
+use client::durations::read_duration;
+use client::numbers::{NumberError, read_int, read_uint};
+
+/// The value of a flag: decimal, `0x10`, `0b10`, `0o10` or `010`, with `_` between digits.
 pub(crate) fn int(text: &str) -> Result<i64, String> {
-    text.parse()
-        .map_err(|_| format!("strconv.ParseInt: parsing {text:?}: invalid syntax"))
+    read_int(text).map_err(|why| no_number("ParseInt", text, why))
 }
 
 /// As [`int`], without a sign.
 pub(crate) fn uint(text: &str) -> Result<u64, String> {
-    text.parse()
-        .map_err(|_| format!("strconv.ParseUint: parsing {text:?}: invalid syntax"))
+    read_uint(text).map_err(|why| no_number("ParseUint", text, why))
+}
+
+/// A number among the arguments, which is always decimal.
+pub(crate) fn decimal(text: &str) -> Result<i64, String> {
+    use std::num::IntErrorKind::{NegOverflow, PosOverflow};
+    text.parse::<i64>().map_err(|why| match why.kind() {
+        PosOverflow | NegOverflow => no_number("ParseInt", text, NumberError::Range),
+        _ => no_number("ParseInt", text, NumberError::Syntax),
+    })
+}
+
+fn no_number(parser: &str, text: &str, why: NumberError) -> String {
+    let (text, why) = (quote(text.as_bytes()), why.strconv_text());
+    format!("strconv.{parser}: parsing {text}: {why}")
 }
 
 /// A number in hexadecimal, as ids are printed. `kind` is Go's name of the parser.
@@ -22,14 +38,14 @@ pub(crate) fn hex(text: &str, kind: &str) -> Result<u64, String> {
         ("ParseInt", Some(digits)) => (digits, true),
         _ => (text, false),
     };
-    let failed = |why| format!("strconv.{kind}: parsing {}: {why}", quote(text.as_bytes()));
+    let failed = |why| no_number(kind, text, why);
     let number = match u64::from_str_radix(digits, 16) {
         Ok(number) if !digits.starts_with('+') => number,
-        Err(why) if *why.kind() == PosOverflow => return Err(failed("value out of range")),
-        _ => return Err(failed("invalid syntax")),
+        Err(why) if *why.kind() == PosOverflow => return Err(failed(NumberError::Range)),
+        _ => return Err(failed(NumberError::Syntax)),
     };
     if kind == "ParseInt" && i64::try_from(number).is_err() {
-        return Err(failed("value out of range"));
+        return Err(failed(NumberError::Range));
     }
     Ok(if is_negative {
         number.wrapping_neg()
@@ -40,48 +56,13 @@ pub(crate) fn hex(text: &str, kind: &str) -> Result<u64, String> {
 
 /// As [`int`], for `true` and `false`.
 pub(crate) fn boolean(text: &str) -> Result<bool, String> {
-    match text {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
-        _ => Err(format!(
-            "strconv.ParseBool: parsing {text:?}: invalid syntax"
-        )),
-    }
+    read_bool(text).ok_or_else(|| no_number("ParseBool", text, NumberError::Syntax))
 }
 
-/// Parses a duration as Go writes it: `10s`, `1m30s`, `500ms`, `0`.
+/// Parses a duration as Go writes it: `10s`, `1m30s`, `500ms`, `0`. A negative one counts as 0.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    let invalid = || format!("time: invalid duration {text:?}");
-    if text == "0" {
-        return Ok(Duration::ZERO);
-    }
-    let mut total = 0.0;
-    let mut rest = text;
-    while !rest.is_empty() {
-        let digits = rest
-            .find(|c: char| !c.is_ascii_digit() && c != '.')
-            .ok_or_else(|| format!("time: missing unit in duration {text:?}"))?;
-        let number: f64 = rest[..digits].parse().map_err(|_| invalid())?;
-        let unit = &rest[digits..];
-        let end = unit
-            .find(|c: char| c.is_ascii_digit() || c == '.')
-            .unwrap_or(unit.len());
-        total += number
-            * match &unit[..end] {
-                "h" => 3600.0,
-                "m" => 60.0,
-                "s" => 1.0,
-                "ms" => 1e-3,
-                "us" | "\u{b5}s" => 1e-6,
-                "ns" => 1e-9,
-                other => return Err(format!("time: unknown unit {other:?} in duration {text:?}")),
-            };
-        rest = &unit[end..];
-    }
-    if text.is_empty() {
-        return Err(invalid());
-    }
-    Duration::try_from_secs_f64(total).map_err(|_| invalid())
+    let nanos = read_duration(text)?;
+    Ok(Duration::from_nanos(u64::try_from(nanos).unwrap_or(0)))
 }
 
 /// Go's text of a duration: `2.1ms`, `1m0.5s`.
@@ -227,10 +208,12 @@ mod tests {
             ("1m30s", 90_000),
             ("1.5h", 5_400_000),
             ("20ms", 20),
+            ("+1s", 1_000),
+            ("-1s", 0),
         ] {
             assert_eq!(duration(text), Ok(Duration::from_millis(ms)), "{text}");
         }
-        for text in ["", "5", "s", "5 s", "-1s", "1d", "."] {
+        for text in ["", "5", "s", "5 s", "--1s", "1d", "."] {
             assert!(duration(text).is_err(), "{text}");
         }
         for (nanos, text) in [

@@ -5,12 +5,14 @@
 //! those of 3.4's `etcdctl`; `docs/compat.md` lists the differences.
 //!
 //! [`online`] connects to servers and touches no data directory. [`offline`] works on files that no
-//! running member uses, and never connects. Both print through [`print`] and explain themselves
-//! through [`usage`]. Start with [`run`].
+//! running member uses, and never connects. Both read their arguments through [`mod@line`], print
+//! through [`print`] and explain themselves through [`usage`]. Start with [`run`].
 
 mod documents;
+mod etcdctl;
 mod flags;
 mod go;
+mod line;
 mod offline;
 mod online;
 mod print;
@@ -55,8 +57,8 @@ pub fn run(persona: Persona, args: &[impl AsRef<OsStr>]) -> ExitCode {
         texts.collect()
     };
     let result = match persona {
-        Persona::Etcdctl => etcdctl(&args),
-        Persona::Etcdutl => offline::etcdutl::run(&texts()),
+        Persona::Etcdctl => etcdctl::run(&args),
+        Persona::Etcdutl => offline::etcdutl::run(&args),
         Persona::Verify => offline::verify::run(&texts()),
     };
     end(result)
@@ -97,30 +99,6 @@ fn end(result: Result<(), Failure>) -> ExitCode {
             ExitCode::from(failure.code)
         }
     }
-}
-
-fn etcdctl(args: &[OsString]) -> Result<(), Failure> {
-    let api = std::env::var_os("ETCDCTL_API");
-    if let Some(command) = moved_command(args) {
-        eprintln!("Deprecated: Use `etcdutl snapshot {command}` instead.\n");
-        let args = args.iter().map(|arg| arg.to_string_lossy().into_owned());
-        return offline::etcdutl::run(&args.collect::<Vec<_>>());
-    }
-    if online::v2::is_meant(args, api.as_deref())? {
-        online::v2::run(args)
-    } else {
-        online::run(args)
-    }
-}
-
-/// Until etcd 3.5, `snapshot restore` and `snapshot status` were commands of `etcdctl`.
-fn moved_command(args: &[OsString]) -> Option<&'static str> {
-    let mut pairs = args.windows(2);
-    pairs.find_map(|pair| match [pair[0].to_str()?, pair[1].to_str()?] {
-        ["snapshot", "restore"] => Some("restore"),
-        ["snapshot", "status"] => Some("status"),
-        _ => None,
-    })
 }
 
 /// A failed command: what to print, and the exit code.

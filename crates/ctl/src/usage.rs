@@ -7,118 +7,48 @@
 //! A tool with [`Groups`] shows its commands in groups and its global flags on request only, and
 //! answers a mistake with one line instead of the whole usage.
 
-use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Arg, Command};
+use clap::{Arg, ArgMatches, Command};
 
 use crate::Failure;
+use crate::line::{Line, Mistake};
 use crate::print::show;
 
 /// Titles, and the names of the commands below them. Empty: one list.
 pub(crate) type Groups = &'static [(&'static str, &'static [&'static str])];
 
-/// Answers arguments for which clap runs no command: prints help, or returns an error text followed
-/// by the usage.
-pub(crate) fn answer(
-    root: &Command,
-    groups: Groups,
-    args: &[String],
-    error: &clap::Error,
-) -> Result<(), Failure> {
-    match error.kind() {
-        ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
-            show!("{}", of(root, groups, args));
-            Ok(())
-        }
-        ErrorKind::InvalidSubcommand => {
-            let command = text(error, ContextKind::InvalidSubcommand);
-            let path = path_to(root, args).0;
-            let hint = meant(error, ContextKind::SuggestedSubcommand);
-            Err(format!(
-                "unknown command {command:?} for {path:?}{hint}\nRun '{path} --help' for usage."
-            )
-            .into())
-        }
-        _ => Err(complain(root, groups, args, &reason(error))),
+/// The flags and arguments of the command that a line names. `None`: the line asks for help or
+/// names only a group, and the help is printed.
+///
+/// # Errors
+/// The line has a mistake.
+pub(crate) fn parse(line: &mut Line, groups: Groups) -> Result<Option<ArgMatches>, Failure> {
+    if line.mistake.is_none() && (line.wants_help || line.command().has_subcommands()) {
+        show!("{}", of(line, groups));
+        return Ok(None);
     }
+    line.matches().map(Some).map_err(|why| match line.mistake {
+        Some(Mistake::UnknownCommand(_)) => with_pointer_to_help(line, &why),
+        _ => complain(line, groups, &why),
+    })
 }
 
-/// What is wrong with the arguments, in the words of etcd's tools.
-pub(crate) fn reason(error: &clap::Error) -> String {
-    let text = |kind| text(error, kind);
-    match error.kind() {
-        ErrorKind::UnknownArgument => {
-            let flag = unknown_flag(&text(ContextKind::InvalidArg));
-            flag + &meant(error, ContextKind::SuggestedArg)
-        }
-        ErrorKind::MissingRequiredArgument => {
-            let flags = text(ContextKind::InvalidArg);
-            let flag = flags.trim_start_matches('-').split(' ').next();
-            format!("required flag(s) {:?} not set", flag.unwrap_or_default())
-        }
-        ErrorKind::InvalidValue if text(ContextKind::InvalidValue).is_empty() => {
-            let flag = text(ContextKind::InvalidArg);
-            let flag = flag.split([' ', ',']).next().unwrap_or_default();
-            format!("flag needs an argument: {flag}")
-        }
-        ErrorKind::ValueValidation | ErrorKind::InvalidValue => {
-            let flag = text(ContextKind::InvalidArg);
-            let flag = flag.split(" <").next().unwrap_or_default();
-            let reason = std::error::Error::source(error)
-                .map_or_else(|| "invalid syntax".to_owned(), ToString::to_string);
-            format!(
-                "invalid argument {:?} for {flag:?} flag: {reason}",
-                text(ContextKind::InvalidValue)
-            )
-        }
-        _ => {
-            let said = error.to_string();
-            let first = said.lines().next().unwrap_or_default();
-            first.trim_start_matches("error: ").to_owned()
-        }
-    }
-}
-
-fn text(error: &clap::Error, kind: ContextKind) -> String {
-    match error.get(kind) {
-        Some(ContextValue::String(text)) => text.clone(),
-        Some(ContextValue::Strings(texts)) => texts.join(", "),
-        _ => String::new(),
-    }
-}
-
-/// The nearest name, as a line of its own.
-fn meant(error: &clap::Error, kind: ContextKind) -> String {
-    let names = match error.get(kind) {
-        Some(ContextValue::String(name)) => name.clone(),
-        Some(ContextValue::Strings(names)) => names.join(" or "),
-        _ => return String::new(),
-    };
-    format!("\nDid you mean {names}?")
-}
-
-/// An error text, followed by the usage of the command in `args`.
-pub(crate) fn complain(root: &Command, groups: Groups, args: &[String], why: &str) -> Failure {
+/// An error text, followed by the usage of the line's command.
+pub(crate) fn complain(line: &Line, groups: Groups, why: &str) -> Failure {
     if groups.is_empty() {
-        return format!("{why}\n{}", of(root, groups, args)).into();
-    }
-    let path = path_to(root, args).0;
-    format!("{why}\nRun '{path} --help' for usage.").into()
-}
-
-fn unknown_flag(flag: &str) -> String {
-    match flag.strip_prefix("--") {
-        Some(_) => format!("unknown flag: {flag}"),
-        None => format!(
-            "unknown shorthand flag: '{}' in {flag}",
-            flag.trim_start_matches('-').chars().next().unwrap_or('-')
-        ),
+        format!("{why}\n{}", of(line, groups)).into()
+    } else {
+        with_pointer_to_help(line, why)
     }
 }
 
-/// The usage of the deepest command that `args` name.
-pub(crate) fn of(root: &Command, groups: Groups, args: &[String]) -> String {
-    let (path, command) = path_to(root, args);
-    let is_root = std::ptr::eq(command, root);
+fn with_pointer_to_help(line: &Line, why: &str) -> Failure {
+    format!("{why}\nRun '{} --help' for usage.", line.name()).into()
+}
+
+/// The usage of the line's command.
+fn of(line: &Line, groups: Groups) -> String {
+    let (root, path, command) = (line.root(), line.name(), line.command());
+    let is_root = line.path().is_empty();
     let mut out = String::new();
     if !groups.is_empty() {
         let long = command.get_long_about().map(ToString::to_string);
@@ -130,17 +60,11 @@ pub(crate) fn of(root: &Command, groups: Groups, args: &[String]) -> String {
         let groups = if is_root { groups } else { &[] };
         out += &commands(command, is_root, groups);
     } else {
-        let line = command.clone().render_usage().to_string();
-        let line = line.trim_start_matches("Usage: ");
-        // Some usage lines are written by hand, because clap cannot produce the order and words of
-        // etcd's tool. They begin with the whole path of the command.
-        let is_by_hand = line.starts_with(&path) && !line.contains("[OPTIONS]");
-        let line = if is_by_hand {
-            line.to_owned()
-        } else {
-            format!("{path} [flags]")
-        };
-        out += &format!("  {line}\n");
+        // Some usage lines are written by hand, for the order and words of etcd's tool.
+        let by_hand = command.get_overridden_usage().map(ToString::to_string);
+        let by_hand = by_hand.filter(|usage| usage.starts_with(&path));
+        let usage = by_hand.unwrap_or_else(|| format!("{path} [flags]"));
+        out += &format!("  {usage}\n");
     }
     let shown = |arg: &&Arg| arg.get_long().is_some() && !arg.is_hide_set();
     let (globals, own): (Vec<&Arg>, Vec<&Arg>) = command
@@ -209,44 +133,6 @@ pub(crate) fn options(root: &Command) -> String {
     format!("The following options can be passed to any command:\n\n{flags}")
 }
 
-/// The deepest command that `args` name, and the words that lead to it.
-fn path_to<'a>(root: &'a Command, args: &[String]) -> (String, &'a Command) {
-    let (mut path, mut command) = (root.get_name().to_owned(), root);
-    let mut is_value = false;
-    for arg in args {
-        if std::mem::take(&mut is_value) || arg == "help" {
-            continue;
-        }
-        if let Some(flag) = arg.strip_prefix('-') {
-            let flag = flag.trim_start_matches('-');
-            let is_named = |arg: &&Arg| {
-                let short = arg.get_short().map(String::from);
-                arg.get_long() == Some(flag) || short.as_deref() == Some(flag)
-            };
-            let known = root.get_arguments().find(is_named);
-            is_value = known.is_some_and(|known| !known.is_require_equals_set());
-            continue;
-        }
-        if let Some(exact) = command.find_subcommand(arg) {
-            command = exact;
-            path = format!("{path} {arg}");
-            continue;
-        }
-        let matching: Vec<&Command> = command
-            .get_subcommands()
-            .filter(|command| command.get_name().starts_with(arg.as_str()))
-            .collect();
-        match matching.as_slice() {
-            [next] => {
-                command = next;
-                path = format!("{path} {}", next.get_name());
-            }
-            _ => break,
-        }
-    }
-    (path, command)
-}
-
 /// Flags in columns, sorted by name. `help_of` adds the flag `--help`, which every command has.
 fn flags(args: &[&Arg], help_of: Option<&str>) -> String {
     let mut rows: Vec<(String, String, String)> = args
@@ -298,6 +184,7 @@ fn default_of(arg: &Arg) -> String {
     match (value, kind.as_deref()) {
         (None | Some("" | "0" | "false"), _) => String::new(),
         (Some(value), Some("string")) => format!(" (default {value:?})"),
+        (Some(value), Some("strings")) => format!(" (default [{value}])"),
         (Some(value), _) => format!(" (default {value})"),
     }
 }

@@ -1,38 +1,45 @@
 //! The commands and flags of `etcdutl` as one table, and the dispatch from arguments to a command.
 //!
-//! clap parses the arguments. [`crate::usage`] writes help and error texts in the form of etcd's
-//! tool. Names, types, defaults and help texts: upstream `etcdutl/ctl.go` and
+//! [`crate::line`] reads the arguments. [`crate::usage`] writes help and error texts in the form of
+//! etcd's tool. Names, types, defaults and help texts: upstream `etcdutl/ctl.go` and
 //! `etcdutl/etcdutl/*_command.go`.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{ArgAction, Args, CommandFactory, Parser, Subcommand};
+use clap::builder::{OsStringValueParser, TypedValueParser};
+use clap::{ArgAction, ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use client::durations::read_duration;
 
 use super::{defrag, hashkv, restore, status};
+use crate::flags::{self, Given as _};
 use crate::go::{boolean, duration, int, uint};
+use crate::line::{Line, Syntax};
 use crate::print::columns::Printer;
-use crate::print::{say, show};
+use crate::print::say;
 use crate::{Failure, documents, usage};
 
 /// The release of etcd whose `etcdutl` this reproduces.
 const VERSION: &str = "3.7.1";
 const API_VERSION: &str = "3.7";
+/// Default time to wait for the lock of a data directory.
+const TIMEOUT: &str = "10s";
 
 #[derive(Parser)]
-#[command(name = "etcdutl", infer_subcommands = true)]
+#[command(name = "etcdutl")]
 struct Etcdutl {
     #[command(flatten)]
     global: Global,
     #[command(subcommand)]
-    command: Option<Command>,
+    command: Command,
 }
 
 /// Flags of every command.
 #[derive(Args)]
 pub(crate) struct Global {
     /// time to wait to obtain a file lock on db file, 0 to block indefinitely
-    #[arg(long, global = true, value_name = "duration", default_value = "10s", value_parser = duration, allow_hyphen_values = true)]
+    #[arg(long, global = true, value_name = "duration", default_value = TIMEOUT, value_parser = lock_timeout)]
     pub(crate) timeout: Duration,
     /// set the output format (fields, json, protobuf, simple, table)
     #[arg(
@@ -60,6 +67,7 @@ enum Command {
             help = "Required. Defragments a data directory not in use by etcd.",
             value_name = "string",
             required = true,
+            value_parser = path(),
             value_hint = clap::ValueHint::DirPath
         )]
         data_dir: PathBuf,
@@ -69,23 +77,21 @@ enum Command {
     /// Prints the KV history hash of a given file
     #[command(override_usage = "etcdutl hashkv <filename> [flags]")]
     Hashkv {
-        #[arg(hide = true)]
+        #[arg(hide = true, value_parser = path())]
         file: Vec<PathBuf>,
         /// maximum revision to hash (default: latest revision)
         #[arg(
             long,
             value_name = "int",
             default_value = "0",
-            value_parser = int,
-            allow_hyphen_values = true
+            value_parser = int
         )]
         rev: i64,
     },
     /// Manages etcd node snapshots
-    #[command(infer_subcommands = true)]
     Snapshot {
         #[command(subcommand)]
-        command: Option<Snapshot>,
+        command: Snapshot,
     },
     /// Prints the version of etcdutl
     Version {
@@ -101,7 +107,7 @@ enum Snapshot {
     /// Gets backend snapshot status of a given file
     #[command(override_usage = "etcdutl snapshot status <filename> [flags]")]
     Status {
-        #[arg(hide = true)]
+        #[arg(hide = true, value_parser = path())]
         file: Vec<PathBuf>,
     },
 }
@@ -112,13 +118,13 @@ enum Snapshot {
     override_usage = "etcdutl snapshot restore <filename> --data-dir {output dir} [options] [flags]"
 )]
 pub(crate) struct Restore {
-    #[arg(hide = true)]
+    #[arg(hide = true, value_parser = path())]
     pub(crate) file: Vec<PathBuf>,
     /// How much to increase the latest revision after restore
-    #[arg(long, value_name = "uint", default_value = "0", value_parser = uint, allow_hyphen_values = true)]
+    #[arg(long, value_name = "uint", default_value = "0", value_parser = uint)]
     pub(crate) bump_revision: u64,
     /// Path to the output data directory
-    #[arg(long, value_name = "string", value_hint = clap::ValueHint::DirPath)]
+    #[arg(long, value_name = "string", value_parser = path(), value_hint = clap::ValueHint::DirPath)]
     pub(crate) data_dir: Option<PathBuf>,
     /// List of this member's peer URLs to advertise to the rest of the cluster
     #[arg(long, value_name = "string", default_value = "http://localhost:2380")]
@@ -135,7 +141,7 @@ pub(crate) struct Restore {
     pub(crate) initial_cluster_token: String,
     /// Initial memory map size of the database in bytes. Accepted and without effect: nothing is
     /// mapped here
-    #[arg(long, value_name = "uint", default_value = "0", value_parser = uint, allow_hyphen_values = true)]
+    #[arg(long, value_name = "uint", default_value = "0", value_parser = uint)]
     pub(crate) initial_memory_map_size: u64,
     /// Mark the latest revision after restore as the point of scheduled compaction (required if
     /// --bump-revision > 0, disallowed otherwise)
@@ -148,7 +154,7 @@ pub(crate) struct Restore {
     #[arg(long, value_name = "bool", action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true", value_parser = boolean)]
     pub(crate) skip_hash_check: bool,
     /// Path to the WAL directory (use --data-dir if none given)
-    #[arg(long, value_name = "string", value_hint = clap::ValueHint::DirPath)]
+    #[arg(long, value_name = "string", value_parser = path(), value_hint = clap::ValueHint::DirPath)]
     pub(crate) wal_dir: Option<PathBuf>,
 }
 
@@ -158,41 +164,97 @@ pub(crate) fn table() -> clap::Command {
 }
 
 /// Runs the command named by `args`.
-pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
-    let named = std::iter::once("etcdutl").chain(args.iter().map(String::as_str));
-    let tool = match Etcdutl::try_parse_from(named) {
-        Ok(tool) => tool,
-        Err(error) => return usage::answer(&Etcdutl::command(), &[], args, &error),
+pub(crate) fn run(args: &[OsString]) -> Result<(), Failure> {
+    let mut line = Line::read(table(), Syntax::Cobra, args);
+    let Some(given) = usage::parse(&mut line, &[])? else {
+        return Ok(());
     };
+    let tool = Etcdutl::from_arg_matches(&given).map_err(|why| why.to_string())?;
     let Global { timeout, write_out } = tool.global;
     match tool.command {
-        None | Some(Command::Snapshot { command: None }) => {
-            show!("{}", usage::of(&Etcdutl::command(), &[], args));
-            Ok(())
-        }
-        Some(Command::Completion { shell }) => completion(&shell),
-        Some(Command::Defrag { data_dir, .. }) => defrag::run(&data_dir, timeout),
-        Some(Command::Hashkv { file, rev }) => {
+        Command::Completion { shell } => completion(&shell),
+        Command::Defrag { data_dir, .. } => defrag::run(&data_dir, timeout),
+        Command::Hashkv { file, rev } => {
             let file = only(&file)
                 .ok_or_else(|| format!("accepts 1 arg(s), received {}", file.len()))
-                .map_err(|why| usage::complain(&Etcdutl::command(), &[], args, &why))?;
+                .map_err(|why| usage::complain(&line, &[], &why))?;
             hashkv::run(file, rev, Printer::new(&write_out)?)
         }
-        Some(Command::Snapshot {
-            command: Some(Snapshot::Status { file }),
-        }) => {
-            let file = only(&file).ok_or_else(|| {
-                Failure::bad_args("snapshot status requires exactly one argument")
-            })?;
-            status::run(file, &write_out)
-        }
-        Some(Command::Snapshot {
-            command: Some(Snapshot::Restore(flags)),
-        }) => restore::run(&flags),
-        Some(Command::Version { .. }) => {
+        Command::Snapshot { command } => snapshot(command, &write_out),
+        Command::Version { .. } => {
             say!("etcdutl version: {VERSION}\nAPI version: {API_VERSION}");
             Ok(())
         }
+    }
+}
+
+/// Adds the commands that `etcdctl` had until etcd 3.5 to its table, hidden: `snapshot restore`,
+/// `snapshot status` and `defrag --data-dir`.
+pub(crate) fn add_to_etcdctl(table: clap::Command) -> clap::Command {
+    let timeout = || flags::duration("timeout", "").hide(true);
+    let hidden = |command: clap::Command| {
+        let usage = format!("etcdctl snapshot {} <filename> [flags]", command.get_name());
+        command.hide(true).override_usage(usage).arg(timeout())
+    };
+    let data_dir = flags::text("data-dir", "").value_parser(path()).hide(true);
+    table
+        .mut_subcommand("defrag", |defrag| defrag.arg(data_dir))
+        .mut_subcommand("snapshot", |group| {
+            let moved = Snapshot::augment_subcommands(clap::Command::new("snapshot"));
+            group.subcommands(moved.get_subcommands().cloned().map(hidden))
+        })
+}
+
+/// Whether a line of `etcdctl` names one of the commands of [`add_to_etcdctl`].
+pub(crate) fn is_named_by(line: &Line) -> bool {
+    match line.path()[..] {
+        ["snapshot", "restore" | "status"] => true,
+        ["defrag"] => line
+            .values("data-dir")
+            .last()
+            .is_some_and(|dir| !dir.is_empty()),
+        _ => false,
+    }
+}
+
+/// Runs such a command, with the notice of etcd 3.5. Flags for connections have no effect.
+pub(crate) fn run_for_etcdctl(given: &ArgMatches) -> Result<(), Failure> {
+    let (_, given) = given.subcommand().expect("the line names a command");
+    if let Some(name) = given.subcommand_name() {
+        eprintln!("Deprecated: Use `etcdutl snapshot {name}` instead.\n");
+        let command = Snapshot::from_arg_matches(given).map_err(|why| why.to_string())?;
+        return snapshot(command, given.text("write-out"));
+    }
+    eprintln!(
+        "Use `etcdutl defrag` instead. The --data-dir is going to be decomissioned in v3.6.\n"
+    );
+    let data_dir = given.get_one::<PathBuf>("data-dir");
+    defrag::run(data_dir.expect("the line has it"), lock_timeout(TIMEOUT)?)
+}
+
+fn snapshot(command: Snapshot, write_out: &str) -> Result<(), Failure> {
+    match command {
+        Snapshot::Restore(flags) => restore::run(&flags),
+        Snapshot::Status { file } => {
+            let file = only(&file).ok_or_else(|| {
+                Failure::bad_args("snapshot status requires exactly one argument")
+            })?;
+            status::run(file, write_out)
+        }
+    }
+}
+
+/// A path that may be empty, as that of a variable which a script has not set.
+fn path() -> impl TypedValueParser<Value = PathBuf> {
+    OsStringValueParser::new().map(PathBuf::from)
+}
+
+/// 0 waits for ever, and a negative time not at all.
+fn lock_timeout(text: &str) -> Result<Duration, String> {
+    if read_duration(text)? < 0 {
+        Ok(Duration::from_nanos(1))
+    } else {
+        duration(text)
     }
 }
 

@@ -14,7 +14,6 @@ pub(super) fn command() -> Command {
     let command = |name, about| Command::new(name).about(about).arg(rest());
     Command::new("alarm")
         .about("Alarm related commands")
-        .infer_subcommands(true)
         .subcommands([
             command("disarm", "Disarms all alarms"),
             command("list", "Lists all alarms"),

@@ -24,7 +24,6 @@ pub(super) fn command() -> Command {
     let command = |name, about| in_group("auth", name, about, name);
     Command::new("auth")
         .about("Enable or disable authentication")
-        .infer_subcommands(true)
         .subcommands([
             command("disable", "Disables authentication"),
             command("enable", "Enables authentication"),

@@ -56,7 +56,6 @@ pub(super) fn command() -> Command {
     };
     Command::new("check")
         .about("commands for checking properties of the etcd cluster")
-        .infer_subcommands(true)
         .subcommands([
             command(
                 "datascale",

@@ -24,7 +24,7 @@ pub(super) fn command() -> Command {
 pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
     let args = given.args();
     let revision = only(&args, "compaction command needs 1 argument")?;
-    let revision = go::int(&String::from_utf8_lossy(revision))?;
+    let revision = go::decimal(&String::from_utf8_lossy(revision))?;
     let request = CompactionRequest {
         revision,
         physical: given.is_on("physical"),

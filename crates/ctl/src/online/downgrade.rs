@@ -15,7 +15,6 @@ pub(super) fn command() -> Command {
     let command = |name, about, usage| in_group("downgrade", name, about, usage);
     Command::new("downgrade")
         .about("Downgrade related commands")
-        .infer_subcommands(true)
         .subcommands([
             command(
                 "cancel",

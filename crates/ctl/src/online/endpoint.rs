@@ -22,7 +22,6 @@ pub(super) fn command() -> Command {
     let command = |name, about| Command::new(name).about(about).arg(rest());
     Command::new("endpoint")
         .about("Endpoint related commands")
-        .infer_subcommands(true)
         .arg(of_cluster().global(true))
         .subcommands([
             command(
@@ -65,9 +64,7 @@ pub(super) async fn asked(session: &Session, given: &ArgMatches) -> Result<Vec<E
         .members
         .iter()
         .flat_map(|member| &member.client_ur_ls);
-    Ok(urls
-        .map(|url| Endpoint::parse(url))
-        .collect::<Result<_, _>>()?)
+    Ok(urls.map(|url| Endpoint::in_list(url)).collect())
 }
 
 pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
@@ -138,6 +135,8 @@ async fn health(session: Session, endpoints: Vec<Endpoint>) -> Result<(), Failur
     for answer in asked.collect::<Vec<_>>() {
         answers.push(answer.await.map_err(|why| why.to_string())?);
     }
+    // etcd's tool prints in the order of the answers, so endpoints that are down come last.
+    answers.sort_by_key(|health| !health.error.is_empty());
     session.printer.print(&answers)?;
     if answers.iter().all(|health| health.error.is_empty()) {
         Ok(())

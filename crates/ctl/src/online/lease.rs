@@ -19,7 +19,6 @@ pub(super) fn command() -> Command {
     let command = |name, about, usage| in_group("lease", name, about, usage);
     Command::new("lease")
         .about("Lease related commands")
-        .infer_subcommands(true)
         .subcommands([
             command("grant", "Creates leases", "grant <ttl>"),
             command(
@@ -56,7 +55,7 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
 async fn grant(given: &ArgMatches) -> Result<(), Failure> {
     let args = given.args();
     let ttl = only(&args, "lease grant command needs TTL argument")?;
-    let ttl = go::int(&String::from_utf8_lossy(ttl))
+    let ttl = go::decimal(&String::from_utf8_lossy(ttl))
         .map_err(|why| Failure::bad_args(format!("bad TTL ({why})")))?;
     let session = Session::new(given)?;
     let request = LeaseGrantRequest { ttl, id: 0 };

@@ -22,7 +22,7 @@ use proto::mvccpb::{Event, KeyValue};
 
 use super::session::Session;
 use super::{keys, only, watch};
-use crate::flags::{Given as _, number, rest, switch, text};
+use crate::flags::{Given as _, number, rest, switch, text, unsigned};
 use crate::print::say;
 use crate::{Failure, go};
 
@@ -71,7 +71,7 @@ pub(super) fn command() -> Command {
                 "dest-user",
                 "Destination username[:password] for authentication (prompt if password is not supplied)",
             ),
-            number(
+            unsigned(
                 "max-txn-ops",
                 "Maximum number of operations permitted in a transaction during syncing updates.",
             )
@@ -100,7 +100,7 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
             ));
         }
     };
-    let ops_max = match usize::try_from(given.number("max-txn-ops")) {
+    let ops_max = match usize::try_from(given.unsigned("max-txn-ops")) {
         Ok(ops) if ops > 0 => ops,
         _ => return Err(Failure::bad_args("--max-txn-ops must be at least 1")),
     };

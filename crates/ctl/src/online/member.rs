@@ -21,7 +21,6 @@ pub(super) fn command() -> Command {
     let command = |name, about, usage| in_group("member", name, about, usage);
     Command::new("member")
         .about("Membership related commands")
-        .infer_subcommands(true)
         .subcommands([
             command(
                 "add",

@@ -29,14 +29,14 @@ mod turn;
 mod txn;
 mod user;
 pub(crate) mod v2;
+mod variables;
 mod watch;
-
-use std::ffi::OsString;
 
 use clap::{ArgMatches, Command};
 use client::turns::end_of_prefix;
 
 use crate::flags::Given as _;
+use crate::line::Line;
 use crate::print::{say, show};
 use crate::usage::Groups;
 use crate::{Failure, usage};
@@ -45,7 +45,7 @@ use crate::{Failure, usage};
 const VERSION: &str = "3.7.1";
 const API_VERSION: &str = "3.7";
 
-const GROUPS: Groups = &[
+pub(crate) const GROUPS: Groups = &[
     (
         "Key-value commands",
         &["compaction", "del", "get", "lease", "put", "txn", "watch"],
@@ -95,7 +95,6 @@ pub(crate) fn table() -> Command {
             "Commands of the v2 API alone: cluster-health, exec-watch, ls, mk, mkdir, rm, rmdir, set, setdir,\n\
              update, updatedir. ETCDCTL_API=2 selects this API for all commands.",
         )
-        .infer_subcommands(true)
         .args(session::flags())
         .subcommands([
             alarm::command(),
@@ -131,52 +130,35 @@ pub(crate) fn whole_table() -> Command {
     table().subcommands(v2::commands_only_here())
 }
 
-/// Runs the command named by `args`.
-pub(crate) fn run(args: &[OsString]) -> Result<(), Failure> {
-    let table = table();
-    let named: Vec<OsString> = std::iter::once("etcdctl".into())
-        .chain(crate::flags::behind_their_command(&table, args))
-        .collect();
-    let named = session::with_environment(&table, &named, |name| std::env::var_os(name))?;
-    let texts: Vec<String> = named[1..]
-        .iter()
-        .map(|arg| arg.to_string_lossy().into_owned())
-        .collect();
-    let given = match table.clone().try_get_matches_from(&named) {
-        Ok(given) => given,
-        Err(error) => return usage::answer(&table, GROUPS, &texts, &error),
+/// Runs the command of a line that was read against [`table`].
+pub(crate) fn run(mut line: Line) -> Result<(), Failure> {
+    let is_local = matches!(line.path()[..], ["completion" | "options" | "version"]);
+    let runs = line.mistake.is_none() && !line.wants_help && !line.command().has_subcommands();
+    if runs && !is_local {
+        for warning in variables::apply(&mut line, std::env::vars_os())? {
+            eprintln!("warning: {warning}");
+        }
+    }
+    let Some(given) = usage::parse(&mut line, GROUPS)? else {
+        return Ok(());
     };
-    let help = || {
-        show!("{}", usage::of(&table, GROUPS, &texts));
-        Ok(())
-    };
-    let (name, given) = match given.subcommand() {
-        None => return help(),
-        Some(("options", _)) => {
-            show!("{}", usage::options(&table));
+    let (name, given) = match chosen(&given) {
+        ("options", _) => {
+            show!("{}", usage::options(line.root()));
             return Ok(());
         }
-        Some(("completion", given)) => {
+        ("completion", given) => {
             let args = given.args();
             let shell = only(&args, "completion command needs the name of a shell")?;
             let shell = String::from_utf8_lossy(shell).into_owned();
             return crate::documents::completion(&[shell, "etcdctl".to_owned()], &[]);
         }
-        Some(("version", _)) => {
+        ("version", _) => {
             say!("etcdctl version: {VERSION}\nAPI version: {API_VERSION}");
             return Ok(());
         }
-        Some(command) => command,
+        command => command,
     };
-    let has_commands = table
-        .find_subcommand(name)
-        .is_some_and(Command::has_subcommands);
-    if has_commands && given.subcommand().is_none() {
-        return help();
-    }
-    for name in session::unknown_variables(&table) {
-        eprintln!("warning: unrecognized environment variable {name}");
-    }
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -281,35 +263,8 @@ mod tests {
     fn the_table_is_sound() {
         table().debug_assert();
         let grouped: usize = GROUPS.iter().map(|(_, names)| names.len()).sum();
-        // `help` is clap's own.
+        // `help` has no row in the table.
         assert_eq!(grouped, table().get_subcommands().count() + 1);
-    }
-
-    #[test]
-    fn flags_of_a_command_may_stand_before_its_name() {
-        let moved = |line: &str| {
-            let args: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-            let moved = crate::flags::behind_their_command(&table(), &args);
-            let texts: Vec<_> = moved.iter().map(|arg| arg.to_string_lossy()).collect();
-            texts.join(" ")
-        };
-        for (given, expected) in [
-            ("--consistency s get a", "get --consistency s a"),
-            (
-                "--hex --rev=3 -w json --prefix get a --limit 1",
-                "--hex -w json get --rev=3 --prefix a --limit 1",
-            ),
-            (
-                "--learner member add m --peer-urls x",
-                "member add --learner m --peer-urls x",
-            ),
-            ("--endpoints get put a b", "--endpoints get put a b"),
-            ("--nonsense get a", "--nonsense get a"),
-            ("put -- --rev get", "put -- --rev get"),
-            ("lock a sh -c b", "lock a sh -c b"),
-        ] {
-            assert_eq!(moved(given), expected);
-        }
     }
 
     #[test]

@@ -20,7 +20,6 @@ pub(super) fn command() -> Command {
     let command = |name, about, usage| in_group("role", name, about, usage);
     Command::new("role")
         .about("Role related commands")
-        .infer_subcommands(true)
         .subcommands([
             command("add", "Adds a new role", "add <role name>"),
             command("delete", "Deletes a role", "delete <role name>"),

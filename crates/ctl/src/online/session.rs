@@ -1,33 +1,24 @@
-//! What all commands of the v3 API share: flags, environment variables, and calls with a time limit.
+//! What all commands of the v3 API share: flags, and calls with a time limit.
 
-use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::parser::ValueSource;
-use clap::{Arg, ArgMatches, Command};
+use clap::{Arg, ArgMatches};
 use client::http1::Http;
 use client::{Channel, Credentials, Endpoint, Error, Options, TlsOptions};
 use prost::Message;
 use proto::methods::Method;
 use tokio::time::Instant;
 
-use crate::flags::{self, Given as _};
+use super::variables;
+use crate::flags::{self, Given as _, Kind};
 use crate::print::Printer;
-use crate::{Failure, go, terminal};
-
-/// Variables with this prefix set flags.
-const PREFIX: &str = "ETCDCTL_";
-/// Variables with the prefix that are no flags.
-const OTHER_VARIABLES: [&str; 3] = [
-    "ETCDCTL_API",
-    "ETCDCTL_WATCH_KEY",
-    "ETCDCTL_WATCH_RANGE_END",
-];
+use crate::{EXIT_BAD_CONNECTION, Failure, go, terminal};
 
 /// Flags of every command. Source: upstream `etcdctl/ctlv3/ctl.go`.
 pub(super) fn flags() -> Vec<Arg> {
-    use flags::{duration, number, switch, text};
+    use flags::{duration, list, number, switch, text};
     let flags = vec![
         text(
             "auth-jwt-token",
@@ -57,7 +48,7 @@ pub(super) fn flags() -> Vec<Arg> {
             "discovery-srv-name",
             "service name to query when using DNS discovery",
         ),
-        text("endpoints", "gRPC endpoints").default_value("127.0.0.1:2379"),
+        list("endpoints", "gRPC endpoints").default_value("127.0.0.1:2379"),
         switch("hex", "print byte strings as hex encoded strings"),
         switch(
             "insecure-discovery",
@@ -106,66 +97,6 @@ pub(super) fn flags() -> Vec<Arg> {
     flags.into_iter().map(|flag| flag.global(true)).collect()
 }
 
-/// The name of the variable that sets a flag.
-fn variable_of(flag: &Arg) -> Option<String> {
-    let name = flag.get_long()?.to_uppercase().replace('-', "_");
-    Some(format!("{PREFIX}{name}"))
-}
-
-/// Adds the flags that environment variables set to the arguments.
-///
-/// # Errors
-/// A flag has another value than its variable. etcd refuses equal values too.
-pub(super) fn with_environment(
-    table: &Command,
-    args: &[OsString],
-    variable: impl Fn(&str) -> Option<OsString>,
-) -> Result<Vec<OsString>, Failure> {
-    let mut all = args.to_vec();
-    let lenient = table.clone().ignore_errors(true);
-    let Ok(given) = lenient.try_get_matches_from(args) else {
-        return Ok(all);
-    };
-    let mut deepest = &given;
-    while let Some((_, next)) = deepest.subcommand() {
-        deepest = next;
-    }
-    for flag in table.get_arguments().filter(|flag| flag.is_global_set()) {
-        let Some(name) = variable_of(flag) else {
-            continue;
-        };
-        let Some(value) = variable(&name).filter(|value| !value.is_empty()) else {
-            continue;
-        };
-        let id = flag.get_id().as_str();
-        if deepest.value_source(id) == Some(ValueSource::CommandLine) {
-            let given = deepest.get_raw(id).and_then(Iterator::last);
-            if given != Some(value.as_os_str()) {
-                let flag = flag.get_long().unwrap_or_default();
-                return Err(format!(
-                    "conflicting environment variable {name} is shadowed by corresponding command-line flag --{flag} \
-                     (either unset environment variable or disable flag)"
-                )
-                .into());
-            }
-            continue;
-        }
-        let mut flag = OsString::from(format!("--{}=", flag.get_long().unwrap_or_default()));
-        flag.push(value);
-        all.insert(1, flag);
-    }
-    Ok(all)
-}
-
-/// Names of set variables that look like flags and are none.
-pub(super) fn unknown_variables(table: &Command) -> Vec<String> {
-    let known: Vec<String> = table.get_arguments().filter_map(variable_of).collect();
-    let set = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-    set.filter(|name| name.starts_with(PREFIX))
-        .filter(|name| !known.contains(name) && !OTHER_VARIABLES.contains(&name.as_str()))
-        .collect()
-}
-
 /// The settings of one run.
 #[derive(Debug)]
 pub(super) struct Session {
@@ -186,18 +117,24 @@ impl Session {
         );
         let mut endpoints = discovered(domain, name, given.is_on("insecure-discovery"))?;
         if endpoints.is_empty() {
-            let given = given.text("endpoints").split(',').map(Endpoint::parse);
-            endpoints = given.collect::<Result<Vec<_>, _>>()?;
+            let given = given.list("endpoints").into_iter();
+            endpoints = given.map(Endpoint::in_list).collect();
         }
         if given.is_on("debug") {
-            for flag in flags() {
-                let name = flag.get_id().as_str();
-                let value = given.get_raw(name).and_then(Iterator::last);
-                let is_secret = matches!(name, "password" | "user" | "auth-jwt-token");
-                let value = value.filter(|_| !is_secret).unwrap_or(OsStr::new(""));
-                let name = variable_of(&flag).unwrap_or_default();
-                eprintln!("{name}={}", value.to_string_lossy());
-            }
+            print_settings(given);
+        }
+        let no_client = |why: String| Failure::from(why).with_code(EXIT_BAD_CONNECTION);
+        if endpoints.is_empty() {
+            return Err(no_client("etcdclient: no available endpoints".to_owned()));
+        }
+        let (send, receive) = (
+            given.number("max-request-bytes"),
+            given.number("max-recv-bytes"),
+        );
+        if receive > 0 && send > receive {
+            return Err(no_client(format!(
+                "gRPC message recv limit ({receive} bytes) must be greater than send limit ({send} bytes)"
+            )));
         }
         let bytes_max = |name, default| match given.number(name) {
             0 => default,
@@ -206,6 +143,7 @@ impl Session {
         let defaults = Options::to(Vec::new());
         let options = Options {
             endpoints,
+            spreads: true,
             tls: tls(given, "")?,
             credentials: credentials(given, "")?,
             dial_timeout: given.duration("dial-timeout"),
@@ -233,6 +171,11 @@ impl Session {
 
     /// A channel to the cluster, for a user who has logged in.
     pub(super) async fn channel(&self) -> Result<Channel, Failure> {
+        let mistakes = self.endpoints().iter().map(Endpoint::mistake);
+        if let Some(mistakes) = mistakes.collect::<Option<Vec<_>>>() {
+            // No waiting helps.
+            return Err(mistakes.join("; ").into());
+        }
         self.channel_to(self.options.endpoints.clone()).await
     }
 
@@ -244,7 +187,7 @@ impl Session {
         };
         let channel = Channel::new(options).map_err(Failure::bad_args)?;
         let logged_in = channel.log_in().await;
-        logged_in.map_err(|why| Failure::from(why).with_code(crate::EXIT_BAD_CONNECTION))?;
+        logged_in.map_err(|why| Failure::from(why).with_code(EXIT_BAD_CONNECTION))?;
         Ok(channel)
     }
 
@@ -269,7 +212,7 @@ impl Session {
 
     /// The metrics of the first endpoint.
     pub(super) async fn metrics(&self) -> Result<String, String> {
-        let http = Http::new(self.options.tls.as_ref(), self.options.dial_timeout)?;
+        let http = Http::new(self.options.tls.as_ref(), self.command_timeout)?;
         let request = http::Request::get("/metrics").body(bytes::Bytes::new());
         let request = request.map_err(|why| why.to_string())?;
         let answer = http.send(&self.options.endpoints[0], request);
@@ -320,6 +263,22 @@ impl From<Error> for Failure {
             reason,
             ..Failure::from(why.to_string())
         }
+    }
+}
+
+/// Prints the flags of every command as variables, without secrets.
+fn print_settings(given: &ArgMatches) {
+    for flag in flags() {
+        let name = flag.get_id().as_str();
+        let value = match name {
+            "password" | "user" | "auth-jwt-token" => String::new(),
+            _ if Kind::of(&flag) == Kind::List => format!("[{}]", given.list(name).join(",")),
+            _ => {
+                let value = given.get_raw(name).and_then(Iterator::last);
+                value.unwrap_or_default().to_string_lossy().into_owned()
+            }
+        };
+        eprintln!("{}={value}", variables::name_of(name));
     }
 }
 
@@ -419,30 +378,4 @@ fn credentials(given: &ArgMatches, prefix: &str) -> Result<Credentials, Failure>
         name: name.to_owned(),
         password,
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn args(line: &str) -> Vec<OsString> {
-        line.split(' ').map(OsString::from).collect()
-    }
-
-    #[test]
-    fn a_variable_sets_its_flag_unless_the_flag_says_something_else() {
-        let table = super::super::table();
-        let variable = |name: &str| (name == "ETCDCTL_ENDPOINTS").then(|| OsString::from("a:1"));
-        let read = |line| with_environment(&table, &args(line), variable);
-        let expected = args("etcdctl --endpoints=a:1 get a");
-        assert_eq!(read("etcdctl get a").expect("no conflict"), expected);
-        for same in [
-            "etcdctl --endpoints a:1 get a",
-            "etcdctl get a --endpoints=a:1",
-        ] {
-            assert_eq!(read(same).expect("no conflict"), args(same));
-        }
-        let conflict = read("etcdctl get a --endpoints=b:1").expect_err("another value");
-        assert!(conflict.text.contains("ETCDCTL_ENDPOINTS"), "{conflict:?}");
-    }
 }

@@ -26,7 +26,6 @@ pub(super) fn command() -> Command {
         .arg(rest().value_hint(clap::ValueHint::FilePath));
     Command::new("snapshot")
         .about("Manages etcd node snapshots")
-        .infer_subcommands(true)
         .subcommand(save)
 }
 

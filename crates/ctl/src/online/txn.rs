@@ -14,6 +14,7 @@ use proto::methods::Method;
 use super::session::Session;
 use super::{del, get, put};
 use crate::flags::{Given as _, rest, switch};
+use crate::line::{Line, Syntax};
 use crate::print::say;
 use crate::{Failure, go};
 
@@ -104,7 +105,7 @@ fn comparison(line: &str) -> Result<Compare, Failure> {
     };
     let text = String::from_utf8_lossy(&value);
     let invalid = |_| Failure::bad_input(format!("invalid txn compare request: {line}"));
-    let number = || go::int(&text).map_err(invalid);
+    let number = || go::decimal(&text).map_err(invalid);
     let (target, value) = match target {
         "ver" | "version" => (CompareTarget::Version, TargetUnion::Version(number()?)),
         "c" | "create" => (
@@ -138,12 +139,11 @@ fn operation(line: &str) -> Result<RequestOp, Failure> {
         let why = format!("invalid txn compare request: {line}");
         return Err(Failure::bad_input(why));
     }
-    let table = Command::new("txn")
-        .no_binary_name(true)
-        .infer_subcommands(true)
-        .subcommands([put::command(), get::command(), del::command()]);
-    let invalid = |_| Failure::bad_input(format!("invalid txn request: {line}"));
-    let given = table.try_get_matches_from(words).map_err(invalid)?;
+    let table = Command::new("txn").subcommands([put::command(), get::command(), del::command()]);
+    let invalid = || Failure::bad_input(format!("invalid txn request: {line}"));
+    let mut read = Line::read(table, Syntax::Cobra, &words);
+    let given = read.matches().ok().filter(|_| !read.wants_help);
+    let given = given.ok_or_else(invalid)?;
     let request = match given.subcommand() {
         Some(("put", given)) => {
             // The input holds the next requests.
@@ -151,7 +151,7 @@ fn operation(line: &str) -> Result<RequestOp, Failure> {
         }
         Some(("get", given)) => Request::RequestRange(get::request(given)?),
         Some(("del", given)) => Request::RequestDeleteRange(del::request(given)?),
-        _ => return Err(Failure::bad_input(format!("invalid txn request: {line}"))),
+        _ => return Err(invalid()),
     };
     Ok(RequestOp {
         request: Some(request),

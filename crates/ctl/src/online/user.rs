@@ -22,7 +22,6 @@ pub(super) fn command() -> Command {
     let interactive = |help| switch("interactive", help).default_value("true");
     Command::new("user")
         .about("User related commands")
-        .infer_subcommands(true)
         .subcommands([
             command(
                 "add",

@@ -14,8 +14,9 @@ use tokio::sync::{broadcast, mpsc};
 use super::session::Session;
 use super::{end_of_prefix, txn};
 use crate::flags::{Given as _, number, rest, switch};
+use crate::line::{Line, Syntax};
 use crate::print::{Printer, say};
-use crate::{EXIT_INTERRUPTED, Failure, go, usage};
+use crate::{EXIT_INTERRUPTED, Failure, go};
 
 /// Lines and requests for progress that wait. The reader of standard input waits when it is full.
 const WAITING_MAX: usize = 16;
@@ -234,8 +235,8 @@ async fn interactive(session: &Session, variables: &FromVariables) -> Result<(),
                 eprintln!("Invalid command {line} (command type or key is not provided)");
             }
             Some("watch") => {
-                let given = command().try_get_matches_from(&words);
-                let given = given.map_err(|why| Failure::bad_args(usage::reason(&why)))?;
+                let given = Line::read(command(), Syntax::Cobra, &words[1..]).matches();
+                let given = given.map_err(Failure::bad_args)?;
                 match self::wanted(&given, variables) {
                     Ok(wanted) => {
                         let (channel, printer) = (channel.clone(), session.printer);

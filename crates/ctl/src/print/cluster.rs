@@ -216,6 +216,8 @@ impl Answer for Vec<Health> {
                     "{endpoint} is healthy: successfully committed proposal: took = {took}"
                 ),
                 error => {
+                    // Both streams may end in one log, which keeps the order of the lines.
+                    super::write_bytes(&std::mem::take(&mut out.0));
                     eprintln!("{endpoint} is unhealthy: failed to commit proposal: {error}");
                 }
             }

@@ -1,6 +1,6 @@
 //! `user`, `role` and `auth`: who may do what.
 
-use clap::{ArgAction, ArgMatches, Command};
+use clap::{ArgMatches, Command};
 use http::{Method, StatusCode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::keys::{canonical, escape};
 use super::session::{BAD_ARGS, Call, Error, Session, name_and_password, parse};
-use crate::flags::{Given as _, rest, switch, text};
+use crate::flags::{Given as _, repeated, rest, switch, text};
 use crate::print::{say, show};
 use crate::{Failure, terminal};
 
@@ -83,8 +83,7 @@ pub(super) fn role() -> Command {
 
 pub(super) fn user() -> Command {
     let change = |name, about| {
-        let roles = text("roles", "List of roles to grant or revoke");
-        let roles = roles.action(ArgAction::Append);
+        let roles = repeated("roles", "List of roles to grant or revoke");
         command("user", name, "[command options] <user>", about).arg(roles)
     };
     Command::new("user")

@@ -1,7 +1,9 @@
 //! `etcdctl` for the v2 API, over HTTP/1: what `ETCDCTL_API=2` selects.
 //!
-//! Flags, texts and exit codes are those of etcd 3.4's tool. Commands that only this API has also
-//! run without the variable, see [`is_meant`]. Source: upstream 3.4 `etcdctl/ctlv2/`, `client/`.
+//! Flags, texts and exit codes are those of etcd 3.4's tool. Commands and flags that only this API has
+//! select it without the variable, see [`crate::etcdctl`].
+//!
+//! Source: upstream 3.4 `etcdctl/ctlv2/`, `client/`.
 
 mod auth;
 mod health;
@@ -11,11 +13,10 @@ mod node;
 mod session;
 mod watch;
 
-use std::ffi::{OsStr, OsString};
+use clap::{ArgMatches, Command};
 
-use clap::error::{ContextKind, ErrorKind};
-use clap::{Arg, ArgMatches, Command};
-
+use crate::flags::Given as _;
+use crate::line::{Line, Mistake};
 use crate::print::{say, show};
 use crate::usage::Groups;
 use crate::{Failure, flags, usage};
@@ -63,39 +64,18 @@ const GROUPS: Groups = &[
     ("More", &["help", "options"]),
 ];
 
-/// Whether these arguments are meant for the v2 API: the variable `ETCDCTL_API` says so, or the
-/// command exists only there.
-///
-/// # Errors
-/// The variable names an unknown version.
-pub(crate) fn is_meant(args: &[OsString], api: Option<&OsStr>) -> Result<bool, Failure> {
-    match api.and_then(OsStr::to_str).unwrap_or_default() {
-        "2" => return Ok(true),
-        "" | "3" => {}
-        other => return Err(Failure::bare(format!("unsupported API version {other}"), 1)),
-    }
-    let table = table();
-    let mut is_value = false;
-    for arg in args.iter().map(|arg| arg.to_string_lossy()) {
-        match arg.strip_prefix('-') {
-            _ if std::mem::take(&mut is_value) => {}
-            None => return Ok(ONLY_HERE.contains(&&*arg)),
-            Some(flag) => {
-                let flag = flag.trim_start_matches('-');
-                let is_named = |arg: &&Arg| {
-                    let short = arg.get_short().map(String::from);
-                    arg.get_long() == Some(flag) || short.as_deref() == Some(flag)
-                };
-                // Flags of the v3 API that are unknown here take values, but for a few.
-                let known = table.get_arguments().find(is_named);
-                is_value = match known {
-                    Some(known) => !known.is_require_equals_set(),
-                    None => !flag.contains('=') && !flag.starts_with("insecure") && flag != "hex",
-                };
-            }
-        }
-    }
-    Ok(false)
+/// Whether the command of a line that was read against [`table`] exists only in this API.
+pub(crate) fn has_own_command(line: &Line) -> bool {
+    is_backup(line)
+        || line
+            .path()
+            .first()
+            .is_some_and(|name| ONLY_HERE.contains(name))
+}
+
+fn is_backup(line: &Line) -> bool {
+    line.path().is_empty()
+        && matches!(&line.mistake, Some(Mistake::UnknownCommand(word)) if word == "backup")
 }
 
 /// All commands and flags.
@@ -118,58 +98,25 @@ pub(super) fn commands_only_here() -> impl Iterator<Item = Command> {
     commands.into_iter().filter(is_only_here)
 }
 
-/// Runs the command named by `args`.
-pub(crate) fn run(args: &[OsString]) -> Result<(), Failure> {
-    let table = table();
-    let mut args = with_two_dashes(&table, args);
-    let texts: Vec<String> = args
-        .iter()
-        .map(|arg| arg.to_string_lossy().into_owned())
-        .collect();
-    let named = std::iter::once(OsString::from("etcdctl")).chain(args.clone());
-    let given = match table.clone().try_get_matches_from(named) {
-        Ok(given) => given,
-        Err(error) => {
-            let unknown = error.get(ContextKind::InvalidSubcommand);
-            let unknown = unknown.map(ToString::to_string).unwrap_or_default();
-            match (unknown.as_str(), args.iter().position(|arg| arg == "h")) {
-                ("h", Some(at)) => {
-                    args[at] = "help".into();
-                    return run(&args);
-                }
-                ("backup", _) if !args.iter().any(|arg| table.find_subcommand(arg).is_some()) => {
-                    return Err(Failure::bare(NO_BACKUP, EXIT_UNKNOWN));
-                }
-                _ => {}
-            }
-            let answer = usage::answer(&table, GROUPS, &texts, &error);
-            return match error.kind() {
-                ErrorKind::InvalidSubcommand => answer.map_err(|why| why.with_code(EXIT_UNKNOWN)),
-                _ => answer,
-            };
-        }
-    };
-    if flags::Given::is_on(&given, "version") {
+/// Runs the command of a line that was read against [`table`].
+pub(crate) fn run(mut line: Line) -> Result<(), Failure> {
+    if is_backup(&line) {
+        return Err(Failure::bare(NO_BACKUP, EXIT_UNKNOWN));
+    }
+    if line.path().is_empty() && line.matches().is_ok_and(|given| given.is_on("version")) {
         say!("etcdctl version: {VERSION}\nAPI version: 2");
         return Ok(());
     }
-    let help = || {
-        show!("{}", usage::of(&table, GROUPS, &texts));
-        Ok(())
+    let given = usage::parse(&mut line, GROUPS).map_err(|why| match line.mistake {
+        Some(Mistake::UnknownCommand(_)) => why.with_code(EXIT_UNKNOWN),
+        _ => why,
+    })?;
+    let Some((name, given)) = given.as_ref().and_then(ArgMatches::subcommand) else {
+        return Ok(());
     };
-    let (name, given) = match given.subcommand() {
-        None => return help(),
-        Some(("options", _)) => {
-            show!("{}", usage::options(&table));
-            return Ok(());
-        }
-        Some(command) => command,
-    };
-    let has_commands = table
-        .find_subcommand(name)
-        .is_some_and(Command::has_subcommands);
-    if has_commands && given.subcommand().is_none() {
-        return help();
+    if name == "options" {
+        show!("{}", usage::options(line.root()));
+        return Ok(());
     }
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -188,44 +135,15 @@ async fn run_command(name: &str, given: &ArgMatches) -> Result<(), Failure> {
     }
 }
 
-/// Go's flags may begin with one dash, whatever their length: `-sort`.
-fn with_two_dashes(table: &Command, args: &[OsString]) -> Vec<OsString> {
-    let mut known = Vec::new();
-    let mut commands = vec![table];
-    while let Some(command) = commands.pop() {
-        known.extend(
-            command
-                .get_arguments()
-                .filter_map(Arg::get_long_and_visible_aliases),
-        );
-        commands.extend(command.get_subcommands());
-    }
-    let known: Vec<&str> = known
-        .into_iter()
-        .flatten()
-        .filter(|name| name.len() > 1)
-        .collect();
-    let mut is_over = false;
-    let mut convert = |arg: &OsString| {
-        is_over |= arg == "--";
-        let text = arg.to_str().unwrap_or_default();
-        let name = text.strip_prefix('-').unwrap_or_default();
-        let name = name.split('=').next().unwrap_or_default();
-        if !is_over && known.contains(&name) {
-            OsString::from(format!("-{text}"))
-        } else {
-            arg.clone()
-        }
-    };
-    args.iter().map(&mut convert).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn args(line: &str) -> Vec<OsString> {
-        line.split(' ').map(OsString::from).collect()
+    use crate::line::Syntax;
+
+    fn read(line: &str) -> Line {
+        let words: Vec<_> = line.split(' ').map(Into::into).collect();
+        Line::read(table(), Syntax::UrfaveCli, &words)
     }
 
     #[test]
@@ -236,49 +154,19 @@ mod tests {
     }
 
     #[test]
-    fn commands_that_only_this_api_has_need_no_variable() {
-        let is_meant = |line: &str, api: &str| is_meant(&args(line), Some(OsStr::new(api)));
-        for line in [
-            "ls",
-            "cluster-health",
-            "--endpoints a:1 mk a b",
-            "--debug ls",
-            "-o json ls",
-        ] {
-            assert!(is_meant(line, "").expect("a version"), "{line}");
-        }
-        for line in [
-            "get ls",
-            "--endpoints ls get",
-            "--hex get",
-            "member list",
-            "-w ls get a",
-        ] {
-            assert!(!is_meant(line, "3").expect("a version"), "{line}");
-            assert!(is_meant(line, "2").expect("a version"), "{line}");
-        }
-        assert!(is_meant("ls", "4").is_err());
-    }
-
-    #[test]
     fn h_is_short_for_help() {
         for line in ["h", "h set", "member h add", "user h"] {
-            assert!(run(&args(line)).is_ok(), "{line}");
+            assert!(run(read(line)).is_ok(), "{line}");
         }
-        assert!(run(&args("x")).is_err());
+        assert!(run(read("x")).is_err());
     }
 
     #[test]
     fn flags_may_have_one_dash() {
-        let table = table();
-        let convert = |line: &str| with_two_dashes(&table, &args(line));
-        assert_eq!(
-            convert("-endpoints a ls -sort -r"),
-            args("--endpoints a ls --sort -r")
-        );
-        assert_eq!(
-            convert("set -ttl=5 -- -ttl a"),
-            args("set --ttl=5 -- -ttl a")
-        );
+        let line = read("-endpoints a ls -sort -r");
+        assert_eq!(line.values("endpoints"), ["a"]);
+        assert_eq!(line.values("sort"), ["true"]);
+        assert_eq!(line.values("recursive"), ["true"]);
+        assert_eq!(read("set -ttl=5 -- -ttl a").values("ttl"), ["5"]);
     }
 }

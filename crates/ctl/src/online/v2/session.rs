@@ -1,14 +1,15 @@
 //! Endpoints, time limits and errors of all commands.
 
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use clap::{Arg, ArgMatches};
-use client::http1::Http;
-use client::{Endpoint, TlsOptions};
+use client::http1::{self, Http};
+use client::{Endpoint, TlsOptions, shuffle};
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
@@ -122,7 +123,11 @@ impl Error {
     }
 
     fn is_connection(&self) -> bool {
-        matches!(self, Error::Cluster(errors) if errors.iter().all(|(_, is_broken)| *is_broken))
+        match self {
+            Error::Cluster(errors) => errors.iter().all(|(_, is_broken)| *is_broken),
+            Error::Deadline => true,
+            Error::Answer(_) => false,
+        }
     }
 
     /// As most commands end: `Error:` with two blanks, and each endpoint's reason once more.
@@ -159,7 +164,7 @@ pub(super) struct Call {
     pub(super) path: String,
     pub(super) content_type: &'static str,
     pub(super) body: String,
-    /// Ends with the first endpoint, whatever it answers: the request must not be carried out twice.
+    /// Ends with the first endpoint that may have received it: it must not be carried out twice.
     pub(super) is_one_shot: bool,
     /// Waits for a change, without a time limit.
     pub(super) waits: bool,
@@ -190,12 +195,15 @@ impl Call {
 #[derive(Debug)]
 pub(super) struct Session {
     http: Http,
+    /// In random order.
     endpoints: Vec<Endpoint>,
+    /// Index of the endpoint that answered last. The next request begins there.
+    pinned: AtomicUsize,
     /// The format of `--output`.
     pub(super) output: String,
     authorization: Option<HeaderValue>,
     timeout: Duration,
-    deadline: Option<Instant>,
+    deadline: Instant,
     prints_curl: bool,
 }
 
@@ -216,14 +224,18 @@ impl Session {
             let endpoints = list(&session);
             eprintln!("start to sync cluster using endpoints({endpoints})");
         }
-        let members = match session.get::<Members>("/v2/members").await {
+        let members = session.get::<Members>("/v2/members").await;
+        // The command has a time limit of its own.
+        session.deadline = Instant::now() + given.duration("total-timeout");
+        let members = match members {
             Ok(members) => members.members,
             Err(why) if why.is_connection() => return Err(why.exit(BAD_CONNECTION)),
             // A server without this method: the given endpoints will do.
             Err(_) => return Ok(session),
         };
         let urls = members.iter().flat_map(|member| &member.client_urls);
-        let published: Vec<Endpoint> = urls.filter_map(|url| Endpoint::parse(url).ok()).collect();
+        let mut published: Vec<Endpoint> =
+            urls.filter_map(|url| Endpoint::of_v2(url).ok()).collect();
         if published.is_empty() {
             let endpoints = list(&session);
             eprintln!("etcd cluster has no published client endpoints.");
@@ -232,7 +244,12 @@ impl Session {
             );
             return Err(wrong("client: no endpoints available", SERVER_ERROR));
         }
-        session.endpoints = published;
+        let is_known = |endpoint| session.endpoints.contains(endpoint);
+        if published.len() != session.endpoints.len() || !published.iter().all(is_known) {
+            shuffle(&mut published);
+            session.endpoints = published;
+            session.pinned = AtomicUsize::new(0);
+        }
         if session.prints_curl {
             eprintln!("got endpoints({}) after sync", list(&session));
             eprintln!("Cluster-Endpoints: {}", list(&session).replace(',', ", "));
@@ -254,22 +271,17 @@ impl Session {
         let mut endpoints = sources.iter().map(|(flag, variable)| value(flag, variable));
         let endpoints = endpoints.find(|endpoints| !endpoints.is_empty());
         let endpoints = endpoints.unwrap_or_else(|| ENDPOINTS.to_owned());
-        let endpoints = endpoints.split(',').map(|text| {
-            if text.contains("://") {
-                Endpoint::parse(text)
-            } else {
-                Endpoint::parse(&format!("http://{text}"))
-            }
-        });
+        let endpoints = endpoints.split(',').map(Endpoint::of_v2);
         let bare = |why: String| Failure::bare(why, BAD_ARGS);
         let is_insecure = given.is_on("insecure-discovery")
             || std::env::var_os("ETCDCTL_INSECURE_DISCOVERY").is_some_and(|on| !on.is_empty());
         let domain = value("discovery-srv", "ETCDCTL_DISCOVERY_SRV");
         let name = std::env::var("ETCDCTL_DISCOVERY_SRV_NAME").unwrap_or_default();
-        let endpoints = match discovered(&domain, &name, is_insecure).map_err(bare)? {
+        let mut endpoints = match discovered(&domain, &name, is_insecure).map_err(bare)? {
             found if found.is_empty() => endpoints.collect::<Result<_, _>>().map_err(bare)?,
             found => found,
         };
+        shuffle(&mut endpoints);
         let file = |flag: &str, variable: &str| {
             let path = value(flag, variable);
             (!path.is_empty()).then(|| PathBuf::from(path))
@@ -297,10 +309,11 @@ impl Session {
         Ok(Session {
             http: Http::new(Some(&tls), connect).map_err(bare)?,
             endpoints,
+            pinned: AtomicUsize::new(0),
             output: given.text("output").to_owned(),
             authorization: authorization(&value("username", "ETCDCTL_USERNAME"))?,
             timeout: given.duration("timeout"),
-            deadline: Some(Instant::now() + total),
+            deadline: Instant::now() + total,
             prints_curl: given.is_on("debug"),
         })
     }
@@ -309,27 +322,32 @@ impl Session {
     /// own.
     pub(super) async fn send(&self, call: &Call) -> Result<Response<Bytes>, Error> {
         let mut errors = Vec::new();
-        for endpoint in &self.endpoints {
+        let (first, count) = (self.pinned.load(Ordering::Relaxed), self.endpoints.len());
+        for index in (first..first + count).map(|turn| turn % count) {
+            let endpoint = &self.endpoints[index];
             let answer = self.send_to(endpoint, call);
-            let answer = match self.deadline.filter(|_| !call.waits) {
-                None => answer.await,
-                Some(until) => match tokio::time::timeout_at(until, answer).await {
-                    Ok(answer) => answer,
-                    Err(_) => return Err(Error::Deadline),
-                },
+            let answer = if call.waits {
+                answer.await
+            } else {
+                let answer = tokio::time::timeout_at(self.deadline, answer).await;
+                answer.map_err(|_| Error::Deadline)?
             };
             let why = match answer {
-                Ok(answer) if !answer.status().is_server_error() => return Ok(answer),
-                Ok(answer) => (refused(endpoint, answer.status()), false),
+                Ok(answer) if !answer.status().is_server_error() => {
+                    self.pinned.store(index, Ordering::Relaxed);
+                    return Ok(answer);
+                }
+                Ok(answer) => failed(refused(endpoint, answer.status())),
                 Err(why) => why,
             };
-            if call.is_one_shot {
-                return Err(match why {
-                    (why, true) => Error::Cluster(vec![(why, true)]),
-                    (why, false) => Error::Answer(why),
+            if call.is_one_shot && why.may_have_arrived {
+                return Err(if why.is_connection {
+                    Error::Cluster(vec![(why.text, true)])
+                } else {
+                    Error::Answer(why.text)
                 });
             }
-            errors.push(why);
+            errors.push((why.text, why.is_connection));
         }
         Err(Error::Cluster(errors))
     }
@@ -338,19 +356,21 @@ impl Session {
         &self,
         endpoint: &Endpoint,
         call: &Call,
-    ) -> Result<Response<Bytes>, (String, bool)> {
+    ) -> Result<Response<Bytes>, http1::Error> {
         if self.prints_curl {
             let data = match call.body.as_str() {
                 "" => String::new(),
                 body => format!(" -d {body:?}"),
             };
             let (method, path) = (&call.method, &call.path);
-            eprintln!("cURL Command: curl -X {method} {endpoint}{path}{data}");
+            let endpoint = endpoint.to_string();
+            let base = endpoint.trim_end_matches('/');
+            eprintln!("cURL Command: curl -X {method} {base}{path}{data}");
         }
         let mut request = Request::new(Bytes::from(call.body.clone()));
         *request.method_mut() = call.method.clone();
         let path = call.path.parse();
-        *request.uri_mut() = path.map_err(|why| (format!("{}: {why}", call.path), false))?;
+        *request.uri_mut() = path.map_err(|why| failed(format!("{}: {why}", call.path)))?;
         let headers = request.headers_mut();
         if !call.content_type.is_empty() {
             let value = HeaderValue::from_static(call.content_type);
@@ -360,18 +380,15 @@ impl Session {
             headers.insert(header::AUTHORIZATION, value.clone());
         }
         let answer = self.http.send(endpoint, request);
-        let answer = if call.waits || self.timeout.is_zero() {
-            answer.await
-        } else {
-            match tokio::time::timeout(self.timeout, answer).await {
-                Ok(answer) => answer,
-                Err(_) => {
-                    let why = format!("client: endpoint {endpoint} exceeded header timeout");
-                    return Err((why, false));
-                }
-            }
-        };
-        answer.map_err(|why| (why.text, why.is_connection))
+        if call.waits || self.timeout.is_zero() {
+            return answer.await;
+        }
+        let answer = tokio::time::timeout(self.timeout, answer).await;
+        answer.map_err(|_| {
+            failed(format!(
+                "client: endpoint {endpoint} exceeded header timeout"
+            ))
+        })?
     }
 
     /// Reads JSON with a status that says that all is well.
@@ -386,7 +403,7 @@ impl Session {
 
     /// One request to an URL of a member, without a time limit of its own.
     pub(super) async fn get_from(&self, url: &str, path: &str) -> Result<Response<Bytes>, String> {
-        let endpoint = Endpoint::parse(url)?;
+        let endpoint = Endpoint::of_v2(url)?;
         let mut request = Request::new(Bytes::new());
         *request.uri_mut() = path.parse().map_err(|_| format!("invalid path {path}"))?;
         let answer = self.http.send(&endpoint, request).await;
@@ -408,6 +425,15 @@ pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Error> {
     }
     let invalid = "client: response is invalid json. The endpoint is probably not valid etcd cluster endpoint";
     serde_json::from_slice(body).map_err(|_| Error::Answer(invalid.to_owned()))
+}
+
+/// A failure other than a broken connection.
+fn failed(text: String) -> http1::Error {
+    http1::Error {
+        text,
+        is_connection: false,
+        may_have_arrived: true,
+    }
 }
 
 fn refused(endpoint: &Endpoint, status: StatusCode) -> String {
