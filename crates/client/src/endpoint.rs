@@ -12,7 +12,7 @@ use transport::tls::{Connector, ToolOptions};
 
 use crate::address::Address;
 
-/// Port of an endpoint of the v3 API that names none.
+/// Port of an endpoint that names none. In the v2 API a scheme implies its own port.
 const PORT: u16 = 2379;
 /// Time limit for connecting to one endpoint.
 const CONNECT_MAX: Duration = Duration::from_secs(20);
@@ -81,7 +81,11 @@ impl Endpoint {
                 (Err("http: no Host in request URL".to_owned()), "")
             }
             ("" | "http" | "https", (host, path)) => {
-                let port = if is_tls { 443 } else { 80 };
+                let port = match scheme.as_str() {
+                    "" => PORT,
+                    "http" => 80,
+                    _ => 443,
+                };
                 (Ok(Address::tcp(host, port).map_err(wrong)?), path)
             }
             ("unix" | "unixs", _) => (Ok(Address::socket(rest).map_err(wrong)?), ""),
@@ -319,7 +323,7 @@ mod tests {
             ("http://:1", "plain 127.0.0.1:1"),
             ("a:1", "plain a:1"),
             ("//a:1", "plain a:1"),
-            ("a", "plain a:80"),
+            ("a", "plain a:2379"),
             ("http://a:", "plain a:80"),
             ("https://a/", "tls a:443"),
             ("HTTP://u:p@a:1/etcd/?x", "plain a:1/etcd"),
