@@ -6,6 +6,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 mod allocator;
+#[cfg(any(bundled_aws_lc, test))]
+mod entropy;
 mod v2_proxy;
 
 use server::config::{self, Env, Outcome};
@@ -18,6 +20,8 @@ static ALLOCATOR: server::heap::Allocator<allocator::Mimalloc> =
 fn main() -> ExitCode {
     transport::open_files::raise_limit();
     server::signals::ignore_unused();
+    #[cfg(bundled_aws_lc)]
+    entropy::use_kernel();
     let mut args = std::env::args_os();
     let name = args.next().unwrap_or_default();
     let mut args: Vec<OsString> = args.collect();
