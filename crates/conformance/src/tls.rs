@@ -5,6 +5,7 @@ use crate::certs::{Ask, Authority, Folder, Issued};
 use crate::server::{HttpReply, parse_reply};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{
     ClientConfig, ClientConnection, RootCertStore, SupportedProtocolVersion, crypto, version,
 };
@@ -126,6 +127,7 @@ impl Client {
         socket
             .set_read_timeout(Some(PATIENCE))
             .map_err(|e| e.to_string())?;
+        socket.set_nodelay(true).map_err(|e| e.to_string())?;
         let name = ServerName::from(server.ip());
         let session =
             ClientConnection::new(Arc::new(self.config()), name).map_err(|e| e.to_string())?;
@@ -159,12 +161,7 @@ impl Client {
             .with_root_certificates(roots);
         let mut config = match &self.shown {
             None => builder.with_no_client_auth(),
-            Some(issued) => {
-                let chain = CertificateDer::pem_slice_iter(issued.certificate.as_bytes());
-                let chain = chain.collect::<Result<_, _>>().expect("certificates");
-                let key = PrivateKeyDer::from_pem_slice(issued.key.as_bytes()).expect("a key");
-                builder.with_client_auth_cert(chain, key).expect("a pair")
-            }
+            Some(issued) => builder.with_client_cert_resolver(certified(issued)),
         };
         config.alpn_protocols = self
             .protocols
@@ -173,6 +170,15 @@ impl Client {
             .collect();
         config
     }
+}
+
+/// A certificate and a key to send. Neither is checked, so they may be malformed or not match.
+pub fn certified(issued: &Issued) -> Arc<SingleCertAndKey> {
+    let chain = CertificateDer::pem_slice_iter(issued.certificate.as_bytes());
+    let chain = chain.collect::<Result<_, _>>().expect("certificates");
+    let key = PrivateKeyDer::from_pem_slice(issued.key.as_bytes()).expect("a key");
+    let key = crypto::aws_lc_rs::sign::any_supported_type(&key).expect("a known kind of key");
+    Arc::new(CertifiedKey::new(chain, key).into())
 }
 
 /// Two authorities, and the files of a server.

@@ -1,6 +1,8 @@
 //! TLS for clients: which connections are accepted and which are rejected, compared between our
 //! server and real etcd.
 
+mod tls_rules;
+
 use conformance::certs::{Ask, Folder, Issued};
 use conformance::ctl::Ctl;
 use conformance::need;

@@ -21,6 +21,7 @@ use tokio_rustls::{TlsAcceptor, TlsStream};
 use super::hosts::Names;
 use super::identity::TlsIdentity;
 use super::limiter::{Bounds, HandshakeLimiter, PendingHandshake};
+use super::verify::with_refusal;
 use crate::go_errors;
 use crate::http2::linger;
 
@@ -148,9 +149,10 @@ impl Acceptor {
         let config = loaded.server.clone();
         let config = config.expect("an acceptor is made for a side with a certificate");
         let accept = TlsAcceptor::from(config).accept(socket);
-        let stream = accept.into_fallible().await.map_err(|(why, socket)| {
+        let (stream, refusal) = with_refusal(accept.into_fallible()).await;
+        let stream = stream.map_err(|(why, socket)| {
             *failed = Some(socket);
-            Refusal::from(go_errors::of_io(&why))
+            Refusal::from(refusal.unwrap_or_else(|| go_errors::of_io(&why)))
         })?;
         let certificates = stream.get_ref().1.peer_certificates();
         let certificate = certificates.and_then(|certificates| certificates.first());

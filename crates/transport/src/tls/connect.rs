@@ -23,6 +23,7 @@ use super::files::{Files, Kind};
 use super::identity::TlsIdentity;
 use super::loaded::{Loaded, Terms};
 use super::suites::Offer;
+use super::verify::with_refusal;
 use crate::url::Url;
 
 /// Time for a handshake. Source: upstream `NewTransport`, `TLSHandshakeTimeout`.
@@ -117,7 +118,10 @@ impl Connector {
                 Settings::Member(identity) => identity.fresh().await.client.clone(),
                 Settings::Fixed(config) => config.clone(),
             };
-            TlsConnector::from(config).connect(name, stream).await
+            match with_refusal(TlsConnector::from(config).connect(name, stream)).await {
+                (Err(why), Some(refusal)) => Err(io::Error::new(why.kind(), refusal)),
+                (secured, _) => secured,
+            }
         };
         match tokio::time::timeout(PATIENCE, secure).await {
             Ok(secured) => secured.map(TlsStream::from),

@@ -5,9 +5,7 @@
 
 use std::net::IpAddr;
 
-use x509_parser::extensions::GeneralName;
-use x509_parser::prelude::{FromDer as _, X509Certificate};
-
+use super::x509::Certificate;
 use crate::dns;
 
 /// Names that a certificate contains. They are never longer than the certificate, whose size the
@@ -21,25 +19,50 @@ pub struct Names {
     pub addresses: Vec<IpAddr>,
 }
 
+impl From<&Certificate<'_>> for Names {
+    fn from(certificate: &Certificate<'_>) -> Self {
+        let names = &certificate.extensions.names;
+        Names {
+            common_name: certificate.subject.common_name.clone(),
+            hosts: names.hosts.iter().map(|host| (*host).to_owned()).collect(),
+            addresses: names.addresses.clone(),
+        }
+    }
+}
+
+/// Checks that a server's certificate is valid for the host that we have dialed.
+///
+/// # Errors
+/// The text of Go's `HostnameError`.
+pub fn check_host(certificate: &Certificate<'_>, host: &str) -> Result<(), String> {
+    let names = Names::from(certificate);
+    if names.include(host) {
+        return Ok(());
+    }
+    let is_address = host.parse::<IpAddr>().is_ok();
+    let known = match is_address {
+        true => names.addresses.iter().map(ToString::to_string).collect(),
+        false => names.hosts,
+    };
+    let has_alternatives = !certificate.extensions.names.der.is_empty();
+    Err(if !has_alternatives && matches(&names.common_name, host) {
+        "x509: certificate relies on legacy Common Name field, use SANs instead".to_owned()
+    } else if !known.is_empty() {
+        let known = known.join(", ");
+        format!("x509: certificate is valid for {known}, not {host}")
+    } else if is_address {
+        format!(
+            "x509: cannot validate certificate for {host} because it doesn't contain any IP SANs"
+        )
+    } else {
+        format!("x509: certificate is not valid for any names, but wanted to match {host}")
+    })
+}
+
 impl Names {
     /// Reads the names of a verified certificate. `None` if it cannot be parsed.
     pub fn of(certificate: &[u8]) -> Option<Self> {
-        let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
-        let mut names = Names::default();
-        for attribute in certificate.subject().iter_common_name() {
-            names.common_name = attribute.as_str().ok()?.to_owned();
-        }
-        let Some(alternatives) = certificate.subject_alternative_name().ok()? else {
-            return Some(names);
-        };
-        for name in &alternatives.value.general_names {
-            match name {
-                GeneralName::DNSName(host) => names.hosts.push((*host).to_owned()),
-                GeneralName::IPAddress(bytes) => names.addresses.extend(address(bytes)),
-                _ => {}
-            }
-        }
-        Some(names)
+        Some(Names::from(&Certificate::parse(certificate).ok()?))
     }
 
     /// Whether the certificate is valid for a host: a name, or an address with or without brackets.
@@ -60,12 +83,6 @@ impl Names {
                     && pattern.eq_ignore_ascii_case(host)
             }
         })
-    }
-
-    /// All names and addresses, for messages.
-    pub fn list(&self) -> Vec<String> {
-        let addresses = self.addresses.iter().map(ToString::to_string);
-        self.hosts.iter().cloned().chain(addresses).collect()
     }
 
     fn include_address(&self, address: IpAddr) -> bool {
@@ -161,14 +178,6 @@ fn is_valid(host: &str, is_pattern: bool) -> bool {
                         .bytes()
                         .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte)))
         })
-}
-
-fn address(bytes: &[u8]) -> Option<IpAddr> {
-    match bytes.len() {
-        4 => <[u8; 4]>::try_from(bytes).ok().map(IpAddr::from),
-        16 => <[u8; 16]>::try_from(bytes).ok().map(IpAddr::from),
-        _ => None,
-    }
 }
 
 #[cfg(test)]

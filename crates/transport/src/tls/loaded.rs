@@ -1,21 +1,20 @@
 //! Builds the TLS settings for both directions from the content of the files, and finds when each
 //! certificate expires.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use rustls::client::ResolvesClientCert;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
 use rustls::server::{NoServerSessionStorage, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use rustls::{ClientConfig, Error, InconsistentKeys, ServerConfig, SignatureScheme};
-use x509_parser::prelude::{FromDer as _, X509Certificate};
+use rustls::{ClientConfig, ServerConfig, SignatureScheme};
 
 use super::Role;
 use super::files::{Contents, Kind, Pair};
 use super::suites::Offer;
 use super::verify::{ClientVerifier, Revoked, Rules, ServerVerifier, Trust, of_this_system};
-use crate::go_errors;
+use super::x509::{Certificate, Roots};
 
 /// Settings that do not change while the member runs.
 #[derive(Clone, Debug)]
@@ -64,11 +63,11 @@ impl Loaded {
             (Kind::ClientCertificate, &as_client),
         ] {
             if let Some((chain, _)) = pair {
-                ends.extend(first_end(&chain[..1])?.map(|end| (kind, end)));
+                ends.extend(first_end(&chain[..1], kind, contents)?);
             }
         }
         if let Some(authorities) = &authorities {
-            ends.extend(first_end(authorities)?.map(|end| (Kind::Authorities, end)));
+            ends.extend(first_end(authorities, Kind::Authorities, contents)?);
         }
         let next = revoked.as_ref().and_then(|revoked| revoked.next_update);
         ends.extend(next.map(|next| (Kind::Revoked, next)));
@@ -80,11 +79,12 @@ impl Loaded {
             hosts: terms.hosts.clone(),
             revoked,
         });
+        let roots = authorities.map(roots).transpose()?;
         let server = match &own {
-            Some(own) => Some(server(terms, own, &authorities, &rules, contents)?),
+            Some(own) => Some(server(terms, own, &roots, &rules)?),
             None => None,
         };
-        let client = client(terms, as_client.or(own), authorities, rules, contents)?;
+        let client = client(terms, as_client.or(own), roots, rules)?;
         Ok(Loaded {
             server,
             client,
@@ -93,24 +93,33 @@ impl Loaded {
     }
 }
 
+fn roots(authorities: Vec<CertificateDer<'static>>) -> Result<Arc<Roots>, String> {
+    let mut roots = Roots::default();
+    for authority in authorities {
+        roots.add(authority)?;
+    }
+    Ok(Arc::new(roots))
+}
+
 fn server(
     terms: &Terms,
     own: &Arc<CertifiedKey>,
-    authorities: &Option<Vec<CertificateDer<'static>>>,
+    roots: &Option<Arc<Roots>>,
     rules: &Arc<Rules>,
-    contents: &Contents,
 ) -> Result<Arc<ServerConfig>, String> {
     let provider = &terms.offer.provider;
     let builder = ServerConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&terms.offer.versions)
         .map_err(|why| why.to_string())?;
     let builder = if terms.demands_certificate {
-        let trusted = match authorities {
-            Some(authorities) => authorities.clone(),
-            None => of_this_system()?,
+        let verifier = ClientVerifier {
+            roots: match roots {
+                Some(roots) => roots.clone(),
+                None => Arc::new(of_this_system()?),
+            },
+            rules: rules.clone(),
+            provider: provider.clone(),
         };
-        let verifier = ClientVerifier::new(trusted, rules.clone(), provider)
-            .map_err(|why| format!("{}: {why}", contents.path(Kind::Authorities)))?;
         builder.with_client_cert_verifier(Arc::new(verifier))
     } else {
         builder.with_no_client_auth()
@@ -130,18 +139,19 @@ fn server(
 fn client(
     terms: &Terms,
     own: Option<Arc<CertifiedKey>>,
-    authorities: Option<Vec<CertificateDer<'static>>>,
+    roots: Option<Arc<Roots>>,
     rules: Arc<Rules>,
-    contents: &Contents,
 ) -> Result<Arc<ClientConfig>, String> {
     let provider = &terms.offer.provider;
-    let trust = match authorities {
-        _ if terms.is_self_signed => Trust::Anybody,
-        Some(authorities) => Trust::Given(authorities),
-        None => Trust::System,
+    let verifier = ServerVerifier {
+        trust: match roots {
+            _ if terms.is_self_signed => Trust::Anybody,
+            Some(roots) => Trust::Given(roots),
+            None => Trust::System(OnceLock::new()),
+        },
+        rules,
+        provider: provider.clone(),
     };
-    let verifier = ServerVerifier::new(trust, rules, provider)
-        .map_err(|why| format!("{}: {why}", contents.path(Kind::Authorities)))?;
     let builder = ClientConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&terms.offer.versions)
         .map_err(|why| why.to_string())?
@@ -190,39 +200,39 @@ fn certified(
     let Some((chain, key)) = pair else {
         return Ok(None);
     };
-    match CertifiedKey::from_der(chain, key, provider) {
-        Ok(certified) => Ok(Some(Arc::new(certified))),
-        Err(Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) => Err(format!(
-            "{}: tls: private key does not match public key",
-            contents.path(kind)
-        )),
-        Err(Error::General(_)) => {
-            let key = match kind {
-                Kind::ClientCertificate => Kind::ClientKey,
-                _ => Kind::Key,
-            };
-            Err(format!(
-                "{}: the key is of a kind that is not supported: make one with RSA (2048 to 8192 bits), ECDSA (P-256, P-384, \
-                 P-521) or Ed25519",
-                contents.path(key)
-            ))
-        }
-        Err(why) => Err(format!(
-            "{}: x509: {}",
-            contents.path(kind),
-            go_errors::of_certificate_file(&why)
-        )),
+    let key = provider.key_provider.load_private_key(key).map_err(|_| {
+        let key = match kind {
+            Kind::ClientCertificate => Kind::ClientKey,
+            _ => Kind::Key,
+        };
+        format!(
+            "{}: the key is of a kind that is not supported: make one with RSA (2048 to 8192 bits), ECDSA (P-256, P-384, \
+             P-521) or Ed25519",
+            contents.path(key)
+        )
+    })?;
+    // `CertifiedKey::from_der` compares the keys too, but refuses certificates that Go accepts.
+    let certified = parse(&chain[0], kind, contents)?.key.der;
+    if key.public_key().is_some_and(|own| *own != *certified) {
+        let path = contents.path(kind);
+        return Err(format!(
+            "{path}: tls: private key does not match public key"
+        ));
     }
+    Ok(Some(Arc::new(CertifiedKey::new(chain, key))))
 }
 
-/// Earliest expiry of some certificates, in seconds since 1970.
-fn first_end(certificates: &[CertificateDer<'_>]) -> Result<Option<i64>, String> {
-    let mut first = None;
-    for certificate in certificates {
-        let (_, certificate) = X509Certificate::from_der(certificate)
-            .map_err(|why| format!("x509: malformed certificate ({why})"))?;
-        let end = certificate.validity().not_after.timestamp();
-        first = Some(first.map_or(end, |first: i64| first.min(end)));
-    }
-    Ok(first)
+/// Earliest expiry of some certificates of a file, in seconds since 1970.
+fn first_end(
+    certificates: &[CertificateDer<'_>],
+    kind: Kind,
+    contents: &Contents,
+) -> Result<Option<(Kind, i64)>, String> {
+    let end = |der: &CertificateDer<'_>| Ok((kind, parse(der, kind, contents)?.not_after));
+    let ends: Result<Vec<_>, String> = certificates.iter().map(end).collect();
+    Ok(ends?.into_iter().min())
+}
+
+fn parse<'a>(der: &'a [u8], kind: Kind, contents: &Contents) -> Result<Certificate<'a>, String> {
+    Certificate::parse(der).map_err(|why| format!("{}: {why}", contents.path(kind)))
 }

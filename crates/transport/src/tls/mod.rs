@@ -17,7 +17,6 @@
 //! `crypto/x509`.
 
 mod accept;
-mod chain;
 mod connect;
 mod files;
 mod hosts;
@@ -30,6 +29,7 @@ mod suites;
 #[cfg(test)]
 mod tests;
 mod verify;
+mod x509;
 
 use std::sync::Arc;
 

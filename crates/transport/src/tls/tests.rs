@@ -19,6 +19,7 @@ use super::files::{Contents, Kind};
 use super::loaded::{Loaded, Terms};
 use super::suites::Offer;
 use super::verify::Revoked;
+use super::x509::Certificate;
 use super::*;
 use crate::listen::{Listener, Security, SocketOptions};
 use crate::url::Url;
@@ -193,7 +194,8 @@ async fn a_member_is_good_for_the_host_of_its_url_and_comes_from_its_address() {
     let (listener, address) = listen(elsewhere.side()).await;
     let refused = meet(&listener, &format!("https://{address}"), here.side()).await;
     let refused = refused.expect_err("is not the host of the URL");
-    assert!(refused.contains("not valid for name"), "{refused}");
+    let why = "x509: certificate is valid for 192.0.2.1, not 127.0.0.1";
+    assert!(refused.contains(why), "{refused}");
 }
 
 #[tokio::test]
@@ -560,7 +562,7 @@ fn damaged_files_are_refused_and_never_a_panic() {
         }
         let _ = Names::of(&certificate);
         let _ = Revoked::new(&[list.into()]);
-        let _ = sound.serial_of(&certificate.into());
+        let _ = Certificate::parse(&certificate).map(|read| sound.serial_of(&read));
     }
 }
 
@@ -571,18 +573,65 @@ fn a_number_counts_for_any_issuer_unless_there_are_several_lists() {
         use rustls::pki_types::pem::PemObject as _;
         CertificateRevocationListDer::from_pem_slice(pem.as_bytes()).expect("a list")
     };
-    let certificate = |authority: &Authority| {
+    let serial = |revoked: &Revoked, authority: &Authority| {
         use rustls::pki_types::pem::PemObject as _;
         let (pem, _) = authority.issue("a", 0x80, &["a"]);
-        CertificateDer::from_pem_slice(pem.as_bytes()).expect("a certificate")
+        let der = CertificateDer::from_pem_slice(pem.as_bytes()).expect("PEM");
+        revoked.serial_of(&Certificate::parse(&der).expect("a certificate"))
     };
     let single = Revoked::new(&[der(one.revoke(0x80))]).expect("a list");
-    assert_eq!(single.serial_of(&certificate(&one)).as_deref(), Some("80"));
-    assert_eq!(
-        single.serial_of(&certificate(&other)).as_deref(),
-        Some("80")
-    );
+    assert_eq!(serial(&single, &one).as_deref(), Some("80"));
+    assert_eq!(serial(&single, &other).as_deref(), Some("80"));
     let several = Revoked::new(&[der(one.revoke(0x80)), der(other.revoke(2))]).expect("lists");
-    assert!(several.serial_of(&certificate(&one)).is_some());
-    assert!(several.serial_of(&certificate(&other)).is_none());
+    assert!(serial(&several, &one).is_some());
+    assert!(serial(&several, &other).is_none());
+}
+
+/// The changed certificate is tried as a leaf and as a root. A root's signature is not verified, so
+/// changed name constraints reach their checks.
+#[test]
+fn changed_certificates_never_panic_and_need_their_signature() {
+    use rcgen::{CidrSubnet, GeneralSubtree, NameConstraints, SanType};
+    let mut params = CertificateParams::new(["a.lan".into(), "10.0.0.1".into()]).expect("names");
+    params.subject_alt_names.extend([
+        SanType::URI("spiffe://u@a.lan:1/x".try_into().expect("ASCII")),
+        SanType::Rfc822Name("\"a b\"@a.lan".try_into().expect("ASCII")),
+    ]);
+    params.not_after = rcgen::date_time_ymd(2100, 1, 1);
+    let key = || KeyPair::generate().expect("a key");
+    let mut above = CertificateParams::default();
+    above.distinguished_name.push(DnType::CommonName, "root");
+    above.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
+    above.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+    above.name_constraints = Some(NameConstraints {
+        permitted_subtrees: vec![
+            GeneralSubtree::DnsName("lan".into()),
+            GeneralSubtree::IpAddress(CidrSubnet::from_v4_prefix([10, 0, 0, 0], 8)),
+        ],
+        excluded_subtrees: vec![GeneralSubtree::Rfc822Name("b@a.lan".into())],
+    });
+    let root = CertifiedIssuer::self_signed(above, key()).expect("a certificate");
+    let leaf = params.signed_by(&key(), &root).expect("a certificate");
+    let provider = rustls::crypto::aws_lc_rs::default_provider();
+    let is_accepted = |leaf: &[u8], root: &[u8]| {
+        let mut roots = x509::Roots::default();
+        let _ = roots.add(root.to_vec().into());
+        let options = x509::Options {
+            roots: &roots,
+            usage: x509::Usage::Client,
+            now: rustls::pki_types::UnixTime::now(),
+            algorithms: provider.signature_verification_algorithms.all,
+        };
+        Certificate::parse(leaf).is_ok_and(|leaf| x509::verify(&leaf, &[], options).is_ok())
+    };
+    let (leaf, root): (&[u8], &[u8]) = (leaf.der(), root.der());
+    assert!(is_accepted(leaf, root));
+    // The signed part begins after the four bytes of the outer header, and has four of its own.
+    let signed = |der: &[u8]| der[4..8 + usize::from(der[6]) * 256 + usize::from(der[7])].to_vec();
+    fuzz::target("certificate", &[leaf, root], |changed| {
+        is_accepted(leaf, changed);
+        if is_accepted(changed, root) {
+            assert!([signed(leaf), signed(root)].contains(&signed(changed)));
+        }
+    });
 }

@@ -1,27 +1,44 @@
-//! Verifies the other end's certificate: its chain, and the rules that the operator has set.
+//! Verifies the other end's certificate: its chain ([`x509`]), its names ([`Names`]), its signature
+//! of the handshake, and the rules that the operator has set.
 //!
-//! webpki verifies chains, with three additions to match Go: a certificate that is trusted itself
-//! is good, the owner of an authority's certificate may show it ([`chain`]), and names are compared
-//! by Go's rules ([`Names`]). Sessions are never resumed (see `loaded`), so each connection is
-//! verified here.
+//! Sessions are never resumed (see `loaded`), so each connection is verified here. Source: Go
+//! `crypto/tls`, `processCertsFromClient` and `verifyServerCertificate`.
 
+use std::cell::Cell;
 use std::sync::{Arc, OnceLock};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::verify_server_cert_signed_by_trust_anchor;
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::{
+    CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key,
+};
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
-use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, RootCertStore,
-    SignatureScheme,
-};
-use x509_parser::prelude::{CertificateRevocationList, FromDer as _, X509Certificate};
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use x509_parser::prelude::{CertificateRevocationList, FromDer as _};
 
-use super::chain;
-use super::hosts::Names;
-use crate::go_errors;
+use super::hosts::{Names, check_host};
+use super::x509::{self, Certificate, Invalid, Options, Roots, Usage};
+
+/// The error for which rustls sends the alert `bad_certificate`.
+const BAD_CERTIFICATE: CertificateError = CertificateError::BadEncoding;
+
+tokio::task_local! {
+    /// Why the current handshake refuses a certificate. The error of a verifier chooses the alert,
+    /// and those for Go's alerts have no room for a text.
+    static REFUSAL: Cell<Option<String>>;
+}
+
+/// Runs a handshake. Also returns the reason, if we have refused the other end's certificate.
+pub async fn with_refusal<T>(handshake: impl Future<Output = T>) -> (T, Option<String>) {
+    let run = async { (handshake.await, REFUSAL.with(Cell::take)) };
+    REFUSAL.scope(Cell::new(None), run).await
+}
+
+/// Keeps the reason for [`with_refusal`]. The other end only receives the alert.
+fn refuse(alert: CertificateError, why: String) -> Error {
+    let _ = REFUSAL.try_with(|refusal| refusal.set(Some(why)));
+    alert.into()
+}
 
 /// Rules for a certificate in addition to its chain. If names or hosts are given, one of them must
 /// match.
@@ -37,42 +54,30 @@ pub struct Rules {
 impl Rules {
     fn check(
         &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
+        leaf: &Certificate<'_>,
+        intermediates: &[Certificate<'_>],
     ) -> Result<(), Error> {
         let is_asked = !(self.common_names.is_empty() && self.hosts.is_empty());
         if is_asked {
-            let names = Names::of(certificate).unwrap_or_default();
+            let names = Names::from(leaf);
             let is_allowed = self.common_names.contains(&names.common_name)
                 || self.hosts.iter().any(|host| names.include(host));
             if !is_allowed {
-                return Err(wrong_name());
+                let why = "client certificate authentication failed";
+                return Err(refuse(BAD_CERTIFICATE, why.to_owned()));
             }
         }
         let Some(revoked) = &self.revoked else {
             return Ok(());
         };
-        for certificate in std::iter::once(certificate).chain(intermediates) {
+        for certificate in std::iter::once(leaf).chain(intermediates) {
             if let Some(serial) = revoked.serial_of(certificate) {
-                return Err(refused(format!(
-                    "transport: certificate serial {serial} revoked"
-                )));
+                let why = format!("transport: certificate serial {serial} revoked");
+                return Err(refuse(BAD_CERTIFICATE, why));
             }
         }
         Ok(())
     }
-}
-
-/// Wraps a reason for our log. The other end only learns that its certificate is not accepted.
-fn refused(why: String) -> Error {
-    let why: Box<dyn std::error::Error + Send + Sync> = why.into();
-    CertificateError::Other(OtherError(Arc::from(why))).into()
-}
-
-/// Error for a certificate whose names the operator does not allow. Of the library's errors this
-/// one sends the alert that Go sends, `bad_certificate`; `go_errors` adds the text.
-fn wrong_name() -> Error {
-    CertificateError::NotValidForName.into()
 }
 
 /// Serial numbers of revoked certificates.
@@ -121,18 +126,14 @@ impl Revoked {
         })
     }
 
-    /// Serial number of the certificate if it is revoked, `None` if it is not. One that cannot be
-    /// parsed counts as revoked.
-    pub(super) fn serial_of(&self, certificate: &CertificateDer<'_>) -> Option<String> {
-        let Ok((_, certificate)) = X509Certificate::from_der(certificate) else {
-            return Some("(unreadable)".to_owned());
-        };
-        let serial = without_zeros(certificate.raw_serial());
+    /// Serial number of the certificate if it is revoked, `None` if it is not.
+    pub(super) fn serial_of(&self, certificate: &Certificate<'_>) -> Option<String> {
+        let serial = without_zeros(certificate.serial);
         let is_listed = |issuer: &[u8]| {
             let known = |entry: &Entry| (&*entry.0, &*entry.1).cmp(&(issuer, serial));
             self.entries.binary_search_by(known).is_ok()
         };
-        let is_revoked = is_listed(&[]) || is_listed(certificate.issuer().as_raw());
+        let is_revoked = is_listed(&[]) || is_listed(certificate.issuer.der);
         is_revoked.then(|| serial.iter().map(|byte| format!("{byte:02x}")).collect())
     }
 }
@@ -146,79 +147,64 @@ fn without_zeros(serial: &[u8]) -> &[u8] {
 #[derive(Debug)]
 pub enum Trust {
     /// The given certificates.
-    Given(Vec<CertificateDer<'static>>),
+    Given(Arc<Roots>),
     /// Those of this system, loaded when first needed.
-    System,
+    System(OnceLock<Result<Roots, String>>),
     /// Accept every certificate. etcd does this between members whose certificates it generated.
     Anybody,
 }
 
-/// Verifies the certificates of clients, and of members that connect to us.
+/// Loads the authorities that this system trusts.
+pub fn of_this_system() -> Result<Roots, String> {
+    let found = rustls_native_certs::load_native_certs();
+    let mut roots = Roots::default();
+    for certificate in found.certs {
+        // Skip those that can't be used. The operator didn't choose them, and the others are still
+        // good.
+        let _ = roots.add(certificate);
+    }
+    if roots.subjects().is_empty() {
+        let why: Vec<_> = found.errors.iter().map(ToString::to_string).collect();
+        return Err(format!(
+            "no trusted CA is given, and this system has none ({})",
+            why.join("; ")
+        ));
+    }
+    Ok(roots)
+}
+
+/// Verifies the certificates of clients, and of members that connect to us. Each must send one.
 #[derive(Debug)]
 pub struct ClientVerifier {
-    chain: Arc<dyn ClientCertVerifier>,
-    trusted: Trusted,
-    rules: Arc<Rules>,
-    provider: Arc<CryptoProvider>,
-}
-
-impl ClientVerifier {
-    /// Makes a verifier that requires a certificate from every client.
-    ///
-    /// # Errors
-    /// None of the authorities can be used.
-    pub fn new(
-        trusted: Vec<CertificateDer<'static>>,
-        rules: Arc<Rules>,
-        provider: &Arc<CryptoProvider>,
-    ) -> Result<Self, String> {
-        let trusted = Trusted::new(trusted)?;
-        let chain = by_library(trusted.roots.clone(), provider)?;
-        Ok(ClientVerifier {
-            chain,
-            trusted,
-            rules,
-            provider: provider.clone(),
-        })
-    }
-}
-
-fn by_library(
-    roots: Arc<RootCertStore>,
-    provider: &Arc<CryptoProvider>,
-) -> Result<Arc<dyn ClientCertVerifier>, String> {
-    WebPkiClientVerifier::builder_with_provider(roots, provider.clone())
-        .build()
-        .map_err(|why| why.to_string())
+    pub roots: Arc<Roots>,
+    pub rules: Arc<Rules>,
+    pub provider: Arc<CryptoProvider>,
 }
 
 impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.chain.root_hint_subjects()
+        self.roots.subjects()
     }
 
     fn verify_client_cert(
         &self,
-        certificate: &CertificateDer<'_>,
+        leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let trusted = &self.trusted;
-        if trusted.certificates.contains(certificate) {
-            check_alone(certificate, Usage::Client, now)?;
-        } else if chain::is_authority(certificate) {
-            let algorithms = &self.provider.signature_verification_algorithms;
-            let (trusted, usage) = (&trusted.certificates, Usage::Client);
-            chain::verify(certificate, intermediates, trusted, usage, now, algorithms)?;
-        } else if let Some(roots) = trusted.without_ended(now)? {
-            let chain = by_library(roots, &self.provider);
-            let chain = chain.map_err(|_| CertificateError::UnknownIssuer)?;
-            chain.verify_client_cert(certificate, intermediates, now)?;
-        } else {
-            let chain = &self.chain;
-            chain.verify_client_cert(certificate, intermediates, now)?;
-        }
-        self.rules.check(certificate, intermediates)?;
+        let (leaf, intermediates) = parse(leaf, intermediates, "client certificate")?;
+        let options = Options {
+            roots: &self.roots,
+            usage: Usage::Client,
+            now,
+            algorithms: self.provider.signature_verification_algorithms.all,
+        };
+        x509::verify(&leaf, &intermediates, options).map_err(|invalid| match invalid {
+            Invalid::UnknownAuthority(why) => unverified(CertificateError::UnknownIssuer, &why),
+            Invalid::Expired(why) => unverified(CertificateError::Expired, &why),
+            Invalid::Other(why) => unverified(BAD_CERTIFICATE, &why),
+        })?;
+        self.rules.check(&leaf, &intermediates)?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -226,180 +212,22 @@ impl ClientCertVerifier for ClientVerifier {
         &self,
         message: &[u8],
         certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
+        signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let chain = &self.chain;
-        chain.verify_tls12_signature(message, certificate, signature)
+        let algorithms = &self.provider.signature_verification_algorithms;
+        check_signature(algorithms, false, message, certificate, signed)
+            .map_err(|why| bad_signature("client", &why))
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
         certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let chain = &self.chain;
-        chain.verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chain.supported_verify_schemes()
-    }
-}
-
-/// Verifies the certificates of members that we connect to.
-#[derive(Debug)]
-pub struct ServerVerifier {
-    trust: Trust,
-    trusted: OnceLock<Result<Trusted, String>>,
-    rules: Arc<Rules>,
-    provider: Arc<CryptoProvider>,
-}
-
-impl ServerVerifier {
-    /// # Errors
-    /// None of the given authorities can be used.
-    pub fn new(
-        trust: Trust,
-        rules: Arc<Rules>,
-        provider: &Arc<CryptoProvider>,
-    ) -> Result<Self, String> {
-        let verifier = ServerVerifier {
-            trust,
-            trusted: OnceLock::new(),
-            rules,
-            provider: provider.clone(),
-        };
-        if let Trust::Given(_) = verifier.trust {
-            verifier.trusted()?;
-        }
-        Ok(verifier)
-    }
-
-    /// The trusted authorities. Those of the system are loaded by the first call.
-    fn trusted(&self) -> Result<&Trusted, String> {
-        let make = || {
-            let certificates = match &self.trust {
-                Trust::Given(trusted) => trusted.clone(),
-                Trust::System | Trust::Anybody => of_this_system()?,
-            };
-            Trusted::new(certificates)
-        };
-        self.trusted
-            .get_or_init(make)
-            .as_ref()
-            .map_err(Clone::clone)
-    }
-
-    fn verify_chain(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<(), Error> {
-        let trusted = self.trusted().map_err(refused)?;
-        let algorithms = &self.provider.signature_verification_algorithms;
-        if trusted.certificates.contains(certificate) {
-            check_alone(certificate, Usage::Server, now)
-        } else if chain::is_authority(certificate) {
-            let (trusted, usage) = (&trusted.certificates, Usage::Server);
-            chain::verify(certificate, intermediates, trusted, usage, now, algorithms)
-        } else {
-            let parsed = ParsedCertificate::try_from(certificate)?;
-            let valid = trusted.without_ended(now)?;
-            let roots = valid.as_ref().unwrap_or(&trusted.roots);
-            let algorithms = algorithms.all;
-            verify_server_cert_signed_by_trust_anchor(
-                &parsed,
-                roots,
-                intermediates,
-                now,
-                algorithms,
-            )
-        }
-    }
-}
-
-/// Authorities that may end a chain.
-#[derive(Debug)]
-struct Trusted {
-    certificates: Vec<CertificateDer<'static>>,
-    /// The same in webpki's form, which does not contain expiry times.
-    roots: Arc<RootCertStore>,
-    /// Seconds since 1970 at which the first of them expires.
-    first_end: i64,
-}
-
-impl Trusted {
-    fn new(certificates: Vec<CertificateDer<'static>>) -> Result<Self, String> {
-        Ok(Trusted {
-            roots: roots(&certificates)?,
-            first_end: certificates.iter().map(end).min().unwrap_or(i64::MAX),
-            certificates,
-        })
-    }
-
-    /// Authorities that have not expired; `None` if that is all of them. Go accepts nothing that an
-    /// expired authority signed.
-    fn without_ended(&self, now: UnixTime) -> Result<Option<Arc<RootCertStore>>, Error> {
-        let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-        if now <= self.first_end {
-            return Ok(None);
-        }
-        let valid = self.certificates.iter().filter(|found| end(found) >= now);
-        let valid: Vec<_> = valid.cloned().collect();
-        roots(&valid).map(Some).map_err(refused)
-    }
-}
-
-/// Seconds since 1970 at which a certificate expires.
-fn end(certificate: &CertificateDer<'static>) -> i64 {
-    let read = X509Certificate::from_der(certificate);
-    read.map_or(i64::MAX, |(_, read)| read.validity().not_after.timestamp())
-}
-
-impl ServerCertVerifier for ServerVerifier {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        server: &ServerName<'_>,
-        _ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        if !matches!(self.trust, Trust::Anybody) {
-            self.verify_chain(certificate, intermediates, now)?;
-            let names = Names::of(certificate).ok_or(CertificateError::BadEncoding)?;
-            if !names.include(&server.to_str()) {
-                return Err(CertificateError::NotValidForNameContext {
-                    expected: server.to_owned(),
-                    presented: names.list(),
-                }
-                .into());
-            }
-        }
-        self.rules.check(certificate, intermediates)?;
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
+        signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls12_signature(message, certificate, signature, algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls13_signature(message, certificate, signature, algorithms)
+        check_signature(algorithms, true, message, certificate, signed)
+            .map_err(|why| bad_signature("client", &why))
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -408,44 +236,127 @@ impl ServerCertVerifier for ServerVerifier {
     }
 }
 
-/// Loads the authorities that this system trusts.
-pub fn of_this_system() -> Result<Vec<CertificateDer<'static>>, String> {
-    let mut found = rustls_native_certs::load_native_certs();
-    // Skip those that can't be used. The operator didn't choose them, and the others are still
-    // good.
-    found
-        .certs
-        .retain(|certificate| RootCertStore::empty().add(certificate.clone()).is_ok());
-    if found.certs.is_empty() {
-        let why: Vec<_> = found.errors.iter().map(ToString::to_string).collect();
-        return Err(format!(
-            "no trusted CA is given, and this system has none ({})",
-            why.join("; ")
-        ));
+/// Verifies the certificates of servers and members that we connect to.
+#[derive(Debug)]
+pub struct ServerVerifier {
+    pub trust: Trust,
+    pub rules: Arc<Rules>,
+    pub provider: Arc<CryptoProvider>,
+}
+
+impl ServerCertVerifier for ServerVerifier {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        server: &ServerName<'_>,
+        _ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let (leaf, intermediates) = parse(leaf, intermediates, "certificate from server")?;
+        let roots = match &self.trust {
+            Trust::Given(roots) => Some(&**roots),
+            Trust::System(roots) => {
+                let roots = roots.get_or_init(of_this_system).as_ref();
+                Some(roots.map_err(|why| refuse(BAD_CERTIFICATE, why.clone()))?)
+            }
+            Trust::Anybody => None,
+        };
+        if let Some(roots) = roots {
+            let options = Options {
+                roots,
+                usage: Usage::Server,
+                now,
+                algorithms: self.provider.signature_verification_algorithms.all,
+            };
+            let verified = x509::check_alone(&leaf, now)
+                .and_then(|()| check_host(&leaf, &server.to_str()).map_err(Invalid::Other))
+                .and_then(|()| x509::verify(&leaf, &intermediates, options));
+            // A client of Go sends the same alert for all faults.
+            if let Err(
+                Invalid::UnknownAuthority(why) | Invalid::Expired(why) | Invalid::Other(why),
+            ) = verified
+            {
+                return Err(unverified(BAD_CERTIFICATE, &why));
+            }
+        }
+        self.rules.check(&leaf, &intermediates)?;
+        Ok(ServerCertVerified::assertion())
     }
-    Ok(found.certs)
-}
 
-fn roots(trusted: &[CertificateDer<'static>]) -> Result<Arc<RootCertStore>, String> {
-    let mut roots = RootCertStore::empty();
-    for certificate in trusted {
-        roots
-            .add(certificate.clone())
-            .map_err(|why| format!("x509: {}", go_errors::of_certificate_file(&why)))?;
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let algorithms = &self.provider.signature_verification_algorithms;
+        check_signature(algorithms, false, message, certificate, signed)
+            .map_err(|why| bad_signature("server", &why))
     }
-    Ok(Arc::new(roots))
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let algorithms = &self.provider.signature_verification_algorithms;
+        check_signature(algorithms, true, message, certificate, signed)
+            .map_err(|why| bad_signature("server", &why))
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        let algorithms = &self.provider.signature_verification_algorithms;
+        algorithms.supported_schemes()
+    }
 }
 
-/// The role in which a certificate is used.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Usage {
-    Client,
-    Server,
+/// Parses what the other end has sent. A malformed certificate is an error even if no chain needs
+/// it.
+fn parse<'a>(
+    leaf: &'a [u8],
+    intermediates: &'a [CertificateDer<'_>],
+    what: &str,
+) -> Result<(Certificate<'a>, Vec<Certificate<'a>>), Error> {
+    let parse = |der: &'a [u8]| {
+        let malformed = |why| format!("tls: failed to parse {what}: {why}");
+        Certificate::parse(der).map_err(|why| refuse(BAD_CERTIFICATE, malformed(why)))
+    };
+    let leaf = parse(leaf)?;
+    let intermediates = intermediates.iter().map(|der| parse(der));
+    Ok((leaf, intermediates.collect::<Result<_, _>>()?))
 }
 
-/// Checks a certificate that is itself trusted, and so needs no chain.
-fn check_alone(certificate: &CertificateDer<'_>, usage: Usage, now: UnixTime) -> Result<(), Error> {
-    let read = X509Certificate::from_der(certificate);
-    let (_, certificate) = read.map_err(|_| CertificateError::BadEncoding)?;
-    chain::check(&certificate, usage, now)
+fn unverified(alert: CertificateError, why: &str) -> Error {
+    refuse(alert, format!("tls: failed to verify certificate: {why}"))
+}
+
+/// Checks the signature with which the other end proves that it has the certificate's key. The
+/// functions of rustls that take a certificate refuse version 1.
+fn check_signature(
+    algorithms: &WebPkiSupportedAlgorithms,
+    is_tls13: bool,
+    message: &[u8],
+    certificate: &CertificateDer<'_>,
+    signed: &DigitallySignedStruct,
+) -> Result<HandshakeSignatureValid, String> {
+    let key = Certificate::parse(certificate)?.key;
+    let by_scheme = || {
+        let mut schemes = algorithms.mapping.iter();
+        let found = schemes.find(|(scheme, _)| *scheme == signed.scheme);
+        let candidates = found.map_or(&[][..], |(_, candidates)| candidates);
+        key.verify(candidates.iter().copied(), message, signed.signature())
+    };
+    if !is_tls13 {
+        return by_scheme().map(|()| HandshakeSignatureValid::assertion());
+    }
+    // TLS 1.3 allows fewer schemes, and one curve for each. `by_scheme` only finds the better text.
+    verify_tls13_signature_with_raw_key(message, &key.der.into(), signed, algorithms)
+        .map_err(|why| by_scheme().err().unwrap_or_else(|| why.to_string()))
+}
+
+fn bad_signature(whose: &str, why: &str) -> Error {
+    let why = format!("tls: invalid signature by the {whose} certificate: {why}");
+    refuse(CertificateError::BadSignature, why)
 }
