@@ -6,6 +6,7 @@
 #   etcd-late/    etcd                        the newest 3.5 of a newer Debian suite, where that can be reached (optional)
 #   python/       grpcio, etcd3               a virtual environment: the Python client and the differential tester
 #   python-etcd/  etcd                        the Python client of the v2 API
+#   python-etcd-tests/                        what its own tests import
 #   etcd3-py/     etcd3                       a Python client of the JSON gateway
 #   etcd3gw/      etcd3gw                     another one
 #   node-etcd3/   node_modules/etcd3          the client for Node, where there is a Node (optional)
@@ -141,6 +142,12 @@ python_etcd() {
         PYTHONPATH=. python3 -c 'import etcd'
 }
 
+# With these releases the tests make certificates of X.509 version 1. Newer ones make version 3, or lack the functions.
+python_etcd_tests() {
+    python3 -m pip install --quiet --disable-pip-version-check --target . pyOpenSSL==23.3.0 cryptography==41.0.7 pynose==1.5.5 &&
+        PYTHONPATH=. python3 -c 'import OpenSSL.crypto, nose.tools'
+}
+
 etcd3_py() {
     python3 -m pip install --quiet --disable-pip-version-check --target . etcd3-py==0.1.6 && PYTHONPATH=. python3 -c 'import etcd3'
 }
@@ -271,6 +278,7 @@ required etcd-3.5.1 etcd etcd_3_5_1
 required etcd-3.4 etcd etcd_3_4
 required python bin/python python_clients
 required python-etcd etcd/client.py python_etcd
+required python-etcd-tests nose/__main__.py python_etcd_tests
 required etcd3-py etcd3/client.py etcd3_py
 required etcd3gw etcd3gw/client.py etcd3gw
 required patroni patroni/__main__.py patroni

@@ -1,11 +1,12 @@
 //! Programs of other projects: Patroni, which keeps a PostgreSQL available, by the v2 API and by the
-//! JSON gateway of v3; and confd, which writes files from keys of v2.
+//! JSON gateway of v3; confd, which writes files from keys of v2; and the integration tests of
+//! python-etcd.
 
 use conformance::cluster::Plan;
 use conformance::ctl::Ctl;
-use conformance::need;
 use conformance::programs::{self, Program};
 use conformance::server::{Launch, free_ports, http, http_get, http_with};
+use conformance::{allowed, need};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -177,6 +178,71 @@ fn confd_writes_a_file_anew_when_a_key_changes() {
         });
         put(key, value);
         expect(text);
+    }
+}
+
+/// The tests start clusters themselves, on fixed ports, and mostly sleep. So all classes run at
+/// once, each in a network namespace of its own.
+#[test]
+fn python_etcd_passes_its_own_integration_tests() {
+    let suite = "python-etcd's tests";
+    let library = need!(suite, programs::peer("python-etcd", "etcd/client.py"));
+    let runner = need!(
+        suite,
+        programs::peer("python-etcd-tests", "nose/__main__.py")
+    );
+    let program = need!(suite, programs::quorate());
+    let isolated = || {
+        let mut command = Command::new("unshare");
+        // The members end with the first process of the namespace.
+        command.args(["--net", "--pid", "--kill-child", "sh", "-c"]);
+        command.args(["ip link set lo up && exec \"$@\"", "sh"]);
+        command
+    };
+    let probe = isolated().arg("true").status();
+    let probe = probe.ok().filter(|status| status.success());
+    allowed!(suite, probe.ok_or("no namespaces"));
+
+    let scratch = tempfile::tempdir().expect("a folder");
+    std::os::unix::fs::symlink(&program.path, scratch.path().join("etcd")).expect("a link");
+    let path = std::env::var("PATH").expect("a search path");
+    let path = format!("{}:{path}", scratch.path().display());
+    let folders = [&library, &runner].map(|peer| peer.path.ancestors().nth(2).expect("a folder"));
+    // The tests sign with SHA-1, which their own OpenSSL refuses by default, whatever the server.
+    let settings = scratch.path().join("openssl.cnf");
+    let text = "openssl_conf = a\n[a]\nssl_conf = b\n[b]\nsystem_default = c\n\
+        [c]\nCipherString = DEFAULT:@SECLEVEL=0\n";
+    std::fs::write(&settings, text).expect("a file");
+    let classes = [
+        ("test_simple:TestSimple", 6),
+        ("test_simple:TestErrors", 3),
+        ("test_simple:TestClusterFunctions", 4),
+        ("test_simple:TestWatch", 4),
+        ("test_ssl:TestEncryptedAccess", 3),
+        ("test_ssl:TestClientAuthenticatedAccess", 1),
+    ];
+    let running = classes.map(|(class, count)| {
+        let log = scratch.path().join(class);
+        let output = File::create(&log).expect("a file");
+        let child = isolated()
+            .args(["timeout", "300", "python3", "-B", "-m", "nose"])
+            .arg(format!("etcd.tests.integration.{class}"))
+            .current_dir(scratch.path())
+            .env("PATH", &path)
+            .env("PYTHONPATH", std::env::join_paths(folders).expect("paths"))
+            .env("OPENSSL_CONF", &settings)
+            .env("TMPDIR", scratch.path())
+            .env("ETCD_LOG_LEVEL", "error")
+            .stdout(output.try_clone().expect("a file"))
+            .stderr(output)
+            .spawn();
+        (Killed(child.expect("Python starts")), log, count)
+    });
+    for (mut child, log, count) in running {
+        let status = child.0.wait().expect("an end");
+        let said = std::fs::read_to_string(log).expect("text");
+        let is_whole = said.contains(&format!("Ran {count} test"));
+        assert!(status.success() && is_whole, "{status}\n{said}");
     }
 }
 
