@@ -129,7 +129,7 @@ impl Line {
                     flag
                 }));
                 words.extend(self.args.iter().cloned());
-                let given = self.table.try_get_matches_from_mut(words);
+                let given = self.pruned_table().try_get_matches_from(words);
                 return given.map_err(|error| reason(&error));
             }
             Some(Mistake::Value(why)) => return Err(why.clone()),
@@ -142,6 +142,17 @@ impl Line {
         words.push(word.into());
         let error = self.table.try_get_matches_from_mut(words).err();
         Err(why + &error.as_ref().and_then(nearest).unwrap_or_default())
+    }
+
+    /// The table with only the group that the line names. clap copies the global flags into every
+    /// command before it parses, which would be most of the work of a call.
+    fn pruned_table(&self) -> Command {
+        Command::new("tool")
+            .args_override_self(true)
+            .disable_help_flag(true)
+            .disable_help_subcommand(true)
+            .args(self.table.get_arguments().cloned())
+            .subcommands(self.commands().nth(1).cloned())
     }
 
     /// The command with the tool's name: `etcdctl member add`.
