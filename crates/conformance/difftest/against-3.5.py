@@ -38,13 +38,12 @@ The compaction between two episodes has a hash, which the next episode may ask f
 What the tester remembers of a watch, to judge the order of its events, is forgotten when the stream makes a new watch with that id. An
 id is free again once its watch is cancelled, and the new watch begins wherever it is told to, so it may well repeat older revisions.
 
-    python against-3.5.py REFERENCE FOLDER_OF_THE_TESTER [what difftest.py takes]
+    python against-3.5.py REFERENCE [what difftest.py takes]
 """
 import sys
 
 REFERENCE = sys.argv.pop(1)
 IS_3_5_1 = REFERENCE == "etcd-3.5.1"
-sys.path.insert(0, sys.argv.pop(1))
 import difftest, gen
 
 

@@ -25,7 +25,6 @@
 //! |---|---|
 //! | `QUORATE_BIN` | the server to test. Default: the binary that cargo built beside the test |
 //! | `QUORATE_PEERS` | the folder filled by `scripts/install-peers.sh`. Default: `target/peers` |
-//! | `QUORATE_DIFFTEST_DIR` | the folder of the differential tester, not in this repository |
 //! | `QUORATE_REQUIRE_ALL=1` | a suite that cannot run fails instead of being skipped (CI) |
 //! | `QUORATE_OPS`, `QUORATE_ROUNDS`, `QUORATE_SEED` | amount of work, and the seed to repeat |
 //! | `QUORATE_BLACKBOX_SECONDS`, `QUORATE_KILLS`, `QUORATE_POWER_CUTS` | length of `blackbox` |

@@ -1,7 +1,7 @@
 //! The differential tester: it sends the same random operations to real etcd and to ours, and
 //! compares every field of every answer.
 //!
-//! The tester is not in this repository; `QUORATE_DIFFTEST_DIR` names its folder.
+//! The tester is in `difftest/`, with a README.
 //! `difftest/quorate.rules` lists the permitted differences, each with its reason.
 //! `difftest/against-3.5.py` leaves out the operations that cannot be compared. Each run has a new
 //! seed. `QUORATE_SEED` repeats a run, `QUORATE_OPS` makes it longer.
@@ -134,7 +134,7 @@ fn the_corpus_of_old_divergences_and_poison_passes() {
     let mut command = tools.command();
     command
         .arg("--ignore")
-        .arg(repository().join("crates/conformance/difftest/corpus.rules"));
+        .arg(tools.tester.join("corpus.rules"));
     command.arg("--replay").arg(chosen.path());
     run(suite, &mut command);
 }
@@ -162,17 +162,6 @@ fn the_leases_of_one_episode_leave_equal_hashes_for_the_next() {
     run(suite, command.arg(episodes.path()));
 }
 
-/// The tester in `tools/difftest` of a folder beside the repository.
-fn beside_the_repository() -> Option<PathBuf> {
-    let around = std::fs::read_dir(repository().join("..")).ok()?;
-    let folders = around
-        .flatten()
-        .map(|entry| entry.path().join("tools/difftest"));
-    folders
-        .into_iter()
-        .find(|folder| folder.join("difftest.py").is_file())
-}
-
 /// The programs and files of a run.
 struct Tools {
     tester: PathBuf,
@@ -183,16 +172,9 @@ struct Tools {
 
 impl Tools {
     fn find() -> Result<Tools, String> {
-        let tester = match std::env::var_os("QUORATE_DIFFTEST_DIR") {
-            Some(folder) => PathBuf::from(folder),
-            None => beside_the_repository().ok_or("QUORATE_DIFFTEST_DIR is not set")?,
-        };
-        if !tester.join("difftest.py").is_file() {
-            return Err(format!("there is no difftest.py in {}", tester.display()));
-        }
         let python = programs::peer("python", "bin/python")?;
         Ok(Tools {
-            tester,
+            tester: repository().join("crates/conformance/difftest"),
             python,
             reference: programs::etcd_reference()?,
             ours: programs::quorate()?,
@@ -201,15 +183,15 @@ impl Tools {
 
     /// The command that runs the tester with both servers and their rules.
     fn command(&self) -> Command {
-        let rules = repository().join("crates/conformance/difftest");
+        let rules = &self.tester;
         let mut command = Command::new(&self.python.path);
         // The shortest TTL is one and a half times this. A lease of 2 seconds could end during a run,
         // and the servers need not notice it at the same moment.
         command.env("ETCD_ELECTION_TIMEOUT", "5000");
+        command.env("PYTHONDONTWRITEBYTECODE", "1");
         command
             .arg(rules.join("against-3.5.py"))
-            .arg(&self.reference.name)
-            .arg(&self.tester);
+            .arg(&self.reference.name);
         command
             .arg("--spawn-a")
             .arg(&self.reference.path)
