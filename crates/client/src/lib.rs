@@ -1,6 +1,6 @@
 //! Calls etcd servers: gRPC over HTTP/2 for the v3 API, HTTP/1 for the v2 API.
 //!
-//! The command line tools and the proxies use it. It knows endpoints, certificates, tokens, time
+//! The command line tools, discovery and the server use it. It knows endpoints, certificates, tokens, time
 //! limits and which calls may be repeated. It never prints, and it knows no member: everything it
 //! learns, it learns from servers.
 //!

@@ -361,6 +361,57 @@ fn every_test_that_the_advisories_name_exists() {
 }
 
 #[test]
+fn the_manual_names_every_planted_defect() {
+    let document = read("docs/testing.md");
+    let seeds = read("crates/sim/tests/planted_seeds.txt");
+    let names = seeds.lines().filter_map(|line| line.split(' ').next());
+    let missing: Vec<_> = names
+        .filter(|name| !document.contains(&format!("| `{name}`")))
+        .collect();
+    assert!(missing.is_empty(), "not in docs/testing.md: {missing:?}");
+}
+
+/// Every link between documents leads to a file, and to one of its headings.
+#[test]
+fn links_between_documents_lead_somewhere() {
+    let mut wrong = Vec::new();
+    for folder in ["", "docs", "docs/decisions", "docs/formats"] {
+        let folder = repository().join(folder);
+        for entry in std::fs::read_dir(&folder).expect("a folder") {
+            let page = entry.expect("an entry").path();
+            if page.extension().is_none_or(|extension| extension != "md") {
+                continue;
+            }
+            let text = std::fs::read_to_string(&page).expect("UTF-8");
+            let links = text.split("](").skip(1);
+            let links = links.filter_map(|rest| rest.split(')').next());
+            for link in links.filter(|link| !link.contains("://")) {
+                let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+                let target = match file {
+                    "" => page.clone(),
+                    file => folder.join(file),
+                };
+                if !target.exists() || !(anchor.is_empty() || has_heading(&target, anchor)) {
+                    wrong.push(format!("{}: {link}", page.display()));
+                }
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "dead links:\n{}", wrong.join("\n"));
+}
+
+fn has_heading(page: &Path, anchor: &str) -> bool {
+    let text = std::fs::read_to_string(page).expect("UTF-8");
+    let mut headings = text.lines().filter(|line| line.starts_with('#'));
+    headings.any(|heading| {
+        let words = heading.trim_start_matches(['#', ' ']).to_lowercase();
+        let is_kept = |c: &char| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_');
+        let words: String = words.chars().filter(is_kept).collect();
+        words.replace(' ', "-") == anchor
+    })
+}
+
+#[test]
 fn every_dependency_is_used() {
     let mut unused = Vec::new();
     for (name, manifest) in crates() {

@@ -1,7 +1,7 @@
 //! The server of a member: connections, protocols, configuration, metrics, and the threads.
 //!
-//! With `transport`, this is the only crate that reads a clock, uses randomness, opens sockets and
-//! starts threads. It makes no decision that the cluster must agree on, and knows no format on
+//! With `transport`, this crate has all clocks, randomness, sockets and threads of a
+//! member. It makes no decision that the cluster must agree on, and knows no format on
 //! disk. It decodes and checks a request, passes it to `replica`, and encodes the result.
 //!
 //! Start with [`run::run`] for the life of a member, with [`threads`] for the work of each thread,

@@ -1,7 +1,7 @@
 //! Lets each thread return the free memory that the allocator holds for it.
 //!
 //! Only the thread itself can return it. Together that can be 10 MiB and more, which a member with
-//! little memory can't spare: it went on rejecting puts although all keys had been deleted. So while
+//! little memory can't spare: it would reject puts even after all keys are deleted. So while
 //! memory is short, each thread returns its reserve before it sleeps, at most once a second.
 //!
 //! They also do so after a [`Burst`]. Memory that one thread has taken and another one has freed stays
