@@ -2,10 +2,11 @@
 //! must end with a message that names the problem and an exit code other than 0, and lose nothing.
 //! It must never start with less than it has acknowledged.
 
+use conformance::cluster::admin;
 use conformance::grpc::{self, Grpc, block_on};
 use conformance::need;
 use conformance::programs::{self, Program};
-use conformance::server::{Launch, Server};
+use conformance::server::{Launch, Server, http, http_get};
 use conformance::suite::note;
 use proto::etcdserverpb as pb;
 use rustix::process::Signal;
@@ -14,6 +15,47 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const KEYS: usize = 300;
+
+/// Each fixture was written by the commit of its name: puts, a deletion, a lease and a compaction, a
+/// restart, and then a put that only the log has, because `kill -9` followed. The second also has a
+/// user, and v2 keys from before and after the restart. The hashes are those of their writers.
+#[test]
+fn folders_of_released_commits_open_with_all_their_data() {
+    let program = need!("folders of released commits", programs::quorate());
+    let fixtures = programs::repository().join("crates/conformance/tests/fixtures");
+    for (commit, hash) in [("95f7b94", 1_623_514_430), ("e61244f", 1_126_500_306)] {
+        let folder = tempfile::tempdir().expect("a scratch folder");
+        let mut tar = Command::new("tar");
+        tar.arg("-xf")
+            .arg(fixtures.join(format!("{commit}.tar.gz")));
+        let unpacked = tar.arg("-C").arg(folder.path()).status();
+        assert!(unpacked.expect("tar starts").success());
+        let mut server = Launch::new(&program).data_dir(folder.path()).start();
+        // The second start reads what this version has written.
+        for _ in 0..2 {
+            let socket = server.socket();
+            let keys = admin::keys_at(socket, 8).expect("the last revision");
+            let pairs: Vec<_> = keys.iter().map(|kv| (&kv.key[..], &kv.value[..])).collect();
+            let expected = [("a", "3"), ("late", "in-the-log"), ("leased", "x")];
+            assert_eq!(pairs, expected.map(|(k, v)| (k.as_bytes(), v.as_bytes())));
+            assert_eq!(admin::hash_kv(socket, 8).expect("a hash"), (hash, 3));
+            let post = |path| http(socket, "POST", path, "{}").expect("an answer").body;
+            assert!(post("/v3/lease/leases").contains(&keys[2].lease.to_string()));
+            if commit == "e61244f" {
+                assert!(post("/v3/auth/user/list").contains(r#"["ann"]"#));
+                let v2 = http_get(socket, "/v2/keys/dir").expect("an answer").body;
+                for node in [
+                    r#"{"key":"/dir/old","value":"1","modifiedIndex":5,"createdIndex":5}"#,
+                    r#"{"key":"/dir/late","value":"2","modifiedIndex":6,"createdIndex":6}"#,
+                ] {
+                    assert!(v2.contains(node), "{v2}");
+                }
+            }
+            server.stop(Signal::TERM).expect("it stops");
+            server.start_again().expect("it starts again");
+        }
+    }
+}
 
 #[test]
 fn a_folder_in_use_is_refused_and_its_owner_goes_on() {
