@@ -4,6 +4,7 @@
 //! Start with [`Config`]. [`Config::new`] makes one from the given options, and refuses what
 //! [`super::validate`] finds wrong.
 
+use super::cluster;
 use super::discovery::{Discovery, Proxy, ProxyMode};
 use super::gates::FeatureGates;
 use super::given::Given;
@@ -405,7 +406,7 @@ impl Config {
     /// `resolve` returns the address for a `host:port`, to compare the advertised URLs with the
     /// initial cluster. Source: upstream `server/config/config.go`, `VerifyBootstrap`.
     pub fn check_bootstrap(&self, resolve: &dyn Fn(&str) -> Option<String>) -> Vec<String> {
-        validate::bootstrap(self, resolve)
+        cluster::bootstrap(self, resolve)
     }
 
     /// Whether the given options identify the cluster. Otherwise the data of an existing member
@@ -469,7 +470,7 @@ impl Config {
             .expect("the table has it")
             .default;
         if self.name != NAME_DEFAULT
-            && validate::initial_cluster_text(&self.given) == default_cluster
+            && cluster::initial_cluster_text(&self.given) == default_cluster
         {
             let name = if self.name.is_empty() {
                 NAME_DEFAULT

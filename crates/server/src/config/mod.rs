@@ -7,6 +7,7 @@
 //!
 //! Start with [`read`], then [`table`], from which everything else is derived.
 
+mod cluster;
 mod discovery;
 mod effective;
 mod env_file;
@@ -23,6 +24,7 @@ mod yaml;
 #[cfg(test)]
 mod tests;
 
+pub use cluster::same_urls;
 pub use discovery::{Discovery, Proxy, ProxyMode, V3};
 pub use effective::{
     Auth, AutoCompaction, Bootstrap, Checks, Config, InitialCheck, Keepalive, Limits, Monitoring,
@@ -32,7 +34,7 @@ pub use gates::{FeatureGates, GATES, Gate, Stage};
 pub use given::{Given, Origin, Setting};
 pub use help::VERSION_ETCD;
 pub use logging::{Level, NOT_SHOWN, Note};
-pub use validate::same_urls;
+
 pub use value::{Kind, Value};
 
 use env_file::EnvFile;
