@@ -1,11 +1,13 @@
 //! The server as an operator meets it: stopped at a bad moment, started with flags of another
-//! release or none, at a terminal.
+//! release or none, at a terminal, checked by `check-config`.
 
 use bytes::Bytes;
+use conformance::certs::Ask;
 use conformance::grpc::{self, Grpc, block_on};
 use conformance::need;
 use conformance::programs::{self, Program};
-use conformance::server::{Launch, Server, http_get, shell_status};
+use conformance::server::{Launch, Server, free_ports, http_get, shell_status};
+use conformance::tls::World;
 use proto::etcdserverpb as pb;
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::Read;
@@ -288,4 +290,153 @@ fn at_a_terminal_the_log_is_short_text_and_ends_with_the_first_steps() {
     let json = run("--log-format=json", "", "serving client traffic").expect("as before");
     assert!(json.contains("{\"level\":\"info\""), "{json}");
     assert!(!json.contains("is ready."), "{json}");
+}
+
+#[test]
+fn ca_file_in_a_yaml_file_demands_certificates_of_clients_and_peers() {
+    let program = need!("ca-file in YAML", programs::quorate());
+    let world = World::default();
+    let [client, peer] = free_ports();
+    let [ca, cert, key] =
+        ["ca.pem", "server.pem", "server-key.pem"].map(|name| world.folder.text(name));
+    let text = format!(
+        "listen-client-urls: https://127.0.0.1:{client}\nlisten-peer-urls: https://127.0.0.1:{peer}\n\
+         client-transport-security: &tls {{ca-file: {ca}, cert-file: {cert}, key-file: {key}}}\n\
+         peer-transport-security: *tls\n"
+    );
+    let launch = |text: &str| {
+        let file = world.folder.put("etcd.yml", text);
+        Launch::new(&program)
+            .bare()
+            .https()
+            .flags(["--config-file", file.as_str()])
+    };
+    let server = launch(&text).start();
+    let known = world.with(&world.authority.issue(&Ask::default()));
+    for port in [client, peer] {
+        let address = ([127, 0, 0, 1], port).into();
+        assert!(
+            world.client().get(address, "/version").is_err(),
+            "{}",
+            server.log()
+        );
+        assert_eq!(
+            known.get(address, "/version").map(|reply| reply.status),
+            Ok(200)
+        );
+    }
+    drop(server);
+    let ended = launch(&text.replace("ca-file", "ca-flie")).run_to_end();
+    assert_eq!(ended.shell_status(), 1, "{}", ended.output);
+    assert!(
+        ended.output.contains("would restrict access"),
+        "{}",
+        ended.output
+    );
+}
+
+/// The variables of a member on these ports, with its data in `folder`. They take four lines.
+fn variables(folder: &Path, [client, peer]: [u16; 2]) -> String {
+    format!(
+        "ETCD_DATA_DIR={}/data\nETCD_LISTEN_CLIENT_URLS=http://127.0.0.1:{client}\n\
+         ETCD_ADVERTISE_CLIENT_URLS=http://127.0.0.1:{client}\n\
+         ETCD_LISTEN_PEER_URLS=http://127.0.0.1:{peer}\n",
+        folder.display()
+    )
+}
+
+/// Exit code and output of `check-config` for a file with `text`, and a start with the same file.
+fn check_config(program: &Program, world: &World, text: &str) -> (Option<i32>, String, Launch) {
+    let file = world.folder.put("etcd.conf", text);
+    let done = Command::new(&program.path)
+        .args(["check-config", file.as_str()])
+        .output();
+    let done = done.expect("it runs");
+    let pairs = text.lines().filter_map(|line| line.split_once('='));
+    let launch = pairs.fold(
+        Launch::new(program).bare().https(),
+        |launch, (name, value)| launch.environment(name, value),
+    );
+    let said = String::from_utf8_lossy(&done.stdout).into_owned();
+    (done.status.code(), said, launch)
+}
+
+#[test]
+fn check_config_refuses_what_a_start_refuses_and_names_the_line() {
+    let program = need!("check-config", programs::quorate());
+    let world = World::default();
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let taken = listener.local_addr().expect("an address").to_string();
+    std::fs::create_dir_all(world.folder.path("of-etcd/member/snap")).expect("a folder");
+    #[rustfmt::skip]
+    let mistakes = [
+        ("PEER_CERT_FILE=@none\nETCD_PEER_KEY_FILE=@server-key.pem", "none: no such file"),
+        ("PEER_KEY_FILE=@none\nETCD_PEER_CERT_FILE=@server.pem", "none: no such file"),
+        ("PEER_TRUSTED_CA_FILE=@server-key.pem", "server-key.pem"),
+        ("CERT_FILE=@ca.pem\nETCD_KEY_FILE=@server-key.pem\nETCD_LISTEN_METRICS_URLS=https://127.0.0.1:0", "does not match"),
+        ("LISTEN_PEER_URLS=https://127.0.0.1:0", "cannot listen on TLS"),
+        ("LISTEN_METRICS_URLS=http://TAKEN", "address already in use"),
+        ("LISTEN_METRICS_URLS=unix://@none/socket", "no such file or directory"),
+        ("AUTH_TOKEN=jwt,sign-method=RS256,priv-key=@none", "cannot read"),
+        ("LOG_OUTPUTS=@none/log", "cannot open the log file"),
+        ("AUDIT_LOG=@none/log", "No such file"),
+        ("DATA_DIR=@ca.pem", "is not a directory"),
+        ("DATA_DIR=@of-etcd", "an etcd member"),
+        ("WAL_DIR=@ca.pem/wal", "ca.pem/wal"),
+        ("FORCE_NEW_CLUSTER=true", "needs the data of a member"),
+        ("INITIAL_CLUSTER_STATE=existing", "cannot fetch cluster info"),
+        ("INITIAL_CLUSTER=default=http://127.0.0.1:1", "missing from --initial-advertise-peer-urls"),
+    ];
+    for (lines, expected) in mistakes {
+        let folder = tempfile::tempdir().expect("a folder");
+        let lines = lines
+            .replace("TAKEN", &taken)
+            .replace('@', &world.folder.text(""));
+        let text = variables(folder.path(), free_ports()) + "ETCD_" + &lines;
+        let (code, said, start) = check_config(&program, &world, &text);
+        let is_named = |line: &str| line.contains(expected) && line.contains("(line 5 of ");
+        assert!(
+            code == Some(1) && said.lines().any(is_named),
+            "{lines}: {said}"
+        );
+        assert!(!folder.path().join("data").exists(), "{lines}");
+        let ended = start.run_to_end();
+        let is_same = ended.shell_status() == 1 && ended.output.contains(expected);
+        assert!(is_same, "{lines}: {}", ended.output);
+    }
+}
+
+#[test]
+fn check_config_changes_nothing_and_passes_beside_the_running_member() {
+    let program = need!("check-config beside a member", programs::quorate());
+    let world = World::default();
+    let folder = tempfile::tempdir().expect("a folder");
+    let (ports, shown) = (free_ports(), folder.path().display());
+    let text = variables(folder.path(), ports)
+        + &format!(
+            "ETCD_PEER_AUTO_TLS=true\nETCD_WAL_DIR={shown}/a/wal\nETCD_AUDIT_LOG={shown}/audit\n\
+             ETCD_LISTEN_METRICS_URLS=unix://{shown}/metrics\n"
+        );
+    let (code, said, start) = check_config(&program, &world, &text);
+    assert_eq!(code, Some(0), "{said}");
+    assert_eq!(
+        std::fs::read_dir(folder.path()).expect("a folder").count(),
+        0
+    );
+    let server = start.start();
+    // With data, the options that found a cluster no longer count.
+    let text = text + "ETCD_INITIAL_CLUSTER=other=http://127.0.0.1:1\n";
+    let (code, said, _) = check_config(&program, &world, &text);
+    assert!(
+        code == Some(0) && said.contains("the running member"),
+        "{said}"
+    );
+    let health = http_get(([127, 0, 0, 1], ports[0]).into(), "/health");
+    assert_eq!(
+        health.map(|reply| reply.status),
+        Ok(200),
+        "{}",
+        server.log()
+    );
+    assert!(folder.path().join("metrics").exists());
 }

@@ -50,11 +50,12 @@ ETCD_PROXY="off"
 
 /// The log goes to a file, because these machines have no journal.
 const LOG: &str = "[Service]\nStandardError=append:/var/log/etcd.log\n";
-/// The command of CentOS. It gives three options by variable and by flag.
+/// The command of CentOS, as walkthroughs change it. It gives three options by variable and by flag,
+/// one of them with another value.
 const CENTOS: &str = r#"[Service]
 StandardError=append:/var/log/etcd.log
 ExecStart=
-ExecStart=/bin/bash -c "GOMAXPROCS=$(nproc) /usr/bin/etcd --name=\"${ETCD_NAME}\" --data-dir=\"${ETCD_DATA_DIR}\" --listen-client-urls=\"${ETCD_LISTEN_CLIENT_URLS}\""
+ExecStart=/bin/bash -c "GOMAXPROCS=$(nproc) /usr/bin/etcd --name=\"${ETCD_NAME}\" --data-dir=\"${ETCD_DATA_DIR}\" --listen-client-urls=\"${ETCD_LISTEN_CLIENT_URLS},http://127.0.0.1:4001\""
 "#;
 
 #[test]
@@ -129,6 +130,8 @@ fn two_machines_install_the_package_and_see_what_the_walkthrough_shows() {
 
     a_proxy_reaches_the_members(first);
     a_mistake_in_the_file_is_named(first);
+    the_check_has_the_rights_of_the_service(first);
+    second.insist("curl -fsS 127.0.0.1:4001/version");
 
     // An upgrade restarts the service. A removal leaves the data.
     let before = second.insist("systemctl show -P MainPID etcd");
@@ -199,7 +202,7 @@ fn a_mistake_in_the_file_is_named(machine: &Machine) {
         "grep -n '{listen}' /etc/etcd/etcd.conf | cut -d: -f1"
     ));
     let expected = format!(
-        "(line {} of /etc/etcd/etcd.conf: the text behind the value",
+        "(line {} of /etc/etcd/etcd.conf, character 53: the text behind the value",
         line.trim()
     );
     let check = machine.run("quorate check-config");
@@ -209,6 +212,19 @@ fn a_mistake_in_the_file_is_named(machine: &Machine) {
     assert!(!machine.run("systemctl restart etcd").status.success());
     assert!(machine.log().contains(&expected), "{}", machine.log());
     machine.insist("systemctl stop etcd && sed -i 's/ ##for members//' /etc/etcd/etcd.conf && systemctl start etcd");
+}
+
+/// Root could write to this directory, and the service can't.
+fn the_check_has_the_rights_of_the_service(machine: &Machine) {
+    machine.insist("quorate check-config && cp /etc/etcd/etcd.conf /etcd.conf");
+    machine.insist("echo ETCD_DATA_DIR=/opt/data >>/etc/etcd/etcd.conf");
+    let check = machine.run("quorate check-config");
+    let text = String::from_utf8_lossy(&check.stdout);
+    assert!(
+        check.status.code() == Some(1) && text.contains("Permission denied"),
+        "{text}"
+    );
+    machine.insist("cp /etcd.conf /etc/etcd/etcd.conf");
 }
 
 /// The .deb of the program under test.
@@ -347,6 +363,8 @@ impl Machine {
             let line = line.replace("\"NAME\"", &format!("\"etcd{}\"", self.number + 1));
             let _ = writeln!(edit, "s|^#\\?{name}=.*|{line}|");
         }
+        // A value over two lines, a byte order mark, and a remark in Latin-1.
+        edit.push_str(r"s|,etcd2=|,\\\netcd2=|; 1s|^|\xef\xbb\xbf|; 2s|$| f\xfcr|");
         self.write("/edit", edit.as_bytes());
         self.insist("sed -i -f /edit /etc/etcd/etcd.conf && quorate check-config");
     }

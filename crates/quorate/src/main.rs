@@ -8,6 +8,7 @@ use std::time::Duration;
 mod allocator;
 #[cfg(any(bundled_aws_lc, test))]
 mod entropy;
+mod unit;
 mod v2_proxy;
 
 use server::config::{self, Env, Outcome};
@@ -37,6 +38,9 @@ fn main() -> ExitCode {
         .collect();
     if args.first().is_some_and(|word| word == "gateway") {
         return proxy::gateway::run(&args[1..]);
+    }
+    if args.first().is_some_and(|word| word == "check-config") {
+        return config::check(&args[1..], &Env::of_this_process(), &rehearse).act();
     }
     use_small_pages();
     return_memory_soon();
@@ -139,6 +143,19 @@ fn serve(config: config::Config, notes: &[config::Note]) -> ExitCode {
             logging::note(&config::Note::new(config::Level::Fatal, why));
             ExitCode::FAILURE
         }
+    }
+}
+
+/// Takes the steps of [`serve`] that change nothing.
+fn rehearse(path: &str, config: &config::Config, report: &mut config::Report) {
+    let unit = unit::Unit::reading(path);
+    if let Some(user) = unit.as_ref().and_then(unit::Unit::enter) {
+        report.warn(format!("checked as {user}, the user of etcd.service"));
+    }
+    let directories = unit.map(|unit| unit.directories()).unwrap_or_default();
+    match v2_proxy::is_wanted(config) {
+        Ok(is_proxy) => run::rehearse(config, is_proxy, &directories, report),
+        Err(why) => report.stop(config.explain(&config::Finding::new("data-dir", why))),
     }
 }
 

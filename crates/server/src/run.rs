@@ -4,10 +4,15 @@
 //! mistake, and finding it costs nothing. Then open the data, then start the threads. Accept client
 //! connections only when the member can serve.
 
+mod certificates;
 mod leadership;
 mod lines;
 mod listeners;
+mod rehearsal;
 mod settings;
+mod untouched;
+
+pub use rehearsal::rehearse;
 
 use std::io;
 use std::process::ExitCode;
@@ -286,8 +291,11 @@ impl Running {
         let mut ports = peer::Ports::bind(config)?;
         let mut listeners = runtime.block_on(signals.or_stop(bind_all(config)))?;
         log_start(config);
-        let (tls, notes) =
-            tls::TlsIdentities::load(&config.tls(Role::Clients), &config.tls(Role::Members))?;
+        let (tls, notes) = certificates::load(
+            config,
+            &config.tls(Role::Clients),
+            &config.tls(Role::Members),
+        )?;
         notes.iter().for_each(logging::note);
         for listening in &mut listeners {
             listening.secure(&tls, files)?;

@@ -2,7 +2,9 @@
 //!
 //! Source: upstream `client/pkg/types/urlsmap.go`, `server/config/config.go`, `VerifyBootstrap`.
 
+use super::causes::{self, Spaces};
 use super::effective::Config;
+use super::finding::{Cause, Finding};
 use super::given::Given;
 use super::table;
 use super::validate::quote_list;
@@ -11,38 +13,78 @@ use std::net::IpAddr;
 use transport::go_errors::quote;
 use transport::url::{Url, show_list};
 
+const OPTION: &str = "initial-cluster";
+
 /// Checks what matters only for the bootstrap of a new cluster.
-pub(super) fn bootstrap(config: &Config, resolve: &dyn Fn(&str) -> Option<String>) -> Vec<String> {
+pub(super) fn bootstrap(config: &Config, resolve: &dyn Fn(&str) -> Option<String>) -> Vec<Finding> {
     let cluster = &config.bootstrap.initial_cluster;
     let mut mistakes = Vec::new();
     match cluster.get(&config.name) {
-        None => {
-            let name = quote(&config.name);
-            mistakes.push(format!(
-                "couldn't find local name {name} in the initial cluster configuration"
-            ));
-        }
+        None => mistakes.push(missing_name(config)),
         Some(initial) if !config.bootstrap.existing => {
-            mistakes.extend(
-                compare_urls(&config.name, initial, &config.urls.advertise_peer, resolve).err(),
-            );
+            let compared =
+                compare_urls(&config.name, initial, &config.urls.advertise_peer, resolve);
+            let finding = |text| Finding::new(OPTION, text).or("initial-advertise-peer-urls");
+            let own = format!("{}=", config.name);
+            mistakes.extend(compared.err().map(|text| finding(text).at(own)));
         }
         Some(_) => {}
     }
     let mut all: Vec<_> = cluster.values().flatten().collect();
-    let count = all.len();
     all.sort();
-    all.dedup();
-    if all.len() < count {
-        mistakes.push(format!(
+    if let Some(twice) = all.windows(2).find(|pair| pair[0] == pair[1]) {
+        let text = format!(
             "initial cluster {} has duplicate url",
             show_cluster(cluster)
-        ));
+        );
+        mistakes.push(Finding::new(OPTION, text).at(twice[0]));
     }
     if cluster.is_empty() {
-        mistakes.push("initial cluster unset and no discovery endpoints found".into());
+        let text = "initial cluster unset and no discovery endpoints found";
+        mistakes.push(Finding::new(OPTION, text));
     }
     mistakes
+}
+
+fn missing_name(config: &Config) -> Finding {
+    let name = quote(&config.name);
+    let text = format!("couldn't find local name {name} in the initial cluster configuration");
+    let list = initial_cluster_text(config.given());
+    let is_own = |listed: &str| listed.trim() == config.name;
+    if let Some(cause) = space_in_name(&list, &is_own) {
+        return Finding::new(OPTION, text).caused_by(Some(cause));
+    }
+    let finding = Finding::new("name", text).or(OPTION);
+    let names: Vec<_> = config
+        .bootstrap
+        .initial_cluster
+        .keys()
+        .map(|name| quote(name))
+        .collect();
+    let names: Vec<_> = names.iter().map(String::as_str).collect();
+    match names.is_empty() {
+        true => finding,
+        false => finding.because(format!("--name {}", causes::one_of(&names))),
+    }
+}
+
+/// Finds a space beside one of the names that `is_wanted` selects. etcd keeps it in the name.
+pub(super) fn space_in_name(list: &str, is_wanted: &dyn Fn(&str) -> bool) -> Option<Cause> {
+    causes::items(list).find_map(|(at, item)| {
+        let (name, _) = item.split_once('=')?;
+        let word = name.trim();
+        let offset = if name.starts_with(word) {
+            word.len()
+        } else {
+            0
+        };
+        let cause = format!(
+            "a space is part of the name {}, so the member {} would not find itself; remove it",
+            quote(name),
+            quote(word)
+        );
+        (word != name && is_wanted(name)).then_some((at + offset, cause))
+    })
 }
 
 /// Effective text of `--initial-cluster`. Empty if discovery provides the members.
@@ -69,17 +111,31 @@ pub(super) fn initial_cluster_text(given: &Given) -> String {
 }
 
 /// Parses `name=url,name=url`. A name without a URL gives the error of an empty URL, as in etcd.
-pub(super) fn read_cluster(text: &str) -> Result<BTreeMap<String, Vec<Url>>, String> {
+pub(super) fn read_cluster(text: &str) -> Result<BTreeMap<String, Vec<Url>>, Finding> {
     let mut cluster: BTreeMap<String, Vec<Url>> = BTreeMap::new();
-    for part in text.split(',').filter(|part| !part.is_empty()) {
+    for (at, part) in causes::items(text).filter(|(_, part)| !part.is_empty()) {
         let (name, url) = part.split_once('=').unwrap_or((part, ""));
-        cluster
-            .entry(name.to_owned())
-            .or_default()
-            .push(Url::parse(url)?);
+        let url = Url::parse(url).map_err(|why| {
+            let (offset, cause) = not_a_member(part);
+            let text = format!("error setting up initial cluster: {why}");
+            Finding::new(OPTION, text).caused_by(Some((at + offset, cause)))
+        })?;
+        cluster.entry(name.to_owned()).or_default().push(url);
     }
     cluster.values_mut().for_each(|urls| urls.sort());
     Ok(cluster)
+}
+
+/// Why an item of the list is not `name=url`.
+fn not_a_member(item: &str) -> Cause {
+    causes::of_list(item, Spaces::Around).unwrap_or_else(|| match item.split_once('=') {
+        Some((name, url)) => (name.len() + 1, causes::not_a_url(url)),
+        None => {
+            let lack = if item.contains(':') { "name=" } else { "=URL" };
+            let form = "write each member as name=http://HOST:PORT, with the name of its --name";
+            (0, format!("{} has no {lack}; {form}", quote(item)))
+        }
+    })
 }
 
 fn show_cluster(cluster: &BTreeMap<String, Vec<Url>>) -> String {

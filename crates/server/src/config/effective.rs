@@ -5,7 +5,8 @@
 //! [`super::validate`] finds wrong.
 
 use super::cluster;
-use super::discovery::{Discovery, Proxy, ProxyMode};
+use super::discovery::{Discovery, Proxy};
+use super::finding::{Finding, Report};
 use super::gates::FeatureGates;
 use super::given::Given;
 use super::table::{self, Status};
@@ -297,25 +298,25 @@ pub struct Checks {
 impl Default for Config {
     /// Configuration of a member without any option.
     fn default() -> Self {
-        let (config, _) = Config::new(Given::default(), &|| None)
-            .expect("the defaults are a valid configuration");
-        config
+        Config::new(Given::default(), &|| None, &mut Report::default())
+            .expect("the defaults are a valid configuration")
     }
 }
 
 impl Config {
-    /// Makes a configuration from the given options. Returns it with notes for the log, or returns
-    /// all mistakes.
+    /// Makes a configuration from the given options. Adds notes for the log to `report`, and all
+    /// mistakes if there is no result.
     ///
     /// `default_host` returns this machine's address. It is called if a member listens on 0.0.0.0
     /// and advertises only the default.
     pub fn new(
         mut given: Given,
         default_host: &dyn Fn() -> Option<String>,
-    ) -> Result<(Config, Vec<Note>), Vec<String>> {
-        let mut notes = Vec::new();
-        given.translate_old_names(&mut notes);
-        let checked = validate::check(&given, &mut notes)?;
+        report: &mut Report,
+    ) -> Option<Config> {
+        given.translate_old_names(&mut report.notes);
+        let checked = validate::check(&given, report)?;
+        let notes = &mut report.notes;
         let discovery = Discovery::new(&given);
         let token = discovery.as_ref().and_then(Discovery::token);
         let mut config = Config {
@@ -330,9 +331,9 @@ impl Config {
                 discovery,
             },
             proxy: Proxy::new(&given),
-            raft: raft(&given, &mut notes),
-            limits: limits(&given, &mut notes),
-            quota_bytes: quota(&given, &mut notes),
+            raft: raft(&given, notes),
+            limits: limits(&given, notes),
+            quota_bytes: quota(&given, notes),
             memory_limit: Some(given.uint("memory-limit")).filter(|bytes| *bytes > 0),
             nospace_heals: given.text("nospace-alarm") == "auto",
             keepalive: keepalive(&given),
@@ -348,7 +349,7 @@ impl Config {
             self_signed_years: given.uint("self-signed-cert-validity").max(1),
             cors: given.list("cors"),
             host_whitelist: given.list("host-whitelist"),
-            auth: auth(&given, &mut notes),
+            auth: auth(&given, notes),
             log: checked.log,
             audit_log: path(&given, "audit-log")
                 .map(|path| logging::Output::from_name(&path.to_string_lossy())),
@@ -375,9 +376,9 @@ impl Config {
             version_for_peers: checked.version_for_peers,
             given,
         };
-        config.derive(default_host, &mut notes);
-        config.note_ignored(&mut notes);
-        Ok((config, notes))
+        config.derive(default_host, notes);
+        config.note_ignored(notes);
+        Some(config)
     }
 
     /// Warnings about given options that have no effect yet. The server logs them at start, so that
@@ -394,10 +395,9 @@ impl Config {
         lines
     }
 
-    /// Whether the configuration itself lists the members, and this program is one of them.
-    pub fn is_listed(&self) -> bool {
-        let is_discovered = self.bootstrap.discovery.is_some();
-        !is_discovered && self.proxy.mode == ProxyMode::Off
+    /// The message of a finding, with the line of its option if a file has set it.
+    pub fn explain(&self, finding: &Finding) -> String {
+        self.given.explain(finding)
     }
 
     /// Reasons to refuse the bootstrap of a new cluster with this configuration. Call it only
@@ -406,7 +406,8 @@ impl Config {
     /// `resolve` returns the address for a `host:port`, to compare the advertised URLs with the
     /// initial cluster. Source: upstream `server/config/config.go`, `VerifyBootstrap`.
     pub fn check_bootstrap(&self, resolve: &dyn Fn(&str) -> Option<String>) -> Vec<String> {
-        cluster::bootstrap(self, resolve)
+        let found = cluster::bootstrap(self, resolve);
+        found.iter().map(|finding| self.explain(finding)).collect()
     }
 
     /// Whether the given options identify the cluster. Otherwise the data of an existing member
@@ -609,7 +610,7 @@ fn client_tls(given: &Given) -> Tls {
         crl_file: path(given, "client-crl-file"),
         client_cert_auth: given.flag("client-cert-auth") || path(given, "ca-file").is_some(),
         auto_tls: given.flag("auto-tls"),
-        allowed_cns: Vec::new(),
+        allowed_cns: given.list("client-cert-allowed-cn"),
         allowed_hostnames: given.list("client-cert-allowed-hostname"),
         skip_client_san_verification: false,
     }

@@ -1,13 +1,12 @@
 //! Holds the given options with their values and origins.
 //!
-//! Flags are read like Go's `flag` package does, variables like etcd's `pkg/flags`. Rules between
-//! options are in [`super::validate`]. Start with [`read_flags`] and [`Given::read_env`].
+//! Flags are read like Go's `flag` package does. Rules between options are in [`super::validate`].
+//! Start with [`read_flags`].
 
-use super::env_file::{EnvFile, Slip};
-use super::hints;
+use super::finding::{Finding, Source};
 use super::table::{self, Row, Status};
 use super::value::{Kind, Value};
-use super::{Level, NOT_SHOWN, Note};
+use super::{Level, Note, causes, hints};
 use std::collections::BTreeMap;
 use transport::go_errors::quote;
 use transport::url::Url;
@@ -16,6 +15,8 @@ use transport::url::Url;
 #[derive(Clone, Debug, Default)]
 pub struct Given {
     given: BTreeMap<&'static str, Setting>,
+    /// Of the options that a file has set.
+    sources: BTreeMap<&'static str, Source>,
 }
 
 /// A value and its origin.
@@ -55,16 +56,19 @@ impl Given {
         self.given.insert(row.name, Setting { value, origin });
     }
 
-    /// Parses and stores a value. The error contains only the reason.
-    fn read(&mut self, row: &'static Row, text: &str, origin: Origin) -> Result<(), String> {
-        self.set(row, read_value(row, text)?, origin);
-        Ok(())
+    /// Notes where a file has the option's value.
+    pub(super) fn set_source(&mut self, row: &'static Row, source: Option<Source>) {
+        self.sources.extend(source.map(|source| (row.name, source)));
     }
 
-    /// Whether a variable says what the flag says. Units of distributions pass `--name="${ETCD_NAME}"` and leave the
-    /// variable in place.
-    fn repeats(&self, row: &Row, text: &str) -> bool {
-        read_value(row, text).is_ok_and(|value| value == self.value(row.name))
+    /// The option's value as a file has it.
+    pub(super) fn source(&self, name: &str) -> Option<&Source> {
+        self.sources.get(name)
+    }
+
+    /// The message of a finding, with the line of its option.
+    pub(super) fn explain(&self, finding: &Finding) -> String {
+        finding.explain(finding.options.iter().find_map(|name| self.source(name)))
     }
 
     /// Whether the options come from a configuration file. etcd has a few special rules for this.
@@ -121,11 +125,10 @@ impl Given {
 
     fn copy(&mut self, from: &str, to: &str, value: Value) {
         if let Some(origin) = self.given.get(from).map(|setting| setting.origin) {
-            self.set(
-                table::find(to).expect("the table has the newer name"),
-                value,
-                origin,
-            );
+            let row = table::find(to).expect("the table has the newer name");
+            self.set(row, value, origin);
+            let source = self.sources.remove(from);
+            self.set_source(row, source);
         }
     }
 
@@ -208,23 +211,8 @@ impl Given {
     }
 }
 
-fn unrecognized(key: &str, text: &str, file: &EnvFile) -> Note {
-    let mut note = Note::new(Level::Warn, "unrecognized environment variable");
-    note = note.with("environment-variable", key);
-    if text.is_empty() {
-        return note;
-    }
-    if let Some(origin) = file.origin(key, text) {
-        note = note.with("set-by", origin);
-    }
-    let nearest = hints::nearest_flag(key.trim_start_matches("ETCD_")).and_then(table::find);
-    match nearest {
-        Some(row) => note.with("did-you-mean", row.env()),
-        None => note,
-    }
-}
-
-fn read_value(row: &Row, text: &str) -> Result<Value, String> {
+/// Parses the value of a flag or variable. The error contains only the reason.
+pub(super) fn read_value(row: &Row, text: &str) -> Result<Value, String> {
     if row.kind == Kind::Urls && text.is_empty() {
         return Ok(default_of(row));
     }
@@ -306,103 +294,20 @@ pub fn read_flags(args: &[String]) -> Result<(Flags, Vec<String>), Vec<String>> 
 
 fn read_flag(given: &mut Given, row: &'static Row, value: Option<String>) -> Result<(), String> {
     let name = row.name;
-    match (row.kind, value) {
-        (Kind::Bool, None) => given.read(row, "true", Origin::Flag),
-        (Kind::Any, None) => given.read(row, "", Origin::Flag),
-        (_, None) => Err(format!("flag needs an argument: -{name}")),
-        (Kind::Bool, Some(text)) => given
-            .read(row, &text, Origin::Flag)
-            .map_err(|why| format!("invalid boolean value {} for -{name}: {why}", quote(&text))),
-        (_, Some(text)) => given
-            .read(row, &text, Origin::Flag)
-            .map_err(|why| format!("invalid value {} for flag -{name}: {why}", quote(&text))),
-    }
-}
-
-/// Result of reading the environment.
-#[derive(Debug, Default)]
-pub struct EnvReport {
-    /// Errors for invalid values.
-    pub mistakes: Vec<String>,
-    /// Variables whose options are also given as flags, with other values. This is fatal, as in etcd.
-    pub conflicts: Vec<String>,
-    /// Notes for the log.
-    pub notes: Vec<Note>,
-}
-
-impl Given {
-    /// Adds the options from `ETCD_*` variables, in the order of their names.
-    ///
-    /// An empty variable sets no value, and is reported as unrecognized, as in etcd. But if the
-    /// same option is given as a flag, it is a conflict too. `ETCD_VERSION` has no effect. For
-    /// unknown variables only the name is reported, because images put passwords into them.
-    /// Messages name the line of `file` that set the variable.
-    pub fn read_env(&mut self, env: &[(String, String)], file: &EnvFile) -> EnvReport {
-        let mut report = EnvReport::default();
-        let ignored = file.ignored().map(|text| Note::new(Level::Warn, text));
-        report.notes.extend(ignored);
-        let mut sorted: Vec<_> = env
-            .iter()
-            .filter(|(key, _)| key.starts_with("ETCD_"))
-            .collect();
-        sorted.sort();
-        for (key, text) in sorted {
-            if key == "ETCD_VERSION" {
-                if !text.is_empty() {
-                    let note = Note::new(Level::Warn, "cannot set special environment variable");
-                    report
-                        .notes
-                        .push(note.with("key", key.as_str()).with("value", text.as_str()));
-                }
-                continue;
-            }
-            if file.slip(key, text) == Some(Slip::Lines) {
-                // The variables on those lines are missing, perhaps the data directory.
-                let mistake = file.explain(key, text, format!("invalid value for {key}"));
-                report.mistakes.push(mistake);
-                continue;
-            }
-            let row = table::rows().find(|row| row.env() == *key);
-            match row {
-                Some(row) if self.is_given(row.name) => {
-                    if !self.repeats(row, text) {
-                        report.conflicts.push(key.clone());
-                    }
-                }
-                Some(row) if !text.is_empty() => {
-                    self.read_variable(row, key, text, &mut report, file);
-                }
-                _ => report.notes.push(unrecognized(key, text, file)),
-            }
-        }
-        report
-    }
-
-    fn read_variable(
-        &mut self,
-        row: &'static Row,
-        key: &str,
-        text: &str,
-        report: &mut EnvReport,
-        file: &EnvFile,
-    ) {
-        let shown = if row.secret { NOT_SHOWN } else { text };
-        match self.read(row, text, Origin::Env) {
-            Ok(()) => {
-                let note = Note::new(Level::Info, "recognized and used environment variable");
-                report.notes.push(
-                    note.with("variable-name", key)
-                        .with("variable-value", shown),
-                );
-                if file.slip(key, text).is_some() {
-                    let warning = file.explain(key, text, format!("check the value of {key}"));
-                    report.notes.push(Note::new(Level::Warn, warning));
-                }
-            }
-            Err(why) => {
-                let mistake = format!("invalid value {} for {key}: {why}", quote(shown));
-                report.mistakes.push(file.explain(key, text, mistake));
-            }
-        }
-    }
+    let text = match (row.kind, value) {
+        (Kind::Bool, None) => "true".to_owned(),
+        (Kind::Any, None) => String::new(),
+        (_, None) => return Err(format!("flag needs an argument: -{name}")),
+        (_, Some(text)) => text,
+    };
+    let value = read_value(row, &text).map_err(|why| {
+        let words = match row.kind {
+            Kind::Bool => format!("invalid boolean value {} for -{name}: {why}", quote(&text)),
+            _ => format!("invalid value {} for flag -{name}: {why}", quote(&text)),
+        };
+        let finding = Finding::new(name, words).caused_by(causes::of_refusal(row, &text));
+        finding.explain(None)
+    })?;
+    given.set(row, value, Origin::Flag);
+    Ok(())
 }

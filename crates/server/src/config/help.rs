@@ -22,7 +22,7 @@ pub(super) const USAGE: &str = "Usage:
     Show this help.
 
   quorate check-config [FILE]
-    Check a file of variables, such as /etc/etcd/etcd.conf, without starting a member.
+    Check a file of variables, such as /etc/etcd/etcd.conf, or a YAML file, without starting a member.
 
   quorate --config-file FILE
     Start a member with the options of a YAML file. With it, every other flag and variable is ignored.
@@ -74,11 +74,13 @@ pub(super) fn version() -> String {
 /// Text of `docs/configuration.md`.
 #[cfg(test)]
 pub(super) fn document() -> String {
-    let mut out = String::from(DOCUMENT_HEAD);
+    let doors = super::doors::DOORS.iter().map(|name| format!("`{name}`"));
+    let doors: Vec<_> = doors.collect();
+    let mut out = DOCUMENT_HEAD.replace("DOORS", &doors.join(", "));
     for section in SECTIONS {
         let _ = writeln!(
             out,
-            "\n## {}\n\n| Option | Kind | Default | etcd | File key | Meaning |\n|---|---|---|---|---|---|",
+            "\n### {}\n\n| Option | Kind | Default | etcd | File key | Meaning |\n|---|---|---|---|---|---|",
             section.title
         );
         for row in section.rows {
@@ -109,11 +111,45 @@ const DOCUMENT_HEAD: &str = "# Configuration
      UPDATE_DOCS=1 cargo test -p server the_document_is_current -->
 
 An option is given in one of three ways: as a flag (`--data-dir /x`, `-data-dir=/x`), as a variable (`ETCD_DATA_DIR=/x`), or in
-a YAML file named by `--config-file` or `ETCD_CONFIG_FILE`. With a file every other flag and variable is ignored. The same
-option as flag and as variable is an error, unless both have the same value. [compat.md](compat.md) lists the differences from etcd.
+a YAML file named by `--config-file` or `ETCD_CONFIG_FILE`. With a file every other flag and variable is ignored. A flag wins
+over its variable, with a warning if they differ. [compat.md](compat.md) lists the differences from etcd.
 
 In a file, durations are integer nanoseconds or texts such as `10m`. A dot in a file key stands for a level:
 `client-transport-security.cert-file` is `cert-file` below `client-transport-security`.
+
+Keys match in any case. YAML is read as etcd reads it: YAML 1.1 with anchors and merge keys, in UTF-8 or UTF-16. Only the first
+document counts, and of two equal keys the last.
+
+## Names without effect
+
+An unknown key or variable gets a warning. It stops the start if it would have restricted access: it is a misspelled or misplaced
+name of one of the options below, its value differs from the default, and the option is not set otherwise. The same holds for a key
+that a later one replaces, a key in a second document, a line of `etcd.conf` that systemd drops, and a variable that a flag overrides.
+
+DOORS
+
+## Check a file
+
+```
+quorate check-config                      # /etc/etcd/etcd.conf, or the file that QUORATE_ENV_FILE names
+quorate check-config /etc/etcd/etcd.yml
+```
+
+The command reads variables as systemd does, and YAML as `--config-file` does. Then it takes the steps of a start short of serving: it
+loads certificates and token keys, tries the listen addresses, and inspects the data directory and the log files. It changes nothing on
+disk, and may run beside the member. Messages name the line and the character.
+
+| Last line | Status | Meaning |
+|---|---|---|
+| `a member would start with it` | 0 | at most warnings |
+| `a member would start with it, but not as meant` | 1 | a line sets nothing, or a value has a remark, `$NAME` or an invisible character in it |
+| `no member would start with it` | 1 | a mistake |
+
+If `etcd.service` reads the file, the check runs in the service's working directory and, when root calls it, as the service's user.
+It does not see flags in `ExecStart`, paths that the unit makes read-only, damage inside the data, or the other members. While the member
+runs, an address in use is taken to be its own.
+
+## Options
 
 The column *etcd* names the releases of etcd that know the option.
 ";

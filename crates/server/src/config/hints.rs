@@ -40,7 +40,8 @@ pub(super) fn nearest_flag(name: &str) -> Option<&'static str> {
     let mistakes_max = match name.chars().count() {
         0..=3 => 1,
         4..=8 => 2,
-        _ => 3,
+        9..=63 => 3,
+        _ => return None,
     };
     table::rows()
         .map(|row| row.name)
@@ -58,12 +59,14 @@ pub(super) fn variable_with_right_prefix(name: &str) -> Option<String> {
         return None;
     }
     let name = name.to_ascii_uppercase();
-    let mut variables = table::rows().map(table::Row::env);
-    variables.find(|known| distance(&name, known) <= 1)
+    let rows =
+        table::rows().filter(|row| ("ETCD_".len() + row.name.len()).abs_diff(name.len()) <= 1);
+    rows.map(table::Row::env)
+        .find(|known| distance(&name, known) <= 1)
 }
 
 /// Number of letters to add, remove, replace or swap with a neighbour to change `a` into `b`.
-fn distance(a: &str, b: &str) -> usize {
+pub(super) fn distance(a: &str, b: &str) -> usize {
     let (a, b): (Vec<char>, Vec<char>) = (a.chars().collect(), b.chars().collect());
     let mut rows: Vec<Vec<usize>> = vec![(0..=b.len()).collect()];
     for i in 1..=a.len() {

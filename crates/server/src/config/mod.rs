@@ -7,29 +7,39 @@
 //!
 //! Start with [`read`], then [`table`], from which everything else is derived.
 
+mod addresses;
+mod causes;
+mod check;
 mod cluster;
 mod discovery;
+mod doors;
 mod effective;
 mod env_file;
+mod finding;
 mod gates;
 mod given;
 mod help;
 mod hints;
+mod slips;
+mod systemd;
 pub mod table;
 mod tls;
 mod validate;
 mod value;
+mod variables;
 mod yaml;
 
 #[cfg(test)]
 mod tests;
 
+pub use check::check;
 pub use cluster::same_urls;
 pub use discovery::{Discovery, Proxy, ProxyMode, V3};
 pub use effective::{
     Auth, AutoCompaction, Bootstrap, Checks, Config, InitialCheck, Keepalive, Limits, Monitoring,
     QUOTA_BYTES_DEFAULT, Raft, SocketOptions, Tracing, Urls,
 };
+pub use finding::{Finding, Report};
 pub use gates::{FeatureGates, GATES, Gate, Stage};
 pub use given::{Given, Origin, Setting};
 pub use help::VERSION_ETCD;
@@ -48,10 +58,17 @@ pub struct Env<'a> {
     pub program: String,
     /// All environment variables.
     pub env: Vec<(String, String)>,
-    /// Reads a file as text.
-    pub read_file: &'a dyn Fn(&str) -> io::Result<String>,
+    /// Reads a file.
+    pub read_file: &'a dyn Fn(&str) -> io::Result<Vec<u8>>,
     /// Returns this machine's address as seen by others, if there is one. See [`default_host`].
     pub default_host: &'a dyn Fn() -> Option<String>,
+}
+
+impl Env<'_> {
+    fn variable(&self, name: &str) -> Option<&str> {
+        let found = self.env.iter().find(|(key, _)| key == name);
+        found.map(|(_, value)| value.as_str())
+    }
 }
 
 impl Env<'static> {
@@ -107,15 +124,9 @@ impl Exit {
 /// Reads the configuration of a member. `args` are the arguments after the program's name.
 ///
 /// A configuration file overrides all other flags and variables. Without one, a variable sets an
-/// option whose flag is not given. An option given both as flag and as variable is a fatal error.
+/// option whose flag is not given.
 /// Source: upstream `server/etcdmain/config.go`, `parse`.
 pub fn read(args: &[String], env: &Env<'_>) -> Outcome {
-    if let Some(("check-config", rest)) = args
-        .split_first()
-        .map(|(first, rest)| (first.as_str(), rest))
-    {
-        return env_file::check(rest, env);
-    }
     if let Some(command @ "grpc-proxy") = args.first().map(String::as_str) {
         return failed(
             Vec::new(),
@@ -166,38 +177,40 @@ pub fn read(args: &[String], env: &Env<'_>) -> Outcome {
     }
     let mut command_line = vec![env.program.clone()];
     command_line.extend(shown(args));
-    let mut notes = vec![
-        Note::new(Level::Info, "Running: ")
-            .with("args", command_line)
-            .routine(),
-    ];
-    let from_env = || {
-        env.env
-            .iter()
-            .find(|(key, _)| key == "ETCD_CONFIG_FILE")
-            .map(|(_, path)| path.clone())
-    };
-    let path = Some(flags.text("config-file"))
-        .filter(|path| !path.is_empty())
-        .or_else(from_env)
-        .unwrap_or_default();
-    let given = if path.is_empty() {
-        match with_env(flags, env, &mut notes) {
-            Ok(given) => given,
-            Err(exit) => return Outcome::Exit(exit),
+    let mut report = Report::default();
+    let running = Note::new(Level::Info, "Running: ").with("args", command_line);
+    report.notes.push(running.routine());
+    match load(flags, env, &EnvFile::find(env), &mut report) {
+        Some(config) => Outcome::Run(Box::new(config), report.notes),
+        None => failed(report.notes, report.mistakes),
+    }
+}
+
+/// Makes the configuration from the flags and the variables, or from the file that they name.
+/// `file` is where the variables came from. `None`: `report` has the mistakes.
+fn load(flags: Given, env: &Env<'_>, file: &EnvFile, report: &mut Report) -> Option<Config> {
+    if let Some(why) = &file.refusal {
+        report.stop(why.clone());
+        return None;
+    }
+    let path = Some(flags.text("config-file")).filter(|path| !path.is_empty());
+    let path = path.as_deref().or(env.variable("ETCD_CONFIG_FILE"));
+    let given = match path.filter(|path| !path.is_empty()) {
+        Some(path) => {
+            let given = from_file(path, env, file, report);
+            variables::overridden(&given, &flags, &env.env, file, report);
+            given
         }
-    } else {
-        match from_file(&path, env, &mut notes) {
-            Ok(given) => given,
-            Err(mistakes) => return failed(notes, mistakes),
+        None => {
+            let mut given = flags;
+            variables::read(&mut given, &env.env, file, report);
+            given
         }
     };
-    let (config, more) = match Config::new(given, env.default_host) {
-        Ok(done) => done,
-        Err(mistakes) => return failed(notes, mistakes),
-    };
-    notes.extend(more);
-    Outcome::Run(Box::new(config), notes)
+    if !report.mistakes.is_empty() {
+        return None;
+    }
+    Config::new(given, env.default_host, report)
 }
 
 /// Address of the interface with the default route, for [`Env::default_host`].
@@ -219,62 +232,43 @@ pub fn resolve(host_port: &str) -> Option<String> {
 /// Largest configuration file that is read.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-fn read_small_file(path: &str) -> io::Result<String> {
+fn read_small_file(path: &str) -> io::Result<Vec<u8>> {
     use std::io::Read as _;
-    let mut text = String::new();
+    let mut bytes = Vec::new();
     std::fs::File::open(path)?
         .take(FILE_BYTES_MAX + 1)
-        .read_to_string(&mut text)?;
-    if text.len() as u64 > FILE_BYTES_MAX {
+        .read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(io::Error::other(
             "larger than 1 MiB, the limit for a configuration file",
         ));
     }
-    Ok(text)
+    Ok(bytes)
 }
 
-fn with_env(mut given: Given, env: &Env<'_>, notes: &mut Vec<Note>) -> Result<Given, Exit> {
-    let report = given.read_env(&env.env, &EnvFile::find(env));
-    let mut notes_so_far = std::mem::take(notes);
-    notes_so_far.extend(report.notes);
-    if !report.conflicts.is_empty() {
-        let text = "conflicting environment variable is shadowed by corresponding command-line flag (either unset environment \
-                    variable or disable flag))";
-        for key in report.conflicts {
-            notes_so_far.push(Note::new(Level::Fatal, text).with("environment-variable", key));
+fn from_file(path: &str, env: &Env<'_>, file: &EnvFile, report: &mut Report) -> Given {
+    match (env.read_file)(path) {
+        Ok(bytes) => {
+            let given = yaml::read(path, &bytes, report);
+            let text = "loaded server configuration, other configuration command line flags and environment variables will be ignored if provided";
+            let note = Note::new(Level::Info, text).with("path", path);
+            report
+                .notes
+                .extend(report.mistakes.is_empty().then_some(note));
+            given
         }
-        notes_so_far.extend(report.mistakes.into_iter().map(verify_failed));
-        return Err(Exit {
-            code: 1,
-            notes: notes_so_far,
-            ..Exit::default()
-        });
+        Err(why) => {
+            let why = match why.kind() {
+                io::ErrorKind::NotFound => "no such file or directory".to_owned(),
+                io::ErrorKind::PermissionDenied => "permission denied".to_owned(),
+                _ => why.to_string(),
+            };
+            let line = file.line("ETCD_CONFIG_FILE", path);
+            let finding = Finding::new("config-file", format!("open {path}: {why}"));
+            report.stop(finding.explain(line.map(|line| &line.source)));
+            Given::default()
+        }
     }
-    if !report.mistakes.is_empty() {
-        notes_so_far.extend(report.mistakes.into_iter().map(verify_failed));
-        return Err(Exit {
-            code: 1,
-            notes: notes_so_far,
-            ..Exit::default()
-        });
-    }
-    *notes = notes_so_far;
-    Ok(given)
-}
-
-fn from_file(path: &str, env: &Env<'_>, notes: &mut Vec<Note>) -> Result<Given, Vec<String>> {
-    let text = (env.read_file)(path).map_err(|e| {
-        let why = match e.kind() {
-            io::ErrorKind::NotFound => "no such file or directory".to_owned(),
-            io::ErrorKind::PermissionDenied => "permission denied".to_owned(),
-            _ => e.to_string(),
-        };
-        vec![format!("open {path}: {why}")]
-    })?;
-    let given = yaml::read(&text, notes)?;
-    let text = "loaded server configuration, other configuration command line flags and environment variables will be ignored if provided";
-    notes.push(Note::new(Level::Info, text).with("path", path));
-    Ok(given)
 }
 
 /// Ends a start because of mistakes in the configuration. Logs one line for each, with etcd's text.

@@ -128,6 +128,15 @@ pub fn find(name: &str) -> Option<&'static Row> {
     rows().find(|row| row.name == name)
 }
 
+/// Returns the row of an environment variable. `None`: no such variable.
+pub fn find_variable(name: &str) -> Option<&'static Row> {
+    let flag = name
+        .strip_prefix("ETCD_")?
+        .to_ascii_lowercase()
+        .replace('_', "-");
+    find(&flag).filter(|row| row.env() == name)
+}
+
 impl Row {
     /// Name of the environment variable.
     pub fn env(&self) -> String {

@@ -1,16 +1,23 @@
 //! Tests whole configurations by example.
 
 mod derived;
+mod doors;
 mod env_file;
 mod file;
 mod reading;
 mod rules;
+mod systemd;
 mod table_rows;
+mod yaml;
 
 use super::*;
 
 /// Reads a configuration with the given variables and at most one file.
 fn read_in(args: &[&str], env: &[(&str, &str)], file: Option<&str>) -> Outcome {
+    read_bytes(args, env, file.map(str::as_bytes))
+}
+
+fn read_bytes(args: &[&str], env: &[(&str, &str)], file: Option<&[u8]>) -> Outcome {
     let args: Vec<_> = args.iter().map(|arg| (*arg).to_owned()).collect();
     let env = env
         .iter()
@@ -62,6 +69,22 @@ fn mistakes(exit: &Exit) -> Vec<&str> {
     failed
         .filter_map(|note| note.fields.first().and_then(|(_, value)| value.as_str()))
         .collect()
+}
+
+/// Whether a message is etcd's words, and at most our line and cause in brackets behind them.
+fn has_words(message: &str, words: &str) -> bool {
+    let added = message.strip_prefix(words);
+    added.is_some_and(|added| added.is_empty() || (added.starts_with(" (") && added.ends_with(')')))
+}
+
+/// Asserts that the messages are etcd's, see [`has_words`].
+#[track_caller]
+fn assert_words(messages: &[impl AsRef<str>], words: &[&str]) {
+    let messages: Vec<&str> = messages.iter().map(AsRef::as_ref).collect();
+    let mut pairs = messages.iter().zip(words);
+    let are_same =
+        messages.len() == words.len() && pairs.all(|(ours, words)| has_words(ours, words));
+    assert!(are_same, "{messages:#?}\nare not\n{words:#?}");
 }
 
 fn has_note(notes: &[Note], message: &str, field: &str) -> bool {

@@ -1,7 +1,7 @@
 //! Tests the configuration file.
 
 use super::super::{AutoCompaction, Level};
-use super::{exit, mistakes, run_in};
+use super::{assert_words, exit, mistakes, run_in};
 use transport::url;
 
 /// A file like the sample that etcd ships.
@@ -99,9 +99,9 @@ fn a_file_of_variables_is_recognized_where_yaml_is_expected() {
 fn mistakes_in_a_file_are_reported_together() {
     let text = "snapshot-count: many\nlisten-peer-urls: 'h:1'\ninitial-cluster-state: old\nclient-transport-security: 5\n\
                 max-txn-ops: -1\nfeature-gates: X=true\ncorrupt-check-time: 5q";
-    assert_eq!(
-        mistakes(&exit(&["--config-file=/c.yml"], &[], Some(text))),
-        [
+    assert_words(
+        &mistakes(&exit(&["--config-file=/c.yml"], &[], Some(text))),
+        &[
             "snapshot-count: expected an integer that is not negative, found \"many\"",
             "unexpected error setting up listen-peer-urls: URL scheme must be http, https, unix, or unixs: h:1",
             "unexpected clusterState \"old\"",
@@ -109,7 +109,7 @@ fn mistakes_in_a_file_are_reported_together() {
             "max-txn-ops: expected an integer that is not negative, found \"-1\"",
             "unrecognized feature gate: X",
             "corrupt-check-time: time: unknown unit \"q\" in duration \"5q\"",
-        ]
+        ],
     );
     assert_eq!(exit(&["--config-file=/c.yml"], &[], Some("a: [")).code, 1);
     assert_eq!(exit(&["--config-file=/c.yml"], &[], Some("- a")).code, 1);

@@ -1,7 +1,7 @@
 //! Tests flags, variables, and their precedence.
 
-use super::super::{Exit, Level, Outcome};
-use super::{exit, has_note, mistakes, read_in, run, run_in};
+use super::super::{Exit, Outcome};
+use super::{assert_words, exit, has_note, has_words, mistakes, read_in, run, run_in};
 use transport::url;
 
 #[test]
@@ -70,11 +70,8 @@ fn bad_flags_end_with_usage_and_code_2() {
         ),
     ] {
         let exit = exit(args, &[], None);
-        assert_eq!(
-            (exit.code, exit.stderr.lines().next()),
-            (2, Some(first_line)),
-            "{args:?}"
-        );
+        let first = exit.stderr.lines().next().unwrap_or_default();
+        assert!(exit.code == 2 && has_words(first, first_line), "{exit:?}");
         assert!(exit.stderr.contains("\nUsage:\n"), "{args:?}");
     }
 }
@@ -91,12 +88,12 @@ fn all_bad_values_are_reported_together() {
         2
     );
     let by_env = exit(&[], &[("ETCD_MAX_WALS", "x"), ("ETCD_PRE_VOTE", "y")], None);
-    assert_eq!(
-        mistakes(&by_env),
-        [
+    assert_words(
+        &mistakes(&by_env),
+        &[
             "invalid value \"x\" for ETCD_MAX_WALS: parse error",
-            "invalid value \"y\" for ETCD_PRE_VOTE: parse error"
-        ]
+            "invalid value \"y\" for ETCD_PRE_VOTE: parse error",
+        ],
     );
     let rules = exit(
         &[
@@ -145,15 +142,54 @@ fn a_variable_fills_in_for_a_flag() {
 }
 
 #[test]
-fn a_flag_and_its_variable_together_are_fatal() {
-    for value in ["b", ""] {
-        let exit = exit(&["--name=a"], &[("ETCD_NAME", value)], None);
-        let fatal = exit.notes.last().expect("a note");
-        assert_eq!((exit.code, fatal.level), (1, Level::Fatal));
-        assert!(fatal.message.starts_with(
+fn a_flag_wins_over_its_variable_with_a_warning_if_they_differ() {
+    let shadowed = "recognized environment variable, but unused: shadowed by corresponding flag";
+    let both = "http://10.0.0.1:1,http://127.0.0.1:1";
+    for (name, flag, variable, is_warned) in [
+        ("listen-client-urls", both, "http://10.0.0.1:1", true),
+        (
+            "listen-client-urls",
+            both,
+            "http://127.0.0.1:1,http://10.0.0.1:1",
+            false,
+        ),
+        ("name", "a", "b", true),
+        ("name", "a", "a", false),
+        ("name", "a", "", false),
+        ("initial-cluster-state", "new", "existing", true),
+        ("max-txn-ops", "1", "many", true),
+        ("client-cert-auth", "true", "false", true),
+        ("trusted-ca-file", "a", "b", true),
+    ] {
+        let key = format!("ETCD_{}", name.to_uppercase().replace('-', "_"));
+        let own = format!("--{name}={flag}");
+        let args = [own.as_str(), "--advertise-client-urls=http://a:1"];
+        let (config, notes) = run_in(&args, &[(&key, variable)], None);
+        assert_eq!(config.given().value(name).to_string(), flag);
+        assert_eq!(
+            has_note(&notes, shadowed, &key),
+            is_warned,
+            "{key}={variable}"
+        );
+    }
+}
+
+#[test]
+fn a_flag_may_not_open_the_door_that_its_variable_closes() {
+    for (flag, variable) in [
+        (
+            "--client-cert-auth=false",
+            ("ETCD_CLIENT_CERT_AUTH", "true"),
+        ),
+        (
+            "--peer-trusted-ca-file=",
+            ("ETCD_PEER_TRUSTED_CA_FILE", "a"),
+        ),
+    ] {
+        let exit = exit(&[flag], &[variable], None);
+        assert!(mistakes(&exit)[0].starts_with(
             "conflicting environment variable is shadowed by corresponding command-line flag"
         ));
-        assert_eq!(fatal.fields, [("environment-variable", "ETCD_NAME".into())]);
     }
 }
 
@@ -323,11 +359,11 @@ fn a_remark_behind_a_value_is_an_error_of_the_url() {
         "ETCD_LISTEN_PEER_URLS",
         "http://192.168.126.135:2380 ##where peers connect",
     )];
-    assert_eq!(
-        mistakes(&exit(&[], &env, None)),
-        [
+    assert_words(
+        &mistakes(&exit(&[], &env, None)),
+        &[
             "invalid value \"http://192.168.126.135:2380 ##where peers connect\" for ETCD_LISTEN_PEER_URLS: parse \
-          \"http://192.168.126.135:2380 \": invalid port \":2380 \" after host"
-        ]
+          \"http://192.168.126.135:2380 \": invalid port \":2380 \" after host",
+        ],
     );
 }

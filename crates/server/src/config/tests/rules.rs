@@ -2,7 +2,7 @@
 
 use crate::config::{InitialCheck, ProxyMode};
 
-use super::{exit, has_note, mistakes, run, run_in};
+use super::{assert_words, exit, has_note, has_words, mistakes, run, run_in};
 
 #[test]
 fn rules_between_options_have_the_messages_of_etcd() {
@@ -165,7 +165,7 @@ fn rules_between_options_have_the_messages_of_etcd() {
     ] {
         let exit = exit(args, &[], None);
         assert!(
-            mistakes(&exit).contains(&message),
+            mistakes(&exit).iter().any(|ours| has_words(ours, message)),
             "{args:?}: {:#?}",
             mistakes(&exit)
         );
@@ -241,7 +241,7 @@ fn founding_a_cluster_is_checked_like_etcd() {
             &["couldn't find local name \"default\" in the initial cluster configuration"],
         ),
     ] {
-        assert_eq!(run(args).check_bootstrap(&resolve), messages, "{args:?}");
+        assert_words(&run(args).check_bootstrap(&resolve), messages);
     }
     let config = run(&["--discovery-srv=example.com"]);
     assert_eq!(config.bootstrap.initial_cluster.len(), 0);

@@ -38,6 +38,7 @@ const OURS: &[&str] = &[
     "audit-log",
     "nospace-alarm",
     "memory-limit",
+    "client-cert-allowed-cn",
 ];
 
 #[test]

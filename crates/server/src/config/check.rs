@@ -1,0 +1,124 @@
+//! The command `quorate check-config [FILE]`: what a member would say about a file, without
+//! starting one.
+//!
+//! It reads the file with the code of a start. The caller adds the checks that need the machine.
+
+use std::fmt::Write as _;
+
+use super::env_file::{EnvFile, PATH, PLACES};
+use super::finding::Report;
+use super::given::Given;
+use super::{Config, Env, Exit, Level, load, yaml};
+
+/// Runs the command. `rehearse` gets the file's name and its configuration, if that is valid, and
+/// adds what a start would meet.
+pub fn check(
+    args: &[String],
+    process: &Env<'_>,
+    rehearse: &dyn Fn(&str, &Config, &mut Report),
+) -> Exit {
+    let usual = process.variable(PATH).unwrap_or(PLACES[0]);
+    let path = match args {
+        [] => usual,
+        [path] if !path.starts_with('-') => path.as_str(),
+        _ => return usage(args, usual),
+    };
+    let bytes = match (process.read_file)(path) {
+        Ok(bytes) => bytes,
+        Err(why) => {
+            return Exit {
+                code: 1,
+                stderr: format!("{path}: {why}\n"),
+                ..Exit::default()
+            };
+        }
+    };
+    let (file, env) = if is_yaml(path, &bytes) {
+        let env = vec![("ETCD_CONFIG_FILE".to_owned(), path.to_owned())];
+        (EnvFile::default(), env)
+    } else {
+        let file = EnvFile::new(path, &bytes);
+        let mut env = file.environment();
+        // An empty variable is no value, and common in these files.
+        env.retain(|(_, value)| !value.is_empty());
+        (file, env)
+    };
+    // A pipe can be read only once.
+    let read_file = |name: &str| match name == path {
+        true => Ok(bytes.clone()),
+        false => (process.read_file)(name),
+    };
+    let service = Env {
+        program: process.program.clone(),
+        env,
+        read_file: &read_file,
+        default_host: process.default_host,
+    };
+    let mut report = Report::default();
+    if let Some(config) = load(Given::default(), &service, &file, &mut report) {
+        config
+            .not_yet()
+            .into_iter()
+            .for_each(|line| report.warn(line));
+        rehearse(path, &config, &mut report);
+    }
+    verdict(path, &report)
+}
+
+fn usage(args: &[String], usual: &str) -> Exit {
+    let usage = format!(
+        "Usage: quorate check-config [FILE]\n\n\
+         FILE has variables for systemd, or YAML for --config-file.\n\
+         Default: {usual}, or the file that {PATH} names.\n"
+    );
+    match args {
+        [flag] if flag == "--help" || flag == "-h" => Exit {
+            stdout: usage,
+            ..Exit::default()
+        },
+        _ => Exit {
+            code: 2,
+            stderr: usage,
+            ..Exit::default()
+        },
+    }
+}
+
+/// The content decides. The name does so only if the content has both forms, or neither.
+fn is_yaml(path: &str, bytes: &[u8]) -> bool {
+    let text = yaml::decode(bytes);
+    match (yaml::has_keys(&text), yaml::has_variables(&text)) {
+        (has_keys, has_variables) if has_keys != has_variables => has_keys,
+        _ => [".yml", ".yaml", ".json"]
+            .iter()
+            .any(|end| path.ends_with(end)),
+    }
+}
+
+fn verdict(path: &str, report: &Report) -> Exit {
+    let mut stdout = String::new();
+    for note in report.notes.iter().filter(|note| note.level != Level::Info) {
+        stdout.push_str(&note.message);
+        for (name, value) in &note.fields {
+            let text = value
+                .as_str()
+                .map_or_else(|| value.to_string(), str::to_owned);
+            let _ = write!(stdout, "; {name}: {text}");
+        }
+        stdout.push('\n');
+    }
+    for mistake in &report.mistakes {
+        let _ = writeln!(stdout, "{mistake}");
+    }
+    let (code, verdict) = match (report.mistakes.is_empty(), report.has_slips) {
+        (false, _) => (1, "no member would start with it"),
+        (true, true) => (1, "a member would start with it, but not as meant"),
+        (true, false) => (0, "a member would start with it"),
+    };
+    let _ = writeln!(stdout, "{path}: {verdict}");
+    Exit {
+        code,
+        stdout,
+        ..Exit::default()
+    }
+}

@@ -1,0 +1,146 @@
+//! What is wrong with a configuration, where it stands in a file, and how much it matters.
+//!
+//! A rule makes a [`Finding`] about an option. The option's [`Source`] adds the line and the
+//! character. A [`Report`] collects the results, for the log of a start and for `check-config`.
+
+use super::{Level, Note};
+
+/// Position in a file. Both numbers count from 1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Place {
+    pub line: usize,
+    pub character: usize,
+}
+
+impl Place {
+    /// `line 3 of FILE, character 7`.
+    pub fn in_file(self, path: &str) -> String {
+        format!("line {} of {path}, character {}", self.line, self.character)
+    }
+}
+
+/// A value as a file has it.
+#[derive(Clone, Debug)]
+pub(super) struct Source {
+    pub path: String,
+    /// The variable or key.
+    pub name: String,
+    pub text: String,
+    /// Position of the value, also of an empty one.
+    pub start: Place,
+    /// Position of each byte of `text`.
+    pub places: Vec<Place>,
+    /// A mistake of the file's syntax that made another value than the one meant.
+    pub slip: Option<(Place, String)>,
+}
+
+/// The part of a value that a finding is about.
+#[derive(Clone, Debug)]
+enum Part {
+    Offset(usize),
+    /// The first occurrence of this text.
+    Text(String),
+}
+
+/// A message about an option.
+#[derive(Clone, Debug)]
+pub struct Finding {
+    /// Names of flags. The message has the line of the first one that a file has set.
+    pub(super) options: Vec<String>,
+    /// etcd's words, where it has some.
+    text: String,
+    part: Part,
+    cause: Option<String>,
+}
+
+impl Finding {
+    /// A message about the value of the option with this flag.
+    pub fn new(option: &str, text: impl Into<String>) -> Self {
+        Finding {
+            options: vec![option.to_owned()],
+            text: text.into(),
+            part: Part::Offset(0),
+            cause: None,
+        }
+    }
+
+    /// Names this option's line, if no file has set the earlier ones.
+    pub fn or(mut self, option: &str) -> Self {
+        self.options.push(option.to_owned());
+        self
+    }
+
+    /// Points at this part of the value.
+    pub fn at(mut self, part: impl ToString) -> Self {
+        self.part = Part::Text(part.to_string());
+        self
+    }
+
+    /// Adds the cause or the remedy.
+    pub fn because(mut self, cause: impl Into<String>) -> Self {
+        self.cause = Some(cause.into());
+        self
+    }
+
+    /// Adds a cause, if one is known, and points at its offset in the value.
+    pub(super) fn caused_by(mut self, cause: Option<Cause>) -> Self {
+        if let Some((offset, cause)) = cause {
+            self.part = Part::Offset(offset);
+            self.cause = Some(cause);
+        }
+        self
+    }
+
+    /// The whole message: `TEXT (line 3 of FILE, character 7: CAUSE)`. A slip in the file comes
+    /// before other causes, because they follow from it.
+    pub(super) fn explain(&self, source: Option<&Source>) -> String {
+        let slip = source.and_then(|source| source.slip.as_ref());
+        let cause = slip.map(|(_, cause)| cause).or(self.cause.as_ref());
+        let origin = source.map(|source| {
+            let offset = match &self.part {
+                Part::Offset(offset) => *offset,
+                Part::Text(part) => source.text.find(part).unwrap_or(0),
+            };
+            let place = slip.map(|(place, _)| place).or(source.places.get(offset));
+            place.unwrap_or(&source.start).in_file(&source.path)
+        });
+        match (origin, cause) {
+            (Some(origin), Some(cause)) => format!("{} ({origin}: {cause})", self.text),
+            (Some(origin), None) => format!("{} ({origin})", self.text),
+            (None, Some(cause)) => format!("{} ({cause})", self.text),
+            (None, None) => self.text.clone(),
+        }
+    }
+}
+
+/// An offset in a value, and what is wrong there.
+pub(super) type Cause = (usize, String);
+
+/// All results of reading and checking a configuration.
+#[derive(Debug, Default)]
+pub struct Report {
+    /// Lines for the log.
+    pub(super) notes: Vec<Note>,
+    /// Reasons why no member starts.
+    pub(super) mistakes: Vec<String>,
+    /// Whether one of the notes says that a member would not run as meant.
+    pub(super) has_slips: bool,
+}
+
+impl Report {
+    /// Adds a reason why no member starts.
+    pub fn stop(&mut self, text: String) {
+        self.mistakes.push(text);
+    }
+
+    /// Adds a warning that leaves the verdict of `check-config` as it is.
+    pub fn warn(&mut self, text: String) {
+        self.notes.push(Note::new(Level::Warn, text));
+    }
+
+    /// Adds a warning that a member starts, but not as meant.
+    pub(super) fn slip(&mut self, note: Note) {
+        self.has_slips = true;
+        self.notes.push(note);
+    }
+}

@@ -1,0 +1,189 @@
+//! Slips in a file of variables: text that systemd reads in another way than a person or a shell.
+//!
+//! Start with [`of_value`] and [`of_name`]. Each returns an offset in the file.
+
+use super::causes::{self, name_of};
+use super::systemd::{Letter, Quoting, Statement, is_break};
+
+/// A slip of the pen that makes another variable than the one meant.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Slip {
+    /// A quote has no partner on its line, and the value took further lines with it.
+    OpenQuote,
+    /// A backslash ends the value's line, and the next line is another variable.
+    JoinedLines,
+    /// A backslash that continues nothing, because something stands behind it or single quotes
+    /// around it.
+    IdleBackslash,
+    /// A list goes on in the next line, without a backslash.
+    MissingBackslash,
+    /// Text behind the value, mostly a remark.
+    Remark,
+    /// A closing quote without an opening one.
+    StrayQuote,
+    /// `$NAME`, a command, `~` or a specifier of units.
+    Expansion,
+    /// A character that [`causes::strange_character`] describes.
+    Strange(String),
+    /// A character that no name may have.
+    Name(char),
+    /// A word before the name, such as `export`, or no `=`.
+    NoAssignment,
+    /// The line before is a remark that ends in a backslash.
+    ContinuedRemark,
+}
+
+impl Slip {
+    /// Whether other variables are missing because of it.
+    pub fn takes_lines(&self) -> bool {
+        matches!(self, Slip::OpenQuote | Slip::JoinedLines)
+    }
+
+    pub fn text(&self) -> String {
+        let text = match self {
+            Slip::OpenQuote => "a quote is missing, so the next lines became part of the value",
+            Slip::JoinedLines => "the backslash made the next line part of the value; remove it",
+            Slip::IdleBackslash => {
+                "this backslash does not continue the line; it must be its last character, without \
+                 a space or a carriage return (CRLF) behind it, and not in single quotes"
+            }
+            Slip::MissingBackslash => {
+                "the value ends here; to continue it in the next line, end this one with a backslash"
+            }
+            Slip::Remark => {
+                "the text behind the value became part of it; put remarks on lines of their own"
+            }
+            Slip::StrayQuote => "a quote is missing, so the other one became part of the value",
+            Slip::Expansion => {
+                "systemd replaces no $NAME, command, ~ or %H in this file, so this text is part of \
+                 the value; write the value itself, or use single quotes to keep the text"
+            }
+            Slip::Strange(text) => text,
+            Slip::Name(letter) => {
+                return format!("{} is in the name, so it sets nothing", name_of(*letter));
+            }
+            Slip::NoAssignment => "not NAME=value, so it sets nothing",
+            Slip::ContinuedRemark => {
+                "this remark ends in a backslash, so systemd before 254 takes the next line as \
+                 part of it; remove the backslash"
+            }
+        };
+        text.to_owned()
+    }
+}
+
+/// Why a statement sets no variable.
+pub(super) fn of_name(file: &[u8], statement: &Statement) -> (usize, Slip) {
+    let start = statement.span.start;
+    let line = &file[statement.span.clone()];
+    let line = line.utf8_chunks().next().map_or("", |chunk| chunk.valid());
+    let is_wrong = |(_, c): &(usize, char)| !c.is_ascii_alphanumeric() && *c != '_';
+    match line.char_indices().find(is_wrong) {
+        Some((at, letter)) if !letter.is_ascii() || (letter == '-' && at > 0) => {
+            (start + at, Slip::Name(letter))
+        }
+        _ => (start, Slip::NoAssignment),
+    }
+}
+
+/// The gravest slip in a value. A secret may have any letters.
+pub(super) fn of_value(file: &[u8], found: &Statement, is_secret: bool) -> Option<(usize, Slip)> {
+    let of_letters = || match is_secret {
+        true => None,
+        false => in_letters(&found.value, &found.bytes()),
+    };
+    taken_lines(file, found)
+        .or_else(|| continuation(file, found))
+        .or_else(|| Some((behind_quotes(found)?, Slip::Remark)))
+        .or_else(of_letters)
+}
+
+/// Whether a line sets one of etcd's variables.
+pub(super) fn is_assignment(line: &[u8]) -> bool {
+    let line = line.trim_ascii_start();
+    let is_name = |byte: &&u8| byte.is_ascii_alphanumeric() || **byte == b'_';
+    line.starts_with(b"ETCD_") && line.get(line.iter().take_while(is_name).count()) == Some(&b'=')
+}
+
+/// Finds a line break in the value after which another variable or a remark was meant.
+fn taken_lines(file: &[u8], found: &Statement) -> Option<(usize, Slip)> {
+    let open_quote = |before: usize| {
+        let quote = found.quotes.iter().rfind(|quote| **quote < before)?;
+        Some((*quote, Slip::OpenQuote))
+    };
+    let ends_badly = found.is_open || behind_quotes(found).is_some();
+    for at in (found.value_start..found.span.end).filter(|at| file[*at] == b'\n') {
+        let next = &file[at + 1..];
+        let blanks = next.iter().take_while(|byte| b" \t".contains(byte)).count();
+        let next = &next[blanks..];
+        let sets_variable = next.starts_with(b"ETCD_") && is_assignment(next);
+        let in_value = found
+            .value
+            .binary_search_by_key(&at, |letter| letter.offset);
+        match in_value {
+            Ok(_) if sets_variable || ends_badly || next.starts_with(b"#") => {
+                return open_quote(at);
+            }
+            Err(_) if sets_variable => return Some((at - 1, Slip::JoinedLines)),
+            _ => {}
+        }
+    }
+    open_quote(file.len()).filter(|_| found.is_open)
+}
+
+/// Finds a value that was meant to go on in the next line, and does not.
+fn continuation(file: &[u8], found: &Statement) -> Option<(usize, Slip)> {
+    let letter_at = |at: usize| {
+        let index = found
+            .value
+            .binary_search_by_key(&at, |letter| letter.offset);
+        index.ok().map(|index| found.value[index])
+    };
+    for at in (found.value_start..found.span.end).filter(|at| file[*at] == b'\\') {
+        let behind = &file[at + 1..];
+        let blanks = behind.iter().take_while(|b| b" \t\r".contains(b)).count();
+        let quoting = letter_at(at).map(|letter| letter.quoting);
+        let is_idle = match quoting {
+            Some(Quoting::Escaped) => false,
+            Some(Quoting::Single) => true,
+            _ => blanks > 0,
+        };
+        if is_idle && behind.get(blanks) == Some(&b'\n') {
+            return Some((at, Slip::IdleBackslash));
+        }
+    }
+    let last = found.value.last().filter(|last| last.byte == b',')?;
+    let next = file[found.span.end..].trim_ascii_start();
+    let next = next.split(|byte| is_break(*byte)).next()?;
+    let has_url = next.windows(3).any(|signs| signs == b"://");
+    let goes_on = has_url && !is_assignment(next) && !next.starts_with(b"#");
+    goes_on.then_some((last.offset, Slip::MissingBackslash))
+}
+
+/// Offset of plain text behind a closing quote.
+fn behind_quotes(found: &Statement) -> Option<usize> {
+    let mut letters = found.value.iter().filter(|_| !found.quotes.is_empty());
+    let plain = letters.find(|letter| letter.quoting == Quoting::Plain)?;
+    Some(plain.offset)
+}
+
+fn in_letters(value: &[Letter], bytes: &[u8]) -> Option<(usize, Slip)> {
+    let of_ascii = value.iter().enumerate().find_map(|(index, letter)| {
+        let slip = match (letter.quoting, &bytes[index..]) {
+            (Quoting::Single | Quoting::Escaped, _) => return None,
+            (Quoting::Plain, [b'#', ..] | [b' ' | b'\t', b';', ..] | [b';']) => Slip::Remark,
+            (Quoting::Plain, [b'"' | b'\'', ..]) if !bytes.starts_with(b"{") => Slip::StrayQuote,
+            (_, [b'$', b'{' | b'(' | b'_' | b'A'..=b'Z' | b'a'..=b'z', ..] | [b'`', ..]) => {
+                Slip::Expansion
+            }
+            (_, [b'%', b'H' | b'i' | b'm' | b'n', ..]) => Slip::Expansion,
+            (_, [b'~', b'/', ..]) if index == 0 => Slip::Expansion,
+            _ => return None,
+        };
+        Some((letter.offset, slip))
+    });
+    of_ascii.or_else(|| {
+        let (at, text) = causes::strange_character(std::str::from_utf8(bytes).ok()?)?;
+        Some((value[at].offset, Slip::Strange(text)))
+    })
+}
