@@ -136,18 +136,12 @@ fn a_command_line_that_makes_no_sense_is_refused_with_etcds_exit_code_and_words(
 }
 
 #[test]
-fn an_environment_variable_and_a_flag_for_the_same_thing_are_refused() {
+fn a_flag_wins_over_its_variable_and_a_bad_variable_is_refused() {
     let suite = "process: environment";
     let program = need!(suite, programs::quorate());
-    let ended = Launch::new(&program)
-        .environment("ETCD_NAME", "other")
-        .run_to_end();
-    assert_eq!(ended.shell_status(), 1, "{ended:?}");
-    assert!(
-        ended.output.contains("conflicting environment variable"),
-        "{}",
-        ended.output
-    );
+    let launch = Launch::new(&program).environment("ETCD_NAME", "other");
+    let log = launch.start().log();
+    assert!(log.contains("shadowed by corresponding flag"), "{log}");
     let server = Launch::new(&program)
         .environment("ETCD_MAX_TXN_OPS", "64")
         .start();
