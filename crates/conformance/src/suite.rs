@@ -2,9 +2,7 @@
 //!
 //! With only the Rust toolchain, most peers and clients are missing. A suite then passes and prints
 //! `SKIPPED <suite>: <reason>`. With `QUORATE_REQUIRE_ALL=1`, as in CI, it fails instead. So "all
-//! passed" never hides an empty run. One kind of suite is skipped even there
-//! ([`allowed!`](crate::allowed)): those that need rights which the machine does not give
-//! (namespaces, mounts).
+//! passed" never hides an empty run, and CI needs root, for namespaces and mounts.
 
 use std::io::Write;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -82,24 +80,6 @@ macro_rules! need {
             Ok(found) => found,
             Err(reason) => {
                 $crate::suite::skip($suite, &reason.to_string());
-                return;
-            }
-        }
-    };
-}
-
-/// As [`need!`](crate::need), for things that no script can install. The suite is skipped even with
-/// `QUORATE_REQUIRE_ALL`.
-#[macro_export]
-macro_rules! allowed {
-    ($suite:expr, $found:expr) => {
-        match $found {
-            Ok(found) => found,
-            Err(reason) => {
-                $crate::suite::note(&format!(
-                    "SKIPPED {}: this machine does not allow it: {reason}",
-                    $suite
-                ));
                 return;
             }
         }

@@ -11,10 +11,10 @@ use conformance::cluster::Plan;
 use conformance::ctl::Ctl;
 use conformance::ctl::lines::{AUTH, Difference, in_our_words, play, show, without};
 use conformance::grpc::{Grpc, block_on};
+use conformance::need;
 use conformance::programs::{self, Program};
 use conformance::server::{Launch, Server};
 use conformance::tls::World;
-use conformance::{allowed, need};
 use proto::authpb::UserAddOptions;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::watch_request::RequestUnion;
@@ -41,7 +41,7 @@ fn etcdctl_3_4_gets_the_answers_of_etcd_about_users() {
 fn compare_users(suite: &str, client: &str) {
     let etcdctl = need!(suite, programs::peer(client, "etcdctl"));
     // Older releases check less; see docs/decisions/0009.
-    let etcd = allowed!(suite, programs::etcd("etcd-late"));
+    let etcd = need!(suite, programs::etcd("etcd-late"));
     let quorate = need!(suite, programs::quorate());
     let on = |program: &Program| {
         let server = Server::start(program);

@@ -22,9 +22,9 @@ use conformance::cluster::line::Quality;
 use conformance::cluster::network::Network;
 use conformance::cluster::{Cluster, Plan, admin};
 use conformance::history::{Verdict, Witness, Workload};
+use conformance::need;
 use conformance::programs::{self, Program};
 use conformance::suite::{self, Dice, note, number, seed};
-use conformance::{allowed, need};
 use std::time::{Duration, Instant};
 
 const MEMBERS: usize = 3;
@@ -46,7 +46,7 @@ fn histories_stand_up_to_faults_of_processes_and_network() {
     let _turn = suite::turn();
     let suite = "faults of processes and network";
     let program = need!(suite, programs::under_test());
-    let network = allowed!(suite, Network::create());
+    let network = need!(suite, Network::create());
     let seed = seed();
     let seconds = number("QUORATE_BLACKBOX_SECONDS", 20);
     note(&format!("{suite}: QUORATE_SEED={seed}, {seconds} s"));
@@ -108,7 +108,7 @@ fn nothing_acknowledged_is_lost_by_power_cuts() {
     let _turn = suite::turn();
     let suite = "power cuts";
     let program = need!(suite, programs::under_test());
-    allowed!(suite, Disk::Ext4(32).probe());
+    need!(suite, Disk::Ext4(32).probe());
     let seed = seed();
     let rounds = number("QUORATE_POWER_CUTS", 3);
     note(&format!("{suite}: QUORATE_SEED={seed}, {rounds} rounds"));
@@ -126,7 +126,7 @@ fn a_server_that_does_not_sync_is_found_out_by_power_cuts() {
     let _turn = suite::turn();
     let suite = "power cuts of a server that does not sync";
     let program = need!(suite, programs::under_test());
-    allowed!(suite, Disk::Ext4(32).probe());
+    need!(suite, Disk::Ext4(32).probe());
     let plan = || {
         let careless = Plan::new(&three(&program)).flags(["--unsafe-no-fsync"]);
         careless.disk(Disk::Ext4(DISK_MIB))
@@ -159,7 +159,7 @@ fn a_full_disk_of_a_follower_stops_nobody_for_long() {
 /// end must catch up by itself.
 fn a_disk_fills(suite: &str, victim: impl Fn(usize) -> usize) {
     let program = need!(suite, programs::under_test());
-    allowed!(suite, Disk::Memory(8).probe());
+    need!(suite, Disk::Memory(8).probe());
     let seed = seed();
     note(&format!("{suite}: QUORATE_SEED={seed}"));
     let mut cluster = found(Plan::new(&three(&program)).disk(Disk::Memory(DISK_MIB)));

@@ -3,10 +3,10 @@
 //! wrong answer. Also the way in which APISIX watches, and our own load generator.
 
 use conformance::ctl::Ctl;
+use conformance::need;
 use conformance::programs::{self, Program, repository, target_folder};
 use conformance::server::{Launch, Server, http, http_get, http_with};
 use conformance::tls::World;
-use conformance::{allowed, need};
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -126,7 +126,7 @@ fn pythons_etcd3gw_works_as_documented() {
 #[test]
 fn nodes_etcd3_works_as_documented() {
     let suite = "Node etcd3";
-    let found = allowed!(
+    let found = need!(
         suite,
         programs::peer("node-etcd3", "node_modules/etcd3/package.json")
     );
@@ -144,7 +144,7 @@ fn nodes_etcd3_works_as_documented() {
 #[test]
 fn javas_jetcd_works_as_documented() {
     let suite = "Java jetcd";
-    let found = allowed!(suite, programs::peer("jetcd", "lib/jetcd-core.jar"));
+    let found = need!(suite, programs::peer("jetcd", "lib/jetcd-core.jar"));
     let quorate = need!(suite, programs::quorate());
     let libraries = found.path.with_file_name("*");
     without_and_with_users(suite, &quorate, |server, user| {

@@ -9,10 +9,10 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
 
 use conformance::dns::Dns;
+use conformance::need;
 use conformance::programs::{self, Program};
 use conformance::server::{Launch, Server, http, http_get};
 use conformance::suite::note;
-use conformance::{allowed, need};
 use several::Several;
 
 const SUITE: &str = "discovery";
@@ -63,7 +63,7 @@ fn members_find_each_other_by_srv_records() {
     let etcd = need!(SUITE, programs::etcd_reference());
     for (suffix, service) in [("", "etcd-server"), ("blue", "etcd-server-blue")] {
         let mut several = Several::new(&ours, 3);
-        let dns = allowed!(SUITE, Dns::start(&records(service, "a.test", &several)));
+        let dns = need!(SUITE, Dns::start(&records(service, "a.test", &several)));
         let ours = dns.asked_by(&ours);
         for member in &mut several.members {
             member.program = ours.clone();
@@ -89,7 +89,7 @@ fn records_that_do_not_fit_stop_a_member_with_etcds_words() {
     let stranger = Several::new(&ours, 1);
     let mut all = records("etcd-server", "others.test", &stranger);
     all.push("--srv-host=_etcd-server._tcp.none.test".to_owned());
-    let dns = allowed!(SUITE, Dns::start(&all));
+    let dns = need!(SUITE, Dns::start(&all));
     let stop = |program: &Program, domain: &str| {
         let mut several = Several::new(&dns.asked_by(program), 1);
         several.start(0, &[&format!("--discovery-srv={domain}")]);
@@ -299,7 +299,7 @@ fn both_etcdctls_and_a_proxy_find_the_cluster_by_srv_records() {
     all.push(format!(
         "--srv-host=_etcd-client._tcp.a.test,m0.a.test,{port}"
     ));
-    let dns = allowed!(SUITE, Dns::start(&all));
+    let dns = need!(SUITE, Dns::start(&all));
     let run = |program: &Program, line: &str| {
         let (variables, args): (Vec<_>, Vec<_>) = line
             .split(' ')

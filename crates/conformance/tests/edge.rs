@@ -1,10 +1,10 @@
 //! Requests of real clients that a strict server would turn away, and that etcd answers.
 
 use conformance::ctl::Ctl;
+use conformance::need;
 use conformance::programs;
 use conformance::server::{Launch, Server, free_ports};
 use conformance::tls::World;
-use conformance::{allowed, need};
 use rustix::process::{Pid, Signal, geteuid, kill_process_group};
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, Output, Stdio};
@@ -142,7 +142,7 @@ fn curl_gets_its_answer_whatever_it_sends_along() {
 #[test]
 fn a_browser_writes_reads_and_watches_over_http_2() {
     let suite = "Chromium";
-    let chromium = allowed!(suite, programs::peer("chromium", "bin/chromium"));
+    let chromium = need!(suite, programs::peer("chromium", "bin/chromium"));
     let program = need!(suite, programs::quorate());
     let world = World::default();
     let server = Launch::new(&program).https().flags(world.open()).start();

@@ -10,11 +10,11 @@ use std::time::Duration;
 use conformance::certs::Ask;
 use conformance::ctl::Ctl;
 use conformance::dns::Dns;
+use conformance::need;
 use conformance::programs;
 use conformance::proxies::{PATIENCE, proxy, proxy_of, until, wait_for_a_member};
 use conformance::server::{HttpReply, Launch, Server, free_ports, http, http_get};
 use conformance::tls::World;
-use conformance::{allowed, need};
 use several::Several;
 
 const SUITE: &str = "proxy";
@@ -83,7 +83,7 @@ fn the_gateway_finds_servers_by_srv_records() {
     let server = Server::start(&etcd);
     let port = server.socket().port();
     let [nowhere] = free_ports();
-    let dns = allowed!(
+    let dns = need!(
         SUITE,
         Dns::start(&[
             format!("--srv-host=_etcd-client._tcp.a.test,one.a.test,{port},2"),
@@ -124,7 +124,7 @@ fn cve_2020_15136_the_gateway_leaves_out_a_server_with_a_strangers_certificate()
         format!("--srv-host=_etcd-client-ssl._tcp.a.test,one.a.test,{port},{priority}")
     };
     let host = "--host-record=one.a.test,127.0.0.1".to_owned();
-    let dns = allowed!(
+    let dns = need!(
         SUITE,
         Dns::start(&[record(&stranger, 1), record(&trusted, 2), host])
     );

@@ -4,9 +4,9 @@
 
 use conformance::cluster::Plan;
 use conformance::ctl::Ctl;
+use conformance::need;
 use conformance::programs::{self, Program};
 use conformance::server::{Launch, free_ports, http, http_get, http_with};
-use conformance::{allowed, need};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -201,7 +201,7 @@ fn python_etcd_passes_its_own_integration_tests() {
     };
     let probe = isolated().arg("true").status();
     let probe = probe.ok().filter(|status| status.success());
-    allowed!(suite, probe.ok_or("no namespaces"));
+    need!(suite, probe.ok_or("no namespaces"));
 
     let scratch = tempfile::tempdir().expect("a folder");
     std::os::unix::fs::symlink(&program.path, scratch.path().join("etcd")).expect("a link");

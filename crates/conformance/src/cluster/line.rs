@@ -190,14 +190,14 @@ mod tests {
     fn a_bad_line_delays_reorders_and_loses_as_it_should() {
         const COUNT: u64 = 1_000;
         let suite = "a bad line between two hosts";
-        let mut network = crate::allowed!(suite, Network::create());
+        let mut network = crate::need!(suite, Network::create());
         let (near, far) = (network.add_host().unwrap(), network.add_host().unwrap());
         let quality = Quality {
             delay: Duration::from_millis(30),
             jitter: Duration::from_millis(20),
             loss: 200,
         };
-        let line = crate::allowed!(suite, network.bad_line(near, quality, 7));
+        let line = crate::need!(suite, network.bad_line(near, quality, 7));
         let address = SocketAddr::from((network.address(far), 9));
         let receiver = within(network.namespace(far), move || {
             UdpSocket::bind(address).unwrap()

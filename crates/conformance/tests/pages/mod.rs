@@ -7,10 +7,10 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
+use conformance::need;
 use conformance::programs::{self, Program};
 use conformance::proxies::proxy_of;
 use conformance::server::{HttpReply, Launch, Server, free_ports, http, http_with};
-use conformance::{allowed, need};
 use rustix::process::{Pid, Signal, geteuid, kill_process_group};
 
 const CORS: &str = "--cors=https://good.test:443";
@@ -232,7 +232,7 @@ fn take_writes(server: &Server) -> String {
 
 #[test]
 fn cve_2018_1098_in_a_browser_only_a_listed_page_reads_and_writes() {
-    let browser = allowed!("Chromium", programs::peer("chromium", "bin/chromium"));
+    let browser = need!("Chromium", programs::peer("chromium", "bin/chromium"));
     let program = need!("Chromium", programs::quorate());
     let (port, reports) = serve_page();
     let cors = format!("--cors=http://good.test:{port}");
