@@ -291,7 +291,7 @@ fn has_bad_lines(cluster: &Cluster) -> bool {
     };
     let tried = network.bad_line(0, quality, 0);
     if let Err(why) = &tried {
-        note(&format!("SKIPPED delay and random loss: {why}"));
+        suite::skip("delay and random loss", why);
     }
     tried.is_ok()
 }

@@ -12,7 +12,7 @@ use base64::Engine as _;
 
 use super::events::{Invalid, Kind, Parser};
 use crate::config::finding::Place;
-use crate::config::value::{read_int, read_uint};
+use transport::numbers::{read_int, read_uint};
 
 /// Most levels of a document, also through aliases. Options need four.
 const DEPTH_MAX: usize = 64;
