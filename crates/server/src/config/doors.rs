@@ -56,6 +56,12 @@ const GUESSES: &[(&str, &str)] = &[
     ("tls-cipher-suites", "cipher-suites"),
 ];
 
+/// Letters that name an option, whatever stands around them.
+const STEMS: &[(&str, &str)] = &[
+    ("trustedca", "trusted-ca-file"),
+    ("clientcertauth", "client-cert-auth"),
+];
+
 /// Options of which each does the work of the other.
 const SAME_EFFECT: &[(&str, &str)] = &[
     ("client-cert-auth", "ca-file"),
@@ -103,13 +109,21 @@ pub(super) fn meant_by(name: &str) -> Option<&'static Row> {
         9..=12 => 2,
         _ => 3,
     };
+    // Another digit is another meaning: `enable-v3` is no slip for `enable-v2`.
+    let has_digits = |known: &str| name.chars().all(|c| !c.is_numeric() || known.contains(c));
     SPELLINGS
         .iter()
         .filter(|(known, _)| known.len() > 2 && known.len().abs_diff(name.len()) <= mistakes_max)
+        .filter(|(known, _)| has_digits(known))
         .map(|(known, row)| (distance(&name, known), *row))
         .filter(|(mistakes, _)| *mistakes <= mistakes_max)
         .min_by_key(|(mistakes, row)| (*mistakes, DOORS.contains(&row.name)))
         .map(|(_, row)| row)
+        .or_else(|| {
+            let (_, option) = STEMS.iter().find(|(stem, _)| name.contains(stem))?;
+            let side = if name.contains("peer") { "peer-" } else { "" };
+            table::find(&format!("{side}{option}"))
+        })
 }
 
 /// Whether the value `text` would close a door that the given options leave open.

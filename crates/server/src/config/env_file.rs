@@ -17,13 +17,16 @@ pub(super) const PATH: &str = "QUORATE_ENV_FILE";
 /// The files that the units of distributions read: Red Hat's and ours, Debian's.
 pub(super) const PLACES: [&str; 2] = ["/etc/etcd/etcd.conf", "/etc/default/etcd"];
 
+/// Most statements in a file. Each is compared with all options, and may get a message.
+const STATEMENTS_MAX: usize = 2000;
+
 /// A file of variables. Without one it is empty.
 #[derive(Debug, Default)]
 pub(super) struct EnvFile {
     /// The variables that the service gets, in the order of the file.
     pub variables: Vec<Variable>,
     pub lost: Vec<Lost>,
-    /// Why systemd takes no variable at all from the file.
+    /// Why no variable at all is taken from the file.
     pub refusal: Option<String>,
 }
 
@@ -128,6 +131,10 @@ impl<'a> Text<'a> {
     }
 
     fn refusal(&self, statements: &[Statement]) -> Option<String> {
+        if let Some(statement) = statements.get(STATEMENTS_MAX) {
+            let cause = format!("more than {STATEMENTS_MAX} settings; is this the right file?");
+            return Some(self.message(statement.span.start, &cause));
+        }
         let (offset, cause) = match self.bytes.iter().position(|byte| *byte == 0) {
             Some(at) => (at, "a zero byte, as in UTF-16"),
             None => (
@@ -163,10 +170,15 @@ impl<'a> Text<'a> {
         let line = String::from_utf8_lossy(&self.bytes[statement.span.clone()]);
         let is_blank = |letter: char| letter.is_whitespace() || causes::is_invisible(letter);
         let line = line.trim_matches(is_blank);
+        let of_unit = line
+            .strip_prefix("Environment=")
+            .filter(|rest| rest.contains("ETCD_"));
+        let line = of_unit.map_or(line, |rest| rest.trim_start_matches(['"', '\'']));
         let (offset, cause) = match (statement.variable(), statement.continued_remark) {
             (Some(name), Some(backslash)) if name.starts_with("ETCD_") => {
                 (backslash, Slip::ContinuedRemark.text())
             }
+            _ if of_unit.is_some() => (statement.span.start, Slip::OfUnit.text()),
             (Some(name), _) => {
                 let meant = hints::variable_with_right_prefix(name)?;
                 let cause = format!("{name} sets no option; did you mean {meant}?");

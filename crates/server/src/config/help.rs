@@ -125,6 +125,7 @@ document counts, and of two equal keys the last.
 An unknown key or variable gets a warning. It stops the start if it would have restricted access: it is a misspelled or misplaced
 name of one of the options below, its value differs from the default, and the option is not set otherwise. The same holds for a key
 that a later one replaces, a key in a second document, a line of `etcd.conf` that systemd drops, and a variable that a flag overrides.
+Of a variable that `etcd.conf` sets twice, the last value counts without a message.
 
 DOORS
 

@@ -46,6 +46,7 @@ pub(super) fn nearest_flag(name: &str) -> Option<&'static str> {
     table::rows()
         .map(|row| row.name)
         .filter(|known| !known.starts_with("experimental-") && known.len() > 2)
+        .filter(|known| known.len().abs_diff(name.chars().count()) <= mistakes_max)
         .map(|known| (distance(&name, known), known))
         .min()
         .filter(|(mistakes, _)| *mistakes <= mistakes_max)

@@ -19,10 +19,16 @@ pub(super) enum Slip {
     MissingBackslash,
     /// Text behind the value, mostly a remark.
     Remark,
+    /// Another variable behind the value, as a shell allows.
+    TwoVariables,
+    /// A line of a unit: `Environment=NAME=value`.
+    OfUnit,
     /// A closing quote without an opening one.
     StrayQuote,
     /// `$NAME`, a command, `~` or a specifier of units.
     Expansion,
+    /// `{{`, which a program for templates was to replace.
+    Template,
     /// A character that [`causes::strange_character`] describes.
     Strange(String),
     /// A character that no name may have.
@@ -53,11 +59,18 @@ impl Slip {
             Slip::Remark => {
                 "the text behind the value became part of it; put remarks on lines of their own"
             }
+            Slip::TwoVariables => {
+                "the second variable became part of the value; put each on a line of its own"
+            }
+            Slip::OfUnit => {
+                "Environment= belongs into a unit, and sets nothing here; write NAME=value"
+            }
             Slip::StrayQuote => "a quote is missing, so the other one became part of the value",
             Slip::Expansion => {
                 "systemd replaces no $NAME, command, ~ or %H in this file, so this text is part of \
                  the value; write the value itself, or use single quotes to keep the text"
             }
+            Slip::Template => "the template was not filled in; write the value itself",
             Slip::Strange(text) => text,
             Slip::Name(letter) => {
                 return format!("{} is in the name, so it sets nothing", name_of(*letter));
@@ -172,6 +185,11 @@ fn in_letters(value: &[Letter], bytes: &[u8]) -> Option<(usize, Slip)> {
         let slip = match (letter.quoting, &bytes[index..]) {
             (Quoting::Single | Quoting::Escaped, _) => return None,
             (Quoting::Plain, [b'#', ..] | [b' ' | b'\t', b';', ..] | [b';']) => Slip::Remark,
+            (Quoting::Plain, [b'/', b'/', ..]) if bytes[..index].ends_with(b" ") => Slip::Remark,
+            (Quoting::Plain, [b' ' | b'\t', rest @ ..]) if is_assignment(rest) => {
+                Slip::TwoVariables
+            }
+            (_, [b'{', b'{', ..]) => Slip::Template,
             (Quoting::Plain, [b'"' | b'\'', ..]) if !bytes.starts_with(b"{") => Slip::StrayQuote,
             (_, [b'$', b'{' | b'(' | b'_' | b'A'..=b'Z' | b'a'..=b'z', ..] | [b'`', ..]) => {
                 Slip::Expansion

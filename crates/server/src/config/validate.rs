@@ -68,10 +68,11 @@ fn note_slips(given: &Given, mistakes: &[Finding], report: &mut Report) {
                 finding.caused_by(doubt).explain(source),
             ));
         } else if row.name == "initial-cluster" {
-            // This member starts as meant. Another one with the same list would not.
+            // This member starts. Another one with the same list would not.
             let own = given.text("name");
             if let Some(cause) = space_in_name(&text, &|name| name.trim() != own) {
-                report.warn(finding.caused_by(Some(cause)).explain(source));
+                let text = finding.caused_by(Some(cause)).explain(source);
+                report.slip(Note::new(Level::Warn, text));
             }
         }
     }

@@ -9,6 +9,7 @@ use super::given::{Given, Origin, read_value};
 use super::table::{self, Row};
 use super::{Level, NOT_SHOWN, Note, causes, doors, hints};
 use transport::go_errors::quote;
+use transport::url::Url;
 
 /// Adds the options from variables to those from flags, in the order of their names.
 ///
@@ -142,7 +143,13 @@ fn unrecognized(given: &Given, key: &str, text: &str, file: &EnvFile, report: &m
         }
         return;
     };
-    let meant = doors::meant_by(name);
+    // Kubernetes sets seven of these for each service whose name begins with etcd.
+    let is_of_a_service = name.contains("_PORT") || name.ends_with("_SERVICE_HOST");
+    // Scripts use this one for the API server's `--etcd-cafile`.
+    let has_tls = || given.urls("listen-client-urls").iter().any(Url::is_tls);
+    let is_of_a_script = name == "CAFILE" && !has_tls();
+    let may_be_slip = line.is_some() || !(is_of_a_service || is_of_a_script);
+    let meant = may_be_slip.then(|| doors::meant_by(name)).flatten();
     if let Some(row) = meant.filter(|row| doors::stays_open(given, row, text)) {
         return report.stop(misspelled(key, row, origin));
     }
@@ -151,7 +158,8 @@ fn unrecognized(given: &Given, key: &str, text: &str, file: &EnvFile, report: &m
     if let Some(origin) = origin {
         note = note.with("set-by", origin);
     }
-    let nearest = meant.or_else(|| hints::nearest_flag(name).and_then(table::find));
+    let nearest = || may_be_slip.then(|| table::find(hints::nearest_flag(name)?))?;
+    let nearest = meant.or_else(nearest);
     if let Some(row) = nearest.filter(|_| !text.is_empty()) {
         note = note.with("did-you-mean", row.env());
     }

@@ -283,10 +283,12 @@ impl Reader<'_> {
         let door = doors.find(|row| doors::stays_open(&self.given, row, &value(row)));
         let is_off = entry.value.meaning() == Some(Meaning::Bool(false));
         let door = door.or_else(|| {
-            let row = keys::demanded_by(name).filter(|_| meant.is_empty() && !is_off)?;
+            let is_judged = meant.iter().any(|row| doors::DOORS.contains(&row.name));
+            let row = keys::demanded_by(name).filter(|_| !is_judged && !is_off)?;
             let is_unknown = *why != Why::NoOption;
             (is_unknown && doors::stays_open(&self.given, row, &value(row))).then_some(row)
         });
+        let door = door.filter(|_| !keys::is_of_another_program(name));
         let origin = entry.place.in_file(self.path);
         let cause = match why {
             Why::Unknown => match causes::strange_character(&entry.key) {

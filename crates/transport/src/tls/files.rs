@@ -128,7 +128,7 @@ impl Contents {
                 key_path.display()
             ),
             pem::Error::NoItemsFound => missing(key_path, key, "key"),
-            why => format!("{}: {why}", key_path.display()),
+            why => damaged(key_path, &why),
         })?;
         Ok(Some((chain, key)))
     }
@@ -155,7 +155,7 @@ impl Contents {
         };
         let lists: Vec<_> = CertificateRevocationListDer::pem_slice_iter(bytes)
             .collect::<Result<_, _>>()
-            .map_err(|why| format!("{}: {why}", path.display()))?;
+            .map_err(|why| damaged(path, &why))?;
         if lists.is_empty() {
             return Ok(Some(vec![bytes.to_vec().into()]));
         }
@@ -170,7 +170,12 @@ impl Contents {
 
     fn get(&self, kind: Kind) -> Option<(&Path, &[u8])> {
         let found = self.files.iter().find(|(known, ..)| *known == kind);
-        found.map(|(_, path, bytes)| (path.as_path(), bytes.as_slice()))
+        let (_, path, bytes) = found?;
+        // Editors of Windows put a byte order mark first. It would hide the first section.
+        Some((
+            path,
+            bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes),
+        ))
     }
 
     #[cfg(test)]
@@ -215,7 +220,17 @@ pub type Pair = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 fn certificates(path: &Path, bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     CertificateDer::pem_slice_iter(bytes)
         .collect::<Result<_, _>>()
-        .map_err(|why| format!("{}: {why}", path.display()))
+        .map_err(|why| damaged(path, &why))
+}
+
+fn damaged(path: &Path, why: &pem::Error) -> String {
+    let path = path.display();
+    match why {
+        pem::Error::MissingSectionEnd { .. } => {
+            format!("{path}: a section has no line -----END: is the file cut short?")
+        }
+        why => format!("{path}: {why}"),
+    }
 }
 
 fn stamp(path: &Path) -> Stamp {

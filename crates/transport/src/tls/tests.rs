@@ -449,7 +449,7 @@ fn what_is_wrong_with_a_file_is_told_with_its_name() {
         ),
         ("cert", cut(&good[0].1), "cert: "),
         ("key", cut(&good[1].1), "key: "),
-        ("ca", cut(&good[2].1), "ca: "),
+        ("ca", cut(&good[2].1), "ca: a section has no line -----END"),
         (
             "ca",
             "remark".to_owned(),
@@ -469,6 +469,10 @@ fn what_is_wrong_with_a_file_is_told_with_its_name() {
             "{why}"
         );
     }
+    for (name, text) in &good {
+        bench.put(name, &format!("\u{feff}{text}"));
+    }
+    bench.try_side().expect("a byte order mark does no harm");
     fs::remove_file(bench.path("key")).expect("removed");
     let why = bench.try_side().expect_err("missing");
     assert_eq!(

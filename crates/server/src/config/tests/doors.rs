@@ -27,6 +27,10 @@ fn a_misspelled_or_misplaced_key_that_would_close_a_door_stops_the_start() {
         ("CLIENT: {trusted-ca: a}", "CLIENT.trusted-ca-file?"),
         ("CLIENT: {client-ca-file: a}", "CLIENT.trusted-ca-file?"),
         ("CLIENT: {cacert: a}", "CLIENT.trusted-ca-file?"),
+        ("CLIENT: {ca-cert-file: a}", "CLIENT.trusted-ca-file?"),
+        ("ETCD_CLIENT_CERT_AUTH: true", "CLIENT.client-cert-auth?"),
+        ("ETCD_PEER_CA_FILE: a", "PEER.ca-file?"),
+        ("x-tls: {ca-file: a}", "CLIENT.ca-file?"),
         (
             "CLIENT: {require-client-certificate: true}",
             "CLIENT.trusted-ca-file?",
@@ -123,6 +127,7 @@ fn other_keys_without_effect_do_not() {
             1,
         ),
         ("cros: '*'", 1),
+        ("enable-v3: false\nx-backup: {ca-file: a}", 2),
         ("x-tls: &tls {ca-file: a}\nCLIENT: *tls", 0),
         (
             "tls: &tls {client-cert-auth: true}\nCLIENT: {<<: *tls, client-cert-auth: false}",
@@ -172,12 +177,29 @@ fn a_misspelled_variable_that_would_close_a_door_stops_the_start() {
             "a",
             Some("ETCD_CA_FILE"),
         ),
+        (
+            "ETCD_TRUSTED_CA_CERT_FILE",
+            "a",
+            Some("ETCD_TRUSTED_CA_FILE"),
+        ),
+        (
+            "ETCD_PEER_TRUSTED_CA_PATH",
+            "a",
+            Some("ETCD_PEER_TRUSTED_CA_FILE"),
+        ),
+        (
+            "ETCD_CLIENT_CERT_AUTH_ENABLED",
+            "true",
+            Some("ETCD_CLIENT_CERT_AUTH"),
+        ),
         ("ETCD_CLIENT_CERT_AUHT", "false", None),
         ("ETCD_TRUST_CA_FILE", "", None),
         // Of Kubernetes, of images and of scripts.
         ("ETCD_PORT", "tcp://10.0.0.1:2379", None),
         ("ETCD_HOST", "http://a:2379", None),
         ("ETCD_CORES", "4", None),
+        ("ETCD_CAFILE", "a", None),
+        ("ETCD_ENABLE_V3", "false", None),
         ("ETCD_CFG_FILE", "a", None),
         ("ETCD_CONF_FILE", "a", None),
         ("ETCD_CRT_FILE", "a", None),

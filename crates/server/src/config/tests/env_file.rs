@@ -235,6 +235,11 @@ fn a_slip_is_named_with_its_line_and_character() {
         ("# a \\\nETCD_DATA_DIR=/x", (1, 5), "systemd before 254"),
         ("ETCD_DATA_DIR=/x#remark", (1, 17), "the text behind the value"),
         ("ETCD_DATA_DIR=\"/x\";", (1, 19), "the text behind the value"),
+        ("ETCD_DATA_DIR=/x // remark", (1, 18), "the text behind the value"),
+        ("ETCD_DATA_DIR=/x ETCD_NAME=a", (1, 17), "the second variable"),
+        ("ETCD_DATA_DIR={{ dir }}", (1, 15), "the template"),
+        ("Environment=ETCD_DATA_DIR=/x", (1, 1), "belongs into a unit"),
+        ("Environment=\"ETCD_CLIENT_CERT_AUTH=true\"", (1, 1), "belongs into a unit"),
         ("ETCD_DATA_DIR=/x\"", (1, 17), "a quote is missing, so the other"),
         ("ETCD_DATA_DIR=\"/x/${ETCD_NAME}\"", (1, 19), "replaces no $NAME"),
         ("ETCD_NAME=$(hostname)", (1, 11), "replaces no $NAME"),
@@ -259,6 +264,7 @@ fn a_slip_is_named_with_its_line_and_character() {
     }
     assert_named(b"\nETCD_NAME=a # f\xfcr", (2, 16), "not UTF-8");
     assert_named(b"\xff\xfe#\0\n\0", (1, 4), "UTF-16");
+    assert_named(&b"x\n".repeat(3000), (2001, 1), "is this the right file?");
 }
 
 #[test]
@@ -293,7 +299,7 @@ fn a_wrong_list_is_named_with_its_cause() {
     // This member starts. The other one would not.
     let (code, text) = checked("ETCD_INITIAL_CLUSTER=default=http://localhost:2380, b=http://b:1");
     assert!(
-        code == 0 && text.contains("character 52: a space is part of the name"),
+        code == 1 && text.contains("character 52: a space is part of the name"),
         "{text}"
     );
 }

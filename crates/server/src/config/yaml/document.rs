@@ -185,7 +185,8 @@ impl Builder<'_> {
         while let Some(child) = self.node(level + 1)? {
             size += child.size;
             if size > SIZE_MAX {
-                return Err(invalid(place, "document contains excessive aliasing"));
+                let why = "document is too large, or contains excessive aliasing";
+                return Err(invalid(place, why));
             }
             children.push(child);
         }

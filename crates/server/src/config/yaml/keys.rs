@@ -92,9 +92,7 @@ pub(super) enum Side {
 pub(super) fn side_of(key: &str) -> Option<Side> {
     let key = letters(key);
     let near = |name: &str| is_near(&key, name);
-    let is_about_tls = ["security", "tls", "transport"]
-        .iter()
-        .any(|word| key.contains(word));
+    let is_about_tls = is_about_tls(&key);
     if near("peertransportsecurity") || (is_about_tls && key.contains("peer")) {
         Some(Side::Peers)
     } else if near("clienttransportsecurity") || (is_about_tls && key.contains("client")) {
@@ -117,10 +115,24 @@ pub(super) fn is_misspelled(prefix: &str, key: &str) -> bool {
         .any(|name| is_near(&key, name) || is_near(&letters(prefix), name))
 }
 
+/// Whether `path` is below a key with `x-`, which by custom holds the settings of another program.
+/// `x-tls` may hold ours.
+pub(super) fn is_of_another_program(path: &str) -> bool {
+    let top = path.split('.').next().unwrap_or(path);
+    top.starts_with("x-") && !is_about_tls(top)
+}
+
+fn is_about_tls(key: &str) -> bool {
+    let words = ["security", "tls", "transport"];
+    words.iter().any(|word| key.contains(word))
+}
+
 /// The options that the unknown key at `path` may be meant for, the likeliest first. Outside of the
 /// sections about TLS a key such as `trusted-ca-file` may be meant for either side.
 pub(super) fn meant_by(path: &str) -> Vec<&'static Row> {
     let (above, key) = path.rsplit_once('.').unwrap_or(("", path));
+    // The name of a variable, as in a file of Compose.
+    let key = key.strip_prefix("ETCD_").unwrap_or(key);
     let side = above.rsplit('.').find_map(side_of);
     let side = side.or(letters(above).contains("peer").then_some(Side::Peers));
     let own = doors::meant_by(key);
