@@ -240,6 +240,27 @@ fn a_member_with_other_v2_keys_users_or_leases_goes_out_of_service() {
     }
 }
 
+/// The log of a restored cluster begins with entry 1, and has none of the restored data.
+#[test]
+fn a_member_that_joins_a_restored_cluster_gets_the_restored_data() {
+    let ours = need!(SUITE, programs::quorate());
+    let ctl = need!(SUITE, programs::peer("etcd-3.5.1", "etcdctl"));
+    let calls: Calls<'_> = &["put a restored", "PUT /v2/keys/a?value=restored"];
+    let mut several = restored_after(&ours, &ctl, [calls; 2]);
+    let new = several.add();
+    let (name, url) = (&several.members[new].name, several.members[new].peer_url());
+    several.insist(&ctl, 0, &["member", "add", name, "--peer-urls", &url]);
+    let cluster = several.initial_cluster();
+    several.start(new, &several::joining(&cluster));
+    several.wait_ready(new);
+    assert_eq!(
+        several.insist(&ctl, new, &["get", "a"]).out,
+        "a\nrestored\n"
+    );
+    let v2 = http_get(several.members[new].socket(), "/v2/keys/a").expect("an answer");
+    assert!(v2.body.contains("restored"), "{}", v2.body);
+}
+
 /// Snapshots of etcd 3.7 have left members behind whose v2 index is off.
 #[test]
 fn members_that_differ_only_in_the_v2_index_are_brought_together_without_an_alarm() {

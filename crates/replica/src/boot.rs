@@ -371,6 +371,9 @@ fn finish_install(wal: &mut Wal, log: &mut wal::Recovered, state: &State) -> Res
 
 /// Starts raft at the applied index of the state. The log in memory begins with the first entry on
 /// disk. Of the entry before it only the term is known.
+///
+/// If that first entry is applied, it is left out, so a new member gets a snapshot. The log alone
+/// would not do: a restore puts data into the store that no entry has.
 fn start_raft(params: &Params, state: &State, log: wal::Recovered) -> Result<RaftCore, Fault> {
     let (applied, applied_term) = state.applied();
     if log.last_index < applied {
@@ -385,7 +388,6 @@ fn start_raft(params: &Params, state: &State, log: wal::Recovered) -> Result<Raf
     let mut entries: Vec<_> = log.entries.iter().map(entry_in).collect();
     let base = match entries.first() {
         None => (applied, applied_term),
-        Some(first) if first.index == 1 => (0, 0),
         Some(first) if first.index == applied + 1 => (applied, applied_term),
         Some(first) if first.index <= applied => {
             let base = (first.index, first.term);
