@@ -436,6 +436,11 @@ impl Mixed {
     /// the same indexes, whether they got them by the log or by a snapshot.
     fn v2_entries(&self, what: &str) {
         let newest = self.voters.last().expect("a cluster has voters");
+        // etcd 3.5 fails to update a directory. No member may then count it.
+        for voter in &self.voters {
+            let update = "/v2/keys/steps?dir=true&prevExist=true";
+            ok(http(self.cluster.address(*voter), "PUT", update, ""));
+        }
         let added = ok(http(
             self.cluster.address(*newest),
             "POST",

@@ -640,3 +640,19 @@ fn each_kind_of_data_changes_its_part_of_the_digest() {
         assert_eq!(parts(&member), after);
     }
 }
+
+#[test]
+fn a_value_that_is_not_utf8_has_the_same_digest_after_a_snapshot_of_etcd() {
+    let mut member = Member::new();
+    member.request(&v2::propose(Request {
+        method: Some("PUT".to_owned()),
+        path: Some(bytes("/1/a")),
+        val: Some(Bytes::from_static(b"\xff\xe2\x82a\0")),
+        ..Request::default()
+    }));
+    let views = [member.state.view(), received(&member.state, true).view()];
+    let [own, copy] = views.each_ref().map(|view| view.v2().value(b"/1/a"));
+    assert_ne!(own, copy);
+    let [own, copy] = views.map(|view| view.mark().digest().v2);
+    assert_eq!(own, copy);
+}

@@ -5,6 +5,7 @@
 //! entry ([`state::digest`]). [`replica::digests`] draws the conclusions. Members of etcd have no
 //! digests, so nothing is compared while one belongs to the cluster.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use proto::etcdserverpb::{InternalRaftRequest, V2RenumberRequest};
@@ -23,13 +24,14 @@ const SETTLE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Compares at the times of the other checks, for as long as the member runs.
 pub async fn run(member: &Member, checks: &Checks) {
+    let has_warned = &AtomicBool::new(false);
     let own = async {
         if checks.initial_corrupt == InitialCheck::Off {
             return;
         }
         for _ in 0..OWN_CHECKS_MAX {
             tokio::time::sleep(OWN_CHECK_PAUSE).await;
-            if compare(member).await.is_some() {
+            if compare(member, has_warned).await.is_some() {
                 return;
             }
         }
@@ -44,7 +46,7 @@ pub async fn run(member: &Member, checks: &Checks) {
             // An idle cluster writes nothing.
             let is_new = compared != Some(member.view.load().applied().0);
             if member.raft.get().is_leader && is_new {
-                compared = compare(member).await;
+                compared = compare(member, has_warned).await;
             }
         }
     };
@@ -64,8 +66,9 @@ async fn settle(member: &Member) {
     }
 }
 
-/// Compares all members. Returns the mark, unless the comparison must be repeated.
-async fn compare(member: &Member) -> Option<u64> {
+/// Compares all members. Returns the mark, unless the comparison must be repeated. `has_warned`:
+/// different passwords are logged once.
+async fn compare(member: &Member, has_warned: &AtomicBool) -> Option<u64> {
     let can_compare = member.links.are_all_quorate() == Some(true)
         && member.may_renumber_v2()
         && !member.peers().is_empty()
@@ -87,6 +90,9 @@ async fn compare(member: &Member) -> Option<u64> {
     for (part, members) in &found.different {
         let (data, ids) = (part.name(), show(members));
         if *part == Part::Passwords {
+            if has_warned.swap(true, Ordering::Relaxed) {
+                continue;
+            }
             tracing::warn!(
                 "peer-ids" = ids,
                 "members have different hashes of a password. Members of etcd 3.4 leave that \

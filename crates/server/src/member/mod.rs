@@ -22,7 +22,9 @@ use std::time::{Duration, Instant, SystemTime};
 use arc_swap::ArcSwap;
 use prost::Message;
 use proto::error::{self, RpcError};
-use proto::etcdserverpb::{InternalRaftRequest, RequestHeader, ResponseHeader, V2RenumberRequest};
+use proto::etcdserverpb::{
+    InternalRaftRequest, Request as V2Request, RequestHeader, ResponseHeader, V2RenumberRequest,
+};
 use replica::ids::RequestIds;
 use replica::{Input, Request, Status, v2_watch};
 use state::auth::Caller;
@@ -340,6 +342,27 @@ impl Member {
         };
         let index = view.v2().index();
         Err(v2::Error::new(v2::error::RAFT_INTERNAL, cause, index))
+    }
+
+    /// Checks that all members would apply this v2 request alike.
+    ///
+    /// # Errors
+    /// It updates a directory, and a member runs etcd 3.5.
+    pub fn check_v2_update(&self, request: &V2Request) -> Result<(), v2::Error> {
+        let view = self.view.load();
+        let is_etcd = |id| self.programs.is_etcd_with_v2(id);
+        if view.v2().updates_dir(request)
+            && view.cluster_version().is_at_least(3, 5)
+            && self.peers().into_iter().any(is_etcd)
+        {
+            let cause = "a member runs etcd 3.5, which cannot update a directory";
+            return Err(v2::Error::new(
+                v2::error::RAFT_INTERNAL,
+                cause,
+                view.v2().index(),
+            ));
+        }
+        Ok(())
     }
 
     /// Whether no member is known to skip an entry that renumbers the v2 store.

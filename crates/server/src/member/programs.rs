@@ -97,6 +97,11 @@ impl Programs {
         }
     }
 
+    /// Whether this peer is known to run etcd up to 3.5.
+    pub fn is_etcd_with_v2(&self, id: u64) -> bool {
+        self.known.load().get(&id) == Some(&Program::EtcdWithV2)
+    }
+
     /// Whether this peer applies entries that renumber the v2 store. One that has never connected is
     /// assumed to.
     pub fn renumbers(&self, id: u64) -> bool {

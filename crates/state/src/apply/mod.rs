@@ -70,7 +70,7 @@ pub(crate) fn entry(state: &mut State, entry: &Entry) -> Result<Applied, Fault> 
                 }
                 Ok(request) => (
                     request.id(),
-                    v2::apply(state, &request, entry, &mut outputs),
+                    v2::apply_of_etcd(state, &request, entry, &mut outputs),
                 ),
                 Err(error) => {
                     return Err(not_understood(

@@ -28,6 +28,19 @@ pub(super) fn apply(
     })
 }
 
+/// Applies a request that a member of etcd has proposed, as the members of etcd do.
+pub(super) fn apply_of_etcd(
+    state: &mut State,
+    request: &Request,
+    entry: &Entry,
+    outputs: &mut Outputs,
+) -> Answer {
+    if state.small.version.is_at_least(3, 5) && state.v2.as_view().updates_dir(request) {
+        return Ok(Response::None);
+    }
+    apply(state, request, entry, outputs)
+}
+
 /// Applies a request of a member.
 fn own(state: &mut State, request: &Request, entry: &Entry, outputs: &mut Outputs) -> Answer {
     let path = text(request.path());

@@ -85,7 +85,13 @@ impl View {
             ];
             let mut crc = crc32c::crc32c(numbers.map(u64::to_be_bytes).as_flattened());
             crc = crc32c::crc32c_append(crc, &path);
-            crc = crc32c::crc32c_append(crc, stored.value.as_deref().unwrap_or_default());
+            // As clients see the value, and as a snapshot of etcd has it.
+            for chunk in stored.value.as_deref().unwrap_or_default().utf8_chunks() {
+                crc = crc32c::crc32c_append(crc, chunk.valid().as_bytes());
+                for _ in chunk.invalid() {
+                    crc = crc32c::crc32c_append(crc, "\u{fffd}".as_bytes());
+                }
+            }
             sum = sum.wrapping_add(crc.into());
         });
         (sum, newest)

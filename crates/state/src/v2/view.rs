@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use proto::etcdserverpb::Request;
+
 use super::history::History;
 use super::renumber::Marked;
 use super::{Action, Counters, Error, Event, Node, error, path};
@@ -102,6 +104,17 @@ impl View {
     #[must_use]
     pub fn contains(&self, path: &[u8]) -> bool {
         self.node(path).is_some()
+    }
+
+    /// Whether the request updates a directory. etcd 3.5 fails at that and changes nothing.
+    #[must_use]
+    pub fn updates_dir(&self, request: &Request) -> bool {
+        let is_update = request.method() == "PUT"
+            && request.prev_exist == Some(true)
+            && request.prev_index() == 0
+            && request.prev_value().is_empty();
+        let node = || self.node(&path::cleaned(request.path()));
+        is_update && request.val().is_empty() && node().is_some_and(Stored::is_dir)
     }
 
     /// The value of a file at `path` (clean, with its prefix).

@@ -93,6 +93,8 @@ pub async fn run(session: &Session, request: pb::Request) -> Result<Arc<Event>, 
 /// Puts a request through the log. The result is the same on every member.
 async fn write(session: &Session, request: pb::Request) -> Result<Arc<Event>, Refusal> {
     session.member.may_write_v2().map_err(Refusal::Rejected)?;
+    let checked = session.member.check_v2_update(&request);
+    checked.map_err(Refusal::Rejected)?;
     let mut request = v2::propose(request);
     request.v2_renumber = session.member.v2_settlement();
     let applied = session.propose(request).await;
