@@ -19,6 +19,7 @@ static ALLOCATOR: server::heap::Allocator<allocator::Mimalloc> =
     server::heap::Allocator(allocator::Mimalloc);
 
 fn main() -> ExitCode {
+    return_memory_soon();
     transport::open_files::raise_limit();
     server::signals::ignore_unused();
     #[cfg(bundled_aws_lc)]
@@ -43,7 +44,7 @@ fn main() -> ExitCode {
         return config::check(&args[1..], &Env::of_this_process(), &rehearse).act();
     }
     use_small_pages();
-    return_memory_soon();
+    return_memory_at_rest();
     match config::read(&args, &Env::of_this_process()) {
         Outcome::Exit(exit) => exit.act(),
         Outcome::Run(config, notes) => serve(*config, &notes),
@@ -64,14 +65,18 @@ const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
 /// member reuses its memory before that, but then in other places, and so it needed half as much
 /// again.
 ///
-/// The allocator only does so when something else is freed. A member at rest would keep what a large
-/// compaction has freed, so a thread asks for it.
+/// Must run before anything is freed: the first free page sets one deadline for all that follow it.
 fn return_memory_soon() {
     // SAFETY: this stores a number that the allocator reads when it frees memory.
     #[allow(unsafe_code)]
     unsafe {
         libmimalloc_sys::mi_option_set(PURGE_DELAY, 10);
     }
+}
+
+/// The allocator returns memory only when something else is freed. A member at rest would keep what a
+/// large compaction has freed, so a thread asks for it.
+fn return_memory_at_rest() {
     server::reserves::set_allocator(|| return_memory(true));
     let collect = || {
         loop {
