@@ -99,8 +99,10 @@ fn a_misspelled_or_misplaced_key_that_would_close_a_door_stops_the_start() {
             "client.secure.cacert?",
         ),
     ] {
-        let [file, expected] =
-            [file, expected].map(|text| text.replace("CLIENT", client).replace("PEER", peer));
+        let [file, expected] = [(file, ':'), (expected, '.')].map(|(text, end)| {
+            text.replace(&format!("CLIENT{end}"), &format!("{client}{end}"))
+                .replace(&format!("PEER{end}"), &format!("{peer}{end}"))
+        });
         let exit = exit(ARGS, &[], Some(&file));
         let said = mistakes(&exit).join("\n");
         assert!(
