@@ -8,7 +8,7 @@ pub mod lines;
 use crate::programs::Program;
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead, BufReader, Write};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, Output, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
@@ -31,6 +31,16 @@ pub struct Answer {
     pub code: i32,
     pub out: String,
     pub err: String,
+}
+
+impl From<Output> for Answer {
+    fn from(done: Output) -> Self {
+        Answer {
+            code: done.status.code().unwrap_or(-1),
+            out: String::from_utf8_lossy(&done.stdout).into_owned(),
+            err: String::from_utf8_lossy(&done.stderr).into_owned(),
+        }
+    }
 }
 
 impl Ctl {
@@ -90,11 +100,7 @@ impl Ctl {
         });
         let done = child.wait_with_output().expect("etcdctl ends");
         drop(ended);
-        Answer {
-            code: done.status.code().unwrap_or(-1),
-            out: String::from_utf8_lossy(&done.stdout).into_owned(),
-            err: String::from_utf8_lossy(&done.stderr).into_owned(),
-        }
+        Answer::from(done)
     }
 
     /// Starts a command that prints until it is stopped, such as `watch`.

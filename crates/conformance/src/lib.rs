@@ -45,3 +45,4 @@ pub mod server;
 pub mod snapshots;
 pub mod suite;
 pub mod tls;
+pub mod wait;

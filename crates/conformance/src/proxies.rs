@@ -1,7 +1,7 @@
 //! Starts the v2 proxy: ours or etcd's.
 
 use std::net::TcpStream;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::programs::Program;
 use crate::server::{Launch, Server, http_get};
@@ -10,15 +10,8 @@ use crate::server::{Launch, Server, http_get};
 pub const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Repeats a question until the answer is right.
-pub fn until<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
-    let limit = Instant::now() + PATIENCE;
-    loop {
-        if let Some(answer) = ask() {
-            return answer;
-        }
-        assert!(Instant::now() < limit, "not within {PATIENCE:?}: {what}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+pub fn until<T>(what: &str, ask: impl FnMut() -> Option<T>) -> T {
+    crate::wait::for_answer(PATIENCE, what, ask)
 }
 
 /// The proxy of one program in front of peer URLs.

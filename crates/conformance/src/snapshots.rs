@@ -46,11 +46,7 @@ impl Tool {
             .args(args)
             .output()
             .expect("the tool starts");
-        Answer {
-            code: done.status.code().unwrap_or(-1),
-            out: String::from_utf8_lossy(&done.stdout).into_owned(),
-            err: String::from_utf8_lossy(&done.stderr).into_owned(),
-        }
+        Answer::from(done)
     }
 
     /// `snapshot status` of an undamaged file.

@@ -9,6 +9,7 @@ use conformance::need;
 use conformance::programs;
 use conformance::server::{Launch, Server, shell_status};
 use conformance::suite::note;
+use conformance::wait;
 use proto::etcdserverpb as pb;
 use rustix::process::Signal;
 use std::collections::BTreeMap;
@@ -104,7 +105,9 @@ fn a_member_waits_for_room_to_overwrite_its_log() {
         all.filter(|path| path.extension().is_some_and(|is| is == ending))
             .collect()
     };
-    wait_until("a spare", || !files("spare").is_empty());
+    wait::until(Duration::from_secs(30), "a spare", || {
+        !files("spare").is_empty()
+    });
     for file in files("wal") {
         let dug = Command::new("fallocate")
             .arg("--dig-holes")
@@ -125,7 +128,7 @@ fn a_member_waits_for_room_to_overwrite_its_log() {
     };
     let put = move || admin::call::<_, pb::PutResponse>(member, grpc::PUT, &request);
     let waiting = std::thread::spawn(put.clone());
-    wait_until("the log waits", || {
+    wait::until(Duration::from_secs(30), "the log waits", || {
         server.log().contains("the disk is full: writes wait")
     });
     std::fs::remove_file(ballast).expect("removed");
@@ -138,14 +141,6 @@ fn a_member_waits_for_room_to_overwrite_its_log() {
         .start_again()
         .unwrap_or_else(|error| panic!("{error}"));
     block_on(check(&server, &BTreeMap::from([(0, 1)])));
-}
-
-fn wait_until(what: &str, is_true: impl Fn() -> bool) {
-    let until = Instant::now() + Duration::from_secs(30);
-    while !is_true() {
-        assert!(Instant::now() < until, "never true: {what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
 }
 
 /// Puts keys in turn until the server rejects one. Returns the number of acknowledged puts of each

@@ -259,11 +259,7 @@ fn verify(quorate: &Program, data_dir: &Path) -> Answer {
         .arg(data_dir)
         .output()
         .expect("it starts");
-    Answer {
-        code: done.status.code().unwrap_or(-1),
-        out: String::from_utf8_lossy(&done.stdout).into_owned(),
-        err: String::from_utf8_lossy(&done.stderr).into_owned(),
-    }
+    Answer::from(done)
 }
 
 /// Every file below a folder.

@@ -74,11 +74,7 @@ impl Scratch {
                 .args(args)
                 .output()
                 .expect("sh is there");
-            let answer = Answer {
-                code: done.status.code().unwrap_or(-1),
-                out: String::from_utf8_lossy(&done.stdout).into_owned(),
-                err: String::from_utf8_lossy(&done.stderr).into_owned(),
-            };
+            let answer = Answer::from(done);
             assert!(matches!(answer.code, 0 | 1), "{args:?}: {answer:?}");
             assert_eq!(
                 answer.code == 1,

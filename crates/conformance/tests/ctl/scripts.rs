@@ -44,11 +44,7 @@ impl Shell {
             .stdin(Stdio::null())
             .output()
             .expect("the tool starts");
-        Answer {
-            code: done.status.code().unwrap_or(-1),
-            out: String::from_utf8_lossy(&done.stdout).into_owned(),
-            err: String::from_utf8_lossy(&done.stderr).into_owned(),
-        }
+        Answer::from(done)
     }
 
     fn run(&self, line: &str) -> Answer {
