@@ -8,6 +8,7 @@ use std::ffi::CStr;
 use std::marker::PhantomData;
 use std::mem::MaybeUninit;
 
+// Each call through the short name still stands in an `unsafe` block.
 #[allow(clippy::unsafe_removed_from_name)]
 use unsafe_libyaml as sys;
 
