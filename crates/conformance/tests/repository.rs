@@ -21,12 +21,11 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("client", &["proto", "transport"]),
     ("discovery", &["client", "proto", "transport"]),
     ("proxy", &["discovery", "transport", "logging"]),
-    ("server", SERVER),
+    ("config", &["state", "logging", "transport"]),
+    ("member", MEMBER),
+    ("api", API),
     ("ctl", &["client", "discovery", "proto", "storage", "state"]),
-    (
-        "quorate",
-        &["server", "proxy", "ctl", "transport", "logging"],
-    ),
+    ("quorate", QUORATE),
     ("sim", &["proto", "storage", "state", "replica"]),
     // `sim` for its checker, which also judges what real clients saw.
     ("conformance", &["proto", "sim"]),
@@ -34,7 +33,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("fuzz", &[]),
 ];
 
-const SERVER: &[&str] = &[
+const MEMBER: &[&str] = &[
+    "config",
     "client",
     "discovery",
     "proto",
@@ -44,18 +44,43 @@ const SERVER: &[&str] = &[
     "logging",
     "transport",
 ];
+const API: &[&str] = &[
+    "member",
+    "config",
+    "client",
+    "proto",
+    "state",
+    "replica",
+    "logging",
+    "transport",
+];
+const QUORATE: &[&str] = &[
+    "api",
+    "member",
+    "config",
+    "proxy",
+    "ctl",
+    "client",
+    "proto",
+    "storage",
+    "state",
+    "replica",
+    "logging",
+    "transport",
+];
 
-/// The modules of `server` from top to bottom. A module names only modules of lower storeys.
+/// The modules of `member` from top to bottom. A module names only modules of lower storeys.
 const STOREYS: &[&[&str]] = &[
-    &["run"],
-    &["service", "signals"],
-    &["http", "peer"],
-    &["grpc"],
+    &["peer", "testing"],
     &["cluster"],
     &["threads"],
+    &["backend_file", "defragment", "events", "reads"],
     &["member"],
+    &[
+        "audit", "auth", "marks", "memory", "programs", "stages", "traces",
+    ],
     &["links"],
-    &["calls", "config", "heap", "metrics"],
+    &["calls", "metrics"],
     &["reserves"],
 ];
 
@@ -128,11 +153,11 @@ fn crates_depend_only_along_the_allowed_arrows() {
 }
 
 #[test]
-fn modules_of_the_server_name_only_lower_storeys() {
+fn modules_of_the_member_name_only_lower_storeys() {
     let storey_of = |module: &str| STOREYS.iter().position(|storey| storey.contains(&module));
     let mut wrong = Vec::new();
-    for file in rust_files("crates/server/src") {
-        let path = file.name.strip_prefix("crates/server/src/");
+    for file in rust_files("crates/member/src") {
+        let path = file.name.strip_prefix("crates/member/src/");
         let module = path.and_then(|path| path.split(['/', '.']).next());
         let module = module.expect("a file of the crate");
         if module == "lib" || file.is_test() {
@@ -147,6 +172,9 @@ fn modules_of_the_server_name_only_lower_storeys() {
                 let rest = &line[at + prefix.len()..];
                 let end = rest.find(|c: char| !c.is_alphanumeric() && c != '_');
                 let named = &rest[..end.unwrap_or(rest.len())];
+                // `lib.rs` exports the types of `member`.
+                let is_type = named.is_empty() || named.starts_with(char::is_uppercase);
+                let named = if is_type { "member" } else { named };
                 let is_below = storey_of(named).is_some_and(|storey| storey > own);
                 if named != module && !is_below {
                     wrong.push(format!("{}:{number}: {named}", file.name));

@@ -11,17 +11,17 @@ mod entropy;
 mod unit;
 mod v2_proxy;
 
-use server::config::{self, Env, Outcome};
-use server::run::{self, Next};
+use config::{Env, Outcome};
+use quorate::run::{self, Next};
 
 #[global_allocator]
-static ALLOCATOR: server::heap::Allocator<allocator::Mimalloc> =
-    server::heap::Allocator(allocator::Mimalloc);
+static ALLOCATOR: api::heap::Allocator<allocator::Mimalloc> =
+    api::heap::Allocator(allocator::Mimalloc);
 
 fn main() -> ExitCode {
     return_memory_soon();
     transport::open_files::raise_limit();
-    server::signals::ignore_unused();
+    quorate::signals::ignore_unused();
     #[cfg(bundled_aws_lc)]
     entropy::use_kernel();
     let mut args = std::env::args_os();
@@ -77,7 +77,7 @@ fn return_memory_soon() {
 /// The allocator returns memory only when something else is freed. A member at rest would keep what a
 /// large compaction has freed, so a thread asks for it.
 fn return_memory_at_rest() {
-    server::reserves::set_allocator(|| return_memory(true));
+    member::reserves::set_allocator(|| return_memory(true));
     let collect = || {
         loop {
             std::thread::sleep(Duration::from_secs(1));

@@ -5,9 +5,9 @@
 
 use std::process::ExitCode;
 
+use config::{Config, Discovery, Level, Note, ProxyMode};
 use proxy::v2::{Options, Source, Timing};
-use server::config::{Config, Discovery, Level, Note, ProxyMode};
-use server::signals;
+use quorate::signals;
 use transport::tls::{Role, Setup};
 
 /// Whether to run a proxy instead of a member.

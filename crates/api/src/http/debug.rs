@@ -1,0 +1,259 @@
+//! Endpoints for who looks into a member: profiles below `/debug/pprof/`, and the level of the log.
+//!
+//! They are there only with `--enable-pprof`. Profiles have the format of Go's programs, so that
+//! `go tool pprof` reads them. Source: Go `net/http/pprof`; upstream 3.2 `embed/etcd.go` and
+//! `etcdserver/api/v2http/client.go`, `serveLogLevel`.
+
+mod profile;
+
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use http::{HeaderMap, HeaderValue, Method as HttpMethod, Request, Response, StatusCode, header};
+use http_body_util::{BodyExt as _, Limited};
+use logging::Level;
+use member::Member;
+use member::audit::Api;
+use serde_json::json;
+use state::auth::Store;
+use transport::Caller;
+use transport::Incoming;
+use transport::grpc::body::Body;
+
+use super::{Query, error, with_type, wrong_method};
+use crate::observe::audit;
+use crate::session::Session;
+
+const PROFILES: &str = "/debug/pprof";
+/// Path of etcd up to 3.2.
+const LOG_LEVEL: &str = "/config/local/log";
+
+/// Duration of a profile in seconds if the request names none, and the longest one.
+const SECONDS: u64 = 30;
+const SECONDS_MAX: u64 = 300;
+/// Longest body of a request for a level, and the time for it to arrive.
+const BODY_BYTES_MAX: usize = 1 << 10;
+const BODY_PATIENCE: Duration = Duration::from_secs(10);
+
+const INDEX: &str = "\
+Profiles of this member, for `go tool pprof`:
+
+profile    processor time during ?seconds=30
+heap       memory in use
+allocs     all memory allocated since the start
+cmdline    the program's arguments
+";
+
+/// Whether a path belongs to these endpoints.
+pub fn is_path(path: &str) -> bool {
+    let rest = path.strip_prefix(PROFILES);
+    path == LOG_LEVEL || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+/// Answers a request for a path that [`is_path`] knows.
+pub async fn answer(
+    session: &Session,
+    caller: &Rc<Caller>,
+    request: &Request<()>,
+    body: &mut Option<Incoming>,
+) -> Response<Body> {
+    let (method, path) = (request.method(), request.uri().path());
+    let line = audit::begin_http(session, caller, Api::Debug, method, path.as_bytes());
+    let response = if path == LOG_LEVEL {
+        log_level(session, caller, request, body).await
+    } else {
+        match path[PROFILES.len()..].trim_matches('/') {
+            "" => with_type("text/plain; charset=utf-8", INDEX),
+            name @ ("profile" | "heap" | "allocs") => {
+                let query = Query::of(request);
+                match need_known(&query) {
+                    Ok(()) if name == "profile" => take_profile(&query).await,
+                    Ok(()) if name == "heap" => memory("inuse_space", &query).await,
+                    Ok(()) => memory("alloc_space", &query).await,
+                    Err(why) => error(StatusCode::BAD_REQUEST, &why),
+                }
+            }
+            "cmdline" => {
+                let arguments = session.member.settings().command_line.join("\0");
+                with_type("text/plain; charset=utf-8", arguments)
+            }
+            _ => error(StatusCode::NOT_FOUND, "Unknown profile"),
+        }
+    };
+    if let Some(line) = line {
+        line.end(response.status().as_str(), Instant::now());
+    }
+    response
+}
+
+/// Refuses parameters that would have no effect. `gc` has none in Go's programs if there is nothing
+/// to collect, as here.
+fn need_known(query: &Query) -> Result<(), String> {
+    for (name, value) in &query.0 {
+        match name.as_str() {
+            "seconds" | "gc" => {}
+            "debug" if value == "0" => {}
+            "debug" => return Err("there is only the format of `go tool pprof`".into()),
+            _ => return Err(format!("unknown parameter: {name}")),
+        }
+    }
+    Ok(())
+}
+
+/// Takes a profile of the processor time. If the client goes away, it ends.
+async fn take_profile(query: &Query) -> Response<Body> {
+    let seconds = match query.get("seconds") {
+        "" => Some(SECONDS),
+        text => text.parse().ok(),
+    };
+    let Some(seconds) = seconds.filter(|seconds| (1..=SECONDS_MAX).contains(seconds)) else {
+        let why = format!("seconds must be a number from 1 to {SECONDS_MAX}");
+        return error(StatusCode::BAD_REQUEST, &why);
+    };
+    let failed = |why: &dyn std::fmt::Display| {
+        let text = format!("Could not enable CPU profiling: {why}");
+        error(StatusCode::INTERNAL_SERVER_ERROR, &text)
+    };
+    let guard = match profile::begin() {
+        Ok(guard) => guard,
+        Err(why) => return failed(&why),
+    };
+    let begun = Instant::now();
+    tokio::time::sleep(Duration::from_secs(seconds)).await;
+    // Reading the debug information would hold up the connections of this thread.
+    let finish = move || profile::finish(guard, begun.elapsed());
+    match tokio::task::spawn_blocking(finish).await {
+        Ok(Ok(profile)) => file(profile),
+        Ok(Err(why)) => failed(&why),
+        Err(why) => failed(&why),
+    }
+}
+
+/// Answers with a profile of the memory.
+async fn memory(shown: &'static str, query: &Query) -> Response<Body> {
+    if !query.get("seconds").is_empty() {
+        let why =
+            "no profile of the memory has a duration: take two, and compare them with -diff_base";
+        return error(StatusCode::BAD_REQUEST, why);
+    }
+    match tokio::task::spawn_blocking(move || profile::memory(shown)).await {
+        Ok(profile) => file(profile),
+        Err(why) => error(StatusCode::INTERNAL_SERVER_ERROR, &why.to_string()),
+    }
+}
+
+fn file(profile: Vec<u8>) -> Response<Body> {
+    let mut response = with_type("application/octet-stream", profile);
+    let name = HeaderValue::from_static("attachment; filename=\"profile\"");
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_DISPOSITION, name);
+    response
+}
+
+/// Shows the level of the log, or changes it until the next start.
+async fn log_level(
+    session: &Session,
+    caller: &Caller,
+    request: &Request<()>,
+    body: &mut Option<Incoming>,
+) -> Response<Body> {
+    if !may_administer(&session.member, caller, request.headers()) {
+        return refuse(StatusCode::UNAUTHORIZED, "Insufficient credentials");
+    }
+    match *request.method() {
+        HttpMethod::GET => {
+            let level = logging::level().name().to_ascii_uppercase();
+            with_type("application/json", json!({"Level": level}).to_string())
+        }
+        HttpMethod::PUT => {
+            let Some(name) = read_level(body).await else {
+                return refuse(StatusCode::BAD_REQUEST, "Invalid json body");
+            };
+            let Some(level) = level_of(&name) else {
+                return refuse(
+                    StatusCode::BAD_REQUEST,
+                    &format!("Invalid log level {name}"),
+                );
+            };
+            logging::set_level(level);
+            tracing::info!(level = level.name(), "log level changed");
+            let mut response = Response::new(Body::Empty);
+            *response.status_mut() = StatusCode::NO_CONTENT;
+            response
+        }
+        _ => wrong_method("GET,PUT"),
+    }
+}
+
+/// While authentication is enabled, only root may change how much is logged.
+fn may_administer(member: &Member, caller: &Caller, headers: &HeaderMap) -> bool {
+    let view = member.view.load();
+    let auth = view.auth();
+    if !auth.is_enabled() {
+        return true;
+    }
+    let token = headers.get(header::AUTHORIZATION);
+    let token = token.map(HeaderValue::as_bytes);
+    let user = member.credentials.user(token, Some(&caller.remote));
+    user.is_ok_and(|user| {
+        user.is_some_and(|user| Store::may_administer(auth, user.at(auth)).is_ok())
+    })
+}
+
+async fn read_level(body: &mut Option<Incoming>) -> Option<String> {
+    let body = Limited::new(body.take()?, BODY_BYTES_MAX).collect();
+    let body = tokio::time::timeout(BODY_PATIENCE, body).await.ok()?.ok()?;
+    let value: serde_json::Value = serde_json::from_slice(&body.to_bytes()).ok()?;
+    Some(value.get("Level")?.as_str()?.to_owned())
+}
+
+/// Reads the names of `--log-level`, and those of etcd 3.2 beside them.
+fn level_of(name: &str) -> Option<Level> {
+    match name.to_ascii_uppercase().as_str() {
+        "" => None,
+        "TRACE" => Some(Level::Debug),
+        "NOTICE" => Some(Level::Info),
+        "CRITICAL" => Some(Level::Panic),
+        name => Level::from_name(name),
+    }
+}
+
+/// An error as the v2 API writes it.
+fn refuse(status: StatusCode, message: &str) -> Response<Body> {
+    let body = json!({"message": message}).to_string();
+    let mut response = with_type("application/json", body);
+    *response.status_mut() = status;
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_paths_are_etcds() {
+        for path in [
+            "/debug/pprof",
+            "/debug/pprof/",
+            "/debug/pprof/heap",
+            LOG_LEVEL,
+        ] {
+            assert!(is_path(path), "{path}");
+        }
+        for path in ["/debug/pprofile", "/debug/vars", "/config/local/log/"] {
+            assert!(!is_path(path), "{path}");
+        }
+    }
+
+    #[test]
+    fn levels_have_the_names_of_every_release() {
+        let names = [
+            "DEBUG", "trace", "Info", "NOTICE", "WARNING", "ERROR", "CRITICAL",
+        ];
+        let levels = names.map(level_of);
+        use Level::{Debug, Error, Info, Panic, Warn};
+        let expected = [Debug, Debug, Info, Info, Warn, Error, Panic];
+        assert_eq!(levels, expected.map(Some));
+        assert_eq!([level_of(""), level_of("loud")], [None, None]);
+    }
+}

@@ -1,0 +1,196 @@
+//! Answers `/health`, `/livez` and `/readyz`. Source: upstream
+//! `server/etcdserver/api/etcdhttp/health.go`.
+
+use std::time::Duration;
+
+use http::{HeaderValue, Response, StatusCode, header};
+use member::metrics::GivenUp;
+use member::reads::read_failed;
+use proto::etcdserverpb::{AlarmType, RangeRequest};
+use transport::grpc::body::Body;
+use transport::grpc::status::Status;
+
+use super::{Query, error, with_type};
+use crate::session::Session;
+
+/// Answers `/health`. The member is healthy if it has no alarm, a leader, and a read succeeds.
+pub async fn health(session: &Session, query: &Query) -> Response<Body> {
+    let serializable = query.get("serializable") == "true";
+    let patience = session.member.settings().request_timeout;
+    let given_up = GivenUp::new(|| session.member.metrics.health_failures.inc());
+    let outcome = match alarm(session, query) {
+        Some(reason) => Err(reason),
+        None if !serializable && !session.member.raft.has_leader() => {
+            Err("RAFT NO LEADER".to_owned())
+        }
+        None => read(session, serializable, patience)
+            .await
+            .map_err(|why| format!("RANGE ERROR:{why}")),
+    };
+    given_up.disarm();
+    match outcome {
+        Ok(()) => {
+            session.member.metrics.health_success.inc();
+            with_type(
+                "text/plain; charset=utf-8",
+                r#"{"health":"true","reason":""}"#,
+            )
+        }
+        Err(reason) => {
+            session.member.metrics.health_failures.inc();
+            let reason = serde_json::Value::String(reason);
+            error(
+                StatusCode::SERVICE_UNAVAILABLE,
+                &format!(r#"{{"health":"false","reason":{reason}}}"#),
+            )
+        }
+    }
+}
+
+/// The first active alarm that the query does not exclude.
+fn alarm(session: &Session, query: &Query) -> Option<String> {
+    let member = &session.member;
+    let alarms = member.view.load().alarms().hindering(member.member_id);
+    let named = alarms.into_iter().map(AlarmType::try_from);
+    let mut left =
+        named.filter(|kind| !kind.is_ok_and(|kind| query.includes("exclude", kind.as_str_name())));
+    left.next().map(|kind| match kind {
+        Ok(AlarmType::Nospace) => "ALARM NOSPACE".to_owned(),
+        Ok(AlarmType::Corrupt) => "ALARM CORRUPT".to_owned(),
+        _ => "ALARM UNKNOWN".to_owned(),
+    })
+}
+
+const LIVEZ: &[&str] = &["serializable_read"];
+const READYZ: &[&str] = &[
+    "data_corruption",
+    "serializable_read",
+    "linearizable_read",
+    "non_learner",
+];
+
+/// Whether a path is `/livez`, `/readyz`, or a single check below them.
+pub fn is_check(path: &str) -> bool {
+    checks(path).is_some()
+}
+
+/// The checks for a path, and whether they are all checks of their kind.
+fn checks(path: &str) -> Option<(Vec<&'static str>, bool)> {
+    for (root, all) in [("/livez", LIVEZ), ("/readyz", READYZ)] {
+        let Some(rest) = path.strip_prefix(root) else {
+            continue;
+        };
+        if rest.is_empty() {
+            return Some((all.to_vec(), true));
+        }
+        let name = rest.strip_prefix('/')?;
+        return all
+            .iter()
+            .find(|check| **check == name)
+            .map(|check| (vec![*check], false));
+    }
+    None
+}
+
+/// Runs the checks of a path.
+pub async fn check(session: &Session, path: &str, query: &Query) -> Response<Body> {
+    let (names, is_all) = checks(path).unwrap_or_default();
+    let kind = if path.starts_with("/livez") {
+        "livez"
+    } else {
+        "readyz"
+    };
+    let mut lines = String::new();
+    let mut is_well = true;
+    for name in names {
+        if is_all && query.includes("exclude", name) {
+            continue;
+        }
+        let metrics = &session.member.metrics;
+        let given_up = GivenUp::new(|| metrics.checked(kind, name, false));
+        let outcome = run(session, name).await;
+        given_up.disarm();
+        metrics.checked(kind, name, outcome.is_ok());
+        match outcome {
+            Ok(()) => lines += &format!("[+]{name} ok\n"),
+            Err(why) => {
+                is_well = false;
+                lines += &format!("[-]{name} failed: {why}\n");
+            }
+        }
+    }
+    if !is_well {
+        return error(StatusCode::SERVICE_UNAVAILABLE, &lines);
+    }
+    let detail = if query.has("verbose") {
+        lines
+    } else {
+        String::new()
+    };
+    let mut response = with_type("text/plain; charset=utf-8", format!("{detail}ok\n"));
+    let nosniff = HeaderValue::from_static("nosniff");
+    response
+        .headers_mut()
+        .insert(header::X_CONTENT_TYPE_OPTIONS, nosniff);
+    response
+}
+
+async fn run(session: &Session, name: &str) -> Result<(), String> {
+    let member = &session.member;
+    // Twice the request timeout, so that a read that waits for other members ends first, with its
+    // own reason.
+    let patience = 2 * member.settings().request_timeout;
+    match name {
+        "data_corruption"
+            if member.raft.is_quarantined()
+                || member.view.load().alarms().is_on(AlarmType::Corrupt) =>
+        {
+            Err("alarm activated: CORRUPT".to_owned())
+        }
+        "serializable_read" => read(session, true, patience).await,
+        "linearizable_read" => read(session, false, patience).await,
+        "non_learner" if member.raft.get().is_learner => {
+            Err("not supported for learner".to_owned())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Does the cheapest possible read.
+async fn read(session: &Session, serializable: bool, patience: Duration) -> Result<(), String> {
+    let outcome = tokio::time::timeout(patience, async {
+        let mut counted = session.count_range();
+        let view = session.view(serializable).await?;
+        counted.reads(!serializable);
+        let request = RangeRequest {
+            key: "a".into(),
+            keys_only: true,
+            limit: 1,
+            ..Default::default()
+        };
+        view.range(&request).map_err(read_failed)?;
+        counted.is_well = true;
+        Ok(())
+    });
+    match outcome.await {
+        Ok(outcome) => outcome.map_err(|status: Status| status.message.into_owned()),
+        Err(_) => Err("context deadline exceeded".to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn checks_have_the_paths_of_etcd() {
+        assert_eq!(checks("/livez"), Some((LIVEZ.to_vec(), true)));
+        assert_eq!(
+            checks("/readyz/non_learner"),
+            Some((vec!["non_learner"], false))
+        );
+        for none in ["/livez/non_learner", "/readyzz", "/readyz/", "/health"] {
+            assert!(!is_check(none), "{none}");
+        }
+    }
+}

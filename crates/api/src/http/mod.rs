@@ -1,0 +1,301 @@
+//! Answers plain HTTP on the client port: versions, health, metrics, the v2 API, and the v3 API as
+//! JSON. Other paths are not found.
+//!
+//! Start with [`answer`]. `access` checks whether a client may ask, and `health` whether the member
+//! is healthy. Source: upstream `server/etcdserver/api/etcdhttp`, `server/embed/serve.go`.
+
+mod access;
+mod debug;
+mod health;
+mod page;
+mod process;
+pub mod v2;
+mod v3;
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use config::VERSION_ETCD;
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version, header};
+use member::Member;
+use member::auth::passwords::Passwords;
+use serde_json::json;
+use transport::Incoming;
+use transport::grpc::body::Body;
+use transport::origins::{self, Access};
+use transport::{Caller, Protocols, gzip};
+
+use crate::session::Session;
+use process::FileLimit;
+
+/// Answers a request that is not gRPC.
+pub async fn answer(
+    session: &Rc<Session>,
+    passwords: &Passwords,
+    request: Request<Incoming>,
+    caller: &Rc<Caller>,
+) -> Response<Body> {
+    let (head, body) = request.into_parts();
+    let version = head.version;
+    let request = Request::from_parts(head, ());
+    let mut body = Some(body);
+    let lists = access::lists(session.member.settings());
+    let access = lists.check(&origins::sender(&request, caller.remote.is_tls));
+    let mut response = respond(session, passwords, &request, &mut body, caller, &access).await;
+    access.add_headers(response.headers_mut());
+    // In HTTP/1 the connection does this.
+    if version == Version::HTTP_2
+        && let Some(body) = body
+    {
+        transport::unread::discard(body).await;
+    }
+    response
+}
+
+async fn respond(
+    session: &Rc<Session>,
+    passwords: &Passwords,
+    request: &Request<()>,
+    body: &mut Option<Incoming>,
+    caller: &Rc<Caller>,
+    access: &Access,
+) -> Response<Body> {
+    let settings = session.member.settings();
+    if let Err(refusal) = access::need_host(request) {
+        return *refusal;
+    }
+    let path = v2::unescape(request.uri().path().as_bytes(), false);
+    let get_writes = path.as_deref() == Ok(v2::new_list::PATH);
+    if let Some(refusal) = access.refusal(get_writes) {
+        return access::refused(refusal);
+    }
+    if request.method() == Method::OPTIONS {
+        return Response::new(Body::Empty);
+    }
+    let Ok(path) = path else {
+        return malformed();
+    };
+    let may_use_v3 = settings.grpc_gateway && caller.protocols != Protocols::Metrics;
+    match v2::path::moved(&path) {
+        // Before paths are made clean: a key may have slashes and dots anywhere.
+        _ if may_use_v3 && let Some(key) = path.strip_prefix(v3::text::PREFIX) => {
+            Box::pin(v3::text::answer(session, caller, request, key, body)).await
+        }
+        Some(clean) if !path.is_empty() => {
+            v2::path::redirect(request.method(), &clean, request.uri().query())
+        }
+        _ if may_use_v3 && path == b"/v3" => {
+            v2::path::redirect(request.method(), b"/v3/", request.uri().query())
+        }
+        _ if (path.starts_with(b"/v2/") || path == v2::new_list::PATH)
+            && caller.protocols != Protocols::Metrics =>
+        {
+            let body = body.as_mut().expect("nobody has taken the body");
+            let asked = v2::answer(session, caller, passwords, request, &path, body);
+            Box::pin(asked).await.unwrap_or_else(not_found)
+        }
+        _ if may_use_v3 && let Some(path) = str::from_utf8(&path).ok().and_then(v3::path_of) => {
+            Box::pin(v3::answer(session, caller, request, path, body)).await
+        }
+        _ if settings.pprof
+            && caller.protocols != Protocols::Metrics
+            && debug::is_path(request.uri().path()) =>
+        {
+            Box::pin(debug::answer(session, caller, request, body)).await
+        }
+        _ => route(session, request, &path, caller.protocols).await,
+    }
+}
+
+/// Answers the fixed paths. `path` is decoded.
+async fn route(
+    session: &Session,
+    request: &Request<()>,
+    path: &[u8],
+    protocols: Protocols,
+) -> Response<Body> {
+    let member = &session.member;
+    let query = Query::of(request);
+    match str::from_utf8(path).unwrap_or_default() {
+        // For any method, as in etcd.
+        "/metrics" => metrics(member, request.headers()),
+        "/health" => match get(request) {
+            Ok(()) => health::health(session, &query).await,
+            Err(refusal) => *refusal,
+        },
+        path if health::is_check(path) => match get(request) {
+            Ok(()) => health::check(session, path, &query).await,
+            Err(refusal) => *refusal,
+        },
+        "/version" if protocols != Protocols::Metrics => match get(request) {
+            Ok(()) => with_type("application/json", member.versions(VERSION_ETCD)),
+            Err(refusal) => *refusal,
+        },
+        "/debug/vars" if protocols != Protocols::Metrics => match get(request) {
+            Ok(()) => variables(member),
+            Err(refusal) => *refusal,
+        },
+        _ => not_found(),
+    }
+}
+
+fn metrics(member: &Member, headers: &HeaderMap) -> Response<Body> {
+    const KIND: &str = "text/plain; version=0.0.4; charset=utf-8";
+    let page = page::page(member);
+    let accepted = headers.get_all(header::ACCEPT_ENCODING).iter();
+    let mut response = if gzip::is_preferred(accepted.map(HeaderValue::as_bytes)) {
+        let mut response = with_type(KIND, gzip::compress(page.as_ref()));
+        let gzip = HeaderValue::from_static("gzip");
+        response
+            .headers_mut()
+            .insert(header::CONTENT_ENCODING, gzip);
+        response
+    } else {
+        with_type(KIND, page)
+    };
+    let vary = HeaderValue::from_static("Accept-Encoding");
+    response.headers_mut().insert(header::VARY, vary);
+    response
+}
+
+fn not_found() -> Response<Body> {
+    error(StatusCode::NOT_FOUND, "404 page not found")
+}
+
+/// A path with a wrong escape.
+fn malformed() -> Response<Body> {
+    let mut refusal = with_type("text/plain; charset=utf-8", "400 Bad Request");
+    *refusal.status_mut() = StatusCode::BAD_REQUEST;
+    let close = HeaderValue::from_static("close");
+    refusal.headers_mut().insert(header::CONNECTION, close);
+    refusal
+}
+
+/// Refuses plain HTTP on a port for gRPC only. Real etcd closes the connection without an answer.
+pub fn only_grpc() -> Response<Body> {
+    error(
+        StatusCode::UNSUPPORTED_MEDIA_TYPE,
+        "only gRPC is served here; HTTP is served at --listen-client-http-urls",
+    )
+}
+
+/// Refuses all methods except GET.
+fn get<B>(request: &Request<B>) -> Result<(), Box<Response<Body>>> {
+    if request.method() == Method::GET {
+        return Ok(());
+    }
+    Err(Box::new(wrong_method("GET")))
+}
+
+/// Refuses a method. `allowed` is a list with commas.
+fn wrong_method(allowed: &'static str) -> Response<Body> {
+    let mut refusal = error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
+    let allow = HeaderValue::from_static(allowed);
+    refusal.headers_mut().insert(header::ALLOW, allow);
+    refusal
+}
+
+/// Shows a few of the variables that etcd shows, in the same structure.
+fn variables(member: &Member) -> Response<Body> {
+    let raft = member.raft.get();
+    let body = json!({
+        "cmdline": member.settings().command_line,
+        "file_descriptor_limit": FileLimit::now().max,
+        "raft.status": {
+            "id": format!("{:x}", member.member_id),
+            "term": raft.term,
+            "lead": format!("{:x}", raft.leader),
+            "commit": raft.committed,
+            "applied": raft.applied,
+            "raftState": if raft.is_leader { "StateLeader" } else { "StateFollower" },
+        },
+    });
+    with_type("application/json; charset=utf-8", body.to_string())
+}
+
+fn with_type(kind: &'static str, body: impl Into<Bytes>) -> Response<Body> {
+    let mut response = Response::new(Body::Full(Some(body.into())));
+    let headers = response.headers_mut();
+    // Room for all headers of the v2 API, which has most.
+    headers.reserve(12);
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
+    response
+}
+
+/// Builds an error like Go's `http.Error`: the text, and a newline.
+fn error(code: StatusCode, text: &str) -> Response<Body> {
+    let mut response = with_type("text/plain; charset=utf-8", format!("{text}\n"));
+    let nosniff = HeaderValue::from_static("nosniff");
+    response
+        .headers_mut()
+        .insert(header::X_CONTENT_TYPE_OPTIONS, nosniff);
+    *response.status_mut() = code;
+    response
+}
+
+/// The decoded query of a URL.
+#[derive(Debug, Default)]
+struct Query(Vec<(String, String)>);
+
+impl Query {
+    fn of<B>(request: &Request<B>) -> Self {
+        Query::parse(request.uri().query().unwrap_or_default())
+    }
+
+    fn parse(text: &str) -> Self {
+        let pairs = text.split('&').filter(|pair| !pair.is_empty());
+        let decoded = pairs.map(|pair| {
+            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+            (unescape(name), unescape(value))
+        });
+        Query(decoded.collect())
+    }
+
+    fn has(&self, name: &str) -> bool {
+        self.0.iter().any(|(known, _)| known == name)
+    }
+
+    /// The first value of a name, or the empty text.
+    fn get(&self, name: &str) -> &str {
+        let found = self.0.iter().find(|(known, _)| known == name);
+        found.map_or("", |(_, value)| value)
+    }
+
+    fn includes(&self, name: &str, value: &str) -> bool {
+        self.0.iter().any(|pair| pair.0 == name && pair.1 == value)
+    }
+}
+
+/// Decodes `%XX` and `+`. Invalid escapes stay as they are.
+fn unescape(text: &str) -> String {
+    let hex = |byte: Option<&u8>| byte.and_then(|byte| char::from(*byte).to_digit(16));
+    let bytes = text.as_bytes();
+    let mut plain = Vec::with_capacity(bytes.len());
+    let mut at = 0;
+    while let Some(&byte) = bytes.get(at) {
+        match (byte, hex(bytes.get(at + 1)), hex(bytes.get(at + 2))) {
+            (b'%', Some(high), Some(low)) => {
+                plain.push((high * 16 + low) as u8);
+                at += 3;
+            }
+            _ => {
+                plain.push(if byte == b'+' { b' ' } else { byte });
+                at += 1;
+            }
+        }
+    }
+    String::from_utf8_lossy(&plain).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_query_is_decoded_and_may_repeat_names() {
+        let query = Query::parse("exclude=NOSPACE&exclude=a%2Bb+c&verbose&x=%zz");
+        assert!(query.includes("exclude", "NOSPACE") && query.includes("exclude", "a+b c"));
+        assert!(query.has("verbose") && !query.has("VERBOSE"));
+        assert_eq!(query.get("x"), "%zz");
+    }
+}

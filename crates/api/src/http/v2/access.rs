@@ -1,0 +1,114 @@
+//! Access of clients: users by HTTP's basic authentication or by certificate, all others as guests.
+//!
+//! Wrong credentials are refused, not taken for none. Source: upstream 3.4
+//! `etcdserver/api/v2http/client_auth.go`.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use http::header;
+use member::auth::passwords::Client;
+
+use super::accounts::{GUEST, ROOT, User};
+use super::asked::Asked;
+use super::auth;
+
+/// Whether a client may read or write a key.
+pub async fn may_use_key(asked: &Asked<'_>, key: &[u8], is_recursive: bool) -> bool {
+    if !auth::is_enabled(asked.member()) {
+        return true;
+    }
+    let is_write = !asked.is_read();
+    let role = |name| auth::role(asked.member(), name);
+    if !asked.headers.contains_key(header::AUTHORIZATION) {
+        let Some(user) = user_of_certificate(asked) else {
+            // Also for recursive requests the key itself decides, as in etcd.
+            let guest = role(GUEST);
+            return guest.is_ok_and(|guest| guest.may_use(key, is_write, false));
+        };
+        return has_role(asked, &user, |role| {
+            role.may_use(key, is_write, is_recursive)
+        });
+    }
+    let Some(user) = Box::pin(user_of_password(asked)).await else {
+        return false;
+    };
+    has_role(asked, &user, |role| {
+        role.may_use(key, is_write, is_recursive)
+    })
+}
+
+/// Whether a client may change members, users and roles.
+pub async fn is_root(asked: &Asked<'_>) -> bool {
+    if !auth::is_enabled(asked.member()) {
+        return true;
+    }
+    let user = match asked.headers.contains_key(header::AUTHORIZATION) {
+        true => user_of_password(asked).await,
+        false => user_of_certificate(asked),
+    };
+    user.is_some_and(|user| user.roles().iter().any(|role| role == ROOT))
+}
+
+fn has_role(asked: &Asked, user: &User, fits: impl Fn(&super::accounts::Role) -> bool) -> bool {
+    let mut roles = user.roles().iter();
+    roles.any(|name| auth::role(asked.member(), name).is_ok_and(|role| fits(&role)))
+}
+
+/// The user that the common name of a verified certificate names.
+fn user_of_certificate(asked: &Asked) -> Option<User> {
+    let certificate = asked.caller.remote.certificate.as_ref()?;
+    auth::user(asked.member(), &certificate.common_name).ok()
+}
+
+async fn user_of_password(asked: &Asked<'_>) -> Option<User> {
+    let credentials = asked.headers.get(header::AUTHORIZATION)?;
+    let (name, password) = credentials_in(credentials.as_bytes())?;
+    let user = auth::user(asked.member(), &name).ok();
+    let hash = user.as_ref().map(|user| user.password.as_str());
+    let client = Client {
+        remote: &asked.caller.remote,
+        user: &name,
+    };
+    let is_right = asked.passwords.check(client, hash, &password).await == Ok(true);
+    if !is_right {
+        tracing::warn!("user-name" = name, "incorrect password");
+    } else {
+        // Checked again, it is the same user.
+        let _ = asked.user.set(name);
+    }
+    user.filter(|_| is_right)
+}
+
+/// Name and password. Source: Go `net/http`, `parseBasicAuth`.
+fn credentials_in(header: &[u8]) -> Option<(String, String)> {
+    let (scheme, encoded) = header.split_at_checked(6)?;
+    if !scheme.eq_ignore_ascii_case(b"basic ") {
+        return None;
+    }
+    let plain = String::from_utf8(STANDARD.decode(encoded).ok()?).ok()?;
+    let (name, password) = plain.split_once(':')?;
+    Some((name.to_owned(), password.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn credentials_are_read_as_browsers_send_them() {
+        let read = |header: &str| credentials_in(header.as_bytes());
+        let expected = Some(("al".to_owned(), "a:b".to_owned()));
+        assert_eq!(read("Basic YWw6YTpi"), expected);
+        assert_eq!(read("bASIC YWw6YTpi"), expected);
+        for none in [
+            "",
+            "Basic",
+            "Basic ",
+            "Basic YWw=",
+            "Bearer YWw6YTpi",
+            "Basic *",
+        ] {
+            assert_eq!(read(none), None, "{none}");
+        }
+    }
+}

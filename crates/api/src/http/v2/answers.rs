@@ -1,0 +1,86 @@
+//! Responses of the v2 API: their headers, and the two shapes of errors.
+//!
+//! Source: upstream 3.4 `etcdserver/api/v2error/error.go`, `etcdserver/api/v2http/httptypes/errors.go`.
+
+use http::{HeaderName, HeaderValue, Response, StatusCode};
+use member::Member;
+use state::membership::id_to_hex;
+use state::v2;
+use transport::grpc::body::Body;
+
+use super::store::Refusal;
+use crate::http::with_type;
+
+const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
+const STORE_INDEX: HeaderName = HeaderName::from_static("x-etcd-index");
+const RAFT_INDEX: HeaderName = HeaderName::from_static("x-raft-index");
+const RAFT_TERM: HeaderName = HeaderName::from_static("x-raft-term");
+
+/// A whole body.
+pub fn json(body: impl Into<bytes::Bytes>) -> Response<Body> {
+    with_type("application/json", body)
+}
+
+/// An error of `/v2/keys`.
+pub fn key_error(refusal: &Refusal) -> Response<Body> {
+    let error = refusal.to_error();
+    let mut response = self::json(error_body(&error));
+    *response.status_mut() = status(error.code.status);
+    let headers = response.headers_mut();
+    headers.insert(STORE_INDEX, HeaderValue::from(error.index));
+    response
+}
+
+pub fn error_body(error: &v2::Error) -> Vec<u8> {
+    let mut body = Vec::new();
+    v2::write_error(&mut body, error, v2::KEYS.as_bytes());
+    body.push(b'\n');
+    body
+}
+
+/// An error of all other paths.
+pub fn message(code: StatusCode, text: &str) -> Response<Body> {
+    let mut body = b"{\"message\":".to_vec();
+    v2::write_string(&mut body, text.as_bytes());
+    body.push(b'}');
+    let mut response = self::json(body);
+    *response.status_mut() = code;
+    response
+}
+
+/// A client without the role that is needed.
+pub fn no_credentials() -> Response<Body> {
+    message(StatusCode::UNAUTHORIZED, "Insufficient credentials")
+}
+
+/// This member cannot answer now. The reason is only logged, as in etcd.
+pub fn unavailable(why: &str) -> Response<Body> {
+    tracing::warn!("internal-server-error" = why, "v2 response error");
+    message(StatusCode::INTERNAL_SERVER_ERROR, "Internal Server Error")
+}
+
+pub fn add_cluster_id(response: &mut Response<Body>, member: &Member) {
+    let id = HeaderValue::from_str(&id_to_hex(member.cluster_id)).expect("hexadecimal digits");
+    response.headers_mut().insert(CLUSTER_ID, id);
+}
+
+/// Adds the indexes of the store and of raft.
+pub fn add_indexes(response: &mut Response<Body>, member: &Member, index: u64) {
+    let (committed, term) = raft_indexes(member);
+    let headers = response.headers_mut();
+    headers.insert(STORE_INDEX, HeaderValue::from(index));
+    headers.insert(RAFT_INDEX, HeaderValue::from(committed));
+    headers.insert(RAFT_TERM, HeaderValue::from(term));
+}
+
+/// The committed index and the term.
+pub fn raft_indexes(member: &Member) -> (u64, u64) {
+    let raft = member.raft.get();
+    // The replica publishes its status after a batch, so an answer from that batch can be ahead.
+    let committed = raft.committed.max(member.view.load().applied().0);
+    (committed, raft.term)
+}
+
+pub fn status(number: u16) -> StatusCode {
+    StatusCode::from_u16(number).expect("the table of errors has HTTP's numbers")
+}

@@ -1,0 +1,494 @@
+//! `/v2/auth`: users, roles, and the switch. They are keys of the store below `/2`.
+//!
+//! Source: upstream 3.4 `etcdserver/api/v2http/client_auth.go`, `etcdserver/api/v2auth/`.
+
+use std::sync::Arc;
+
+use http::{Method, Response, StatusCode};
+use member::Member;
+use member::auth::passwords::Client;
+use proto::etcdserverpb as pb;
+use state::v2::{self, error};
+use transport::grpc::body::Body;
+
+use super::accounts::{self, GUEST, ROOT, Role, User};
+use super::asked::Asked;
+use super::{access, answers, store};
+use crate::http::wrong_method;
+
+pub const PREFIX: &[u8] = b"/v2/auth";
+const DIR: &str = "/2";
+const ENABLED: &str = "enabled";
+const ENABLED_PATH: &[u8] = b"/2/enabled";
+
+/// Failure of a request about users or roles.
+#[derive(Debug)]
+enum Failure {
+    /// By the rules for users and roles.
+    Refused(accounts::Refusal),
+    /// A mistake in the request.
+    Wrong(&'static str),
+    Store(store::Refusal),
+}
+
+impl From<accounts::Refusal> for Failure {
+    fn from(refusal: accounts::Refusal) -> Self {
+        Failure::Refused(refusal)
+    }
+}
+
+impl From<store::Refusal> for Failure {
+    fn from(refusal: store::Refusal) -> Self {
+        Failure::Store(refusal)
+    }
+}
+
+fn refused(status: StatusCode, why: impl std::fmt::Display) -> Failure {
+    Failure::Refused(accounts::Refusal::new(status, why))
+}
+
+/// Whether clients need credentials.
+pub fn is_enabled(member: &Member) -> bool {
+    let view = member.view.load();
+    let value = view.v2().value(ENABLED_PATH);
+    value.is_some_and(|value| value.trim_ascii() == b"true")
+}
+
+/// Reads a user.
+///
+/// # Errors
+/// There is none.
+pub fn user(member: &Member, name: &str) -> Result<User, accounts::Refusal> {
+    let found = entry(member, "users", name).and_then(|value| User::parse(&value).ok());
+    let missing = || {
+        let why = format_args!("User {name} does not exist.");
+        accounts::Refusal::new(StatusCode::NOT_FOUND, why)
+    };
+    found.map(User::with_root_role).ok_or_else(missing)
+}
+
+/// Reads a role.
+///
+/// # Errors
+/// There is none.
+pub fn role(member: &Member, name: &str) -> Result<Role, accounts::Refusal> {
+    if let Some(role) = Role::built_in(name) {
+        return Ok(role);
+    }
+    let found = entry(member, "roles", name).and_then(|value| Role::parse(&value).ok());
+    found.ok_or_else(|| {
+        let why = format_args!("Role {name} does not exist.");
+        accounts::Refusal::new(StatusCode::NOT_FOUND, why)
+    })
+}
+
+/// The stored text of a user or role.
+///
+/// Names come from clients. In etcd a name with `..` leads to any key of the store, so whoever may
+/// write one could make himself root.
+fn entry(member: &Member, kind: &str, name: &str) -> Option<Vec<u8>> {
+    if name.is_empty() || name.contains('/') || matches!(name, "." | "..") {
+        return None;
+    }
+    read(member, &format!("{kind}/{name}"))
+}
+
+fn read(member: &Member, path: &str) -> Option<Vec<u8>> {
+    let path = format!("{DIR}/{path}");
+    let view = member.view.load();
+    view.v2().value(path.as_bytes()).map(Vec::from)
+}
+
+/// Names of all users or roles, in order.
+fn names(member: &Member, kind: &str) -> Vec<String> {
+    let dir = format!("{DIR}/{kind}");
+    let Ok(event) = member.view.load().v2().get(dir.as_bytes(), false) else {
+        return Vec::new();
+    };
+    let name = |key: &[u8]| String::from_utf8_lossy(&key[dir.len() + 1..]).into_owned();
+    let below = event.below.iter();
+    below.map(|(_, node)| name(&node.key)).collect()
+}
+
+/// Answers a path below `/v2/auth`. `None`: there is no such path.
+pub async fn answer(asked: &Asked<'_>) -> Option<Response<Body>> {
+    let path = std::str::from_utf8(&asked.path[PREFIX.len()..]).ok()?;
+    let parts: Vec<&str> = path.split('/').skip(1).collect();
+    let (allowed, kind) = match parts[..] {
+        ["enable"] => ("GET,PUT,DELETE", "enable"),
+        [kind @ ("users" | "roles")] | [kind @ ("users" | "roles"), ""] => ("GET", kind),
+        ["users" | "roles", _] => ("GET,PUT,DELETE", ""),
+        ["users" | "roles", _, ""] => ("GET,PUT,DELETE", ""),
+        ["users" | "roles", ..] => {
+            return Some(answers::message(StatusCode::BAD_REQUEST, "Invalid path"));
+        }
+        _ => return None,
+    };
+    if !allowed.split(',').any(|known| known == asked.method) {
+        return Some(wrong_method(allowed));
+    }
+    let is_open = kind == "enable" && asked.is_read();
+    if !is_open && !access::is_root(asked).await {
+        return Some(answers::no_credentials());
+    }
+    let (group, name) = (
+        parts[0],
+        parts.get(1).copied().unwrap_or_default().to_owned(),
+    );
+    let outcome = match (kind, group) {
+        ("enable", _) => switch(asked).await,
+        ("users", _) => Ok(all_users(asked.member())),
+        ("roles", _) => Ok(all_roles(asked.member())),
+        (_, "users") => for_user(asked, &name).await,
+        _ => for_role(asked, &name).await,
+    };
+    let mut response = outcome.unwrap_or_else(failed);
+    answers::add_cluster_id(&mut response, asked.member());
+    Some(response)
+}
+
+fn failed(failure: Failure) -> Response<Body> {
+    match failure {
+        Failure::Refused(refusal) => answers::message(refusal.status, &refusal.message),
+        Failure::Wrong(why) => answers::message(StatusCode::BAD_REQUEST, why),
+        Failure::Store(store::Refusal::Rejected(error)) => {
+            answers::key_error(&store::Refusal::Rejected(error))
+        }
+        Failure::Store(store::Refusal::Unavailable(why)) => answers::unavailable(why.text),
+    }
+}
+
+/// `/v2/auth/enable`.
+async fn switch(asked: &Asked<'_>) -> Result<Response<Body>, Failure> {
+    let member = asked.member();
+    let was_enabled = is_enabled(member);
+    match *asked.method {
+        Method::PUT => {
+            if was_enabled {
+                return Err(refused(StatusCode::CONFLICT, "already enabled"));
+            }
+            asked.session.view(false).await.map_err(unavailable)?;
+            if user(member, ROOT).is_err() {
+                let why = "No root user available, please create one";
+                return Err(refused(StatusCode::CONFLICT, why));
+            }
+            if role(member, GUEST).is_err() {
+                create_role(asked, &Role::with_all(GUEST)).await?;
+            }
+            write(asked, ENABLED, b"true".to_vec(), true).await?;
+            tracing::info!("enabled auth");
+        }
+        Method::DELETE => {
+            if !was_enabled {
+                return Err(refused(StatusCode::CONFLICT, "already disabled"));
+            }
+            write(asked, ENABLED, b"false".to_vec(), true).await?;
+            tracing::info!("disabled auth");
+        }
+        _ => return Ok(answers::json(format!("{{\"enabled\":{was_enabled}}}\n"))),
+    }
+    Ok(answers::json(""))
+}
+
+fn all_users(member: &Member) -> Response<Body> {
+    let users = names(member, "users").into_iter();
+    let users = users.filter_map(|name| user(member, &name).ok());
+    let shown = users.map(|user| {
+        // Roles that are gone are left out here.
+        let roles = user
+            .roles()
+            .iter()
+            .filter_map(|name| role(member, name).ok());
+        write_user(&user.name, &roles.collect::<Vec<Role>>())
+    });
+    collection("users", shown.collect())
+}
+
+fn all_roles(member: &Member) -> Response<Body> {
+    let mut names = names(member, "roles");
+    names.push(ROOT.to_owned());
+    names.sort();
+    let roles = names.iter().filter_map(|name| role(member, name).ok());
+    collection(
+        "roles",
+        roles.map(|role| written(|out| role.write(out))).collect(),
+    )
+}
+
+fn collection(name: &str, items: Vec<Vec<u8>>) -> Response<Body> {
+    let mut body = format!("{{\"{name}\":").into_bytes();
+    if items.is_empty() {
+        body.extend(b"null");
+    } else {
+        body.push(b'[');
+        body.extend(items.join(&b','));
+        body.push(b']');
+    }
+    body.extend(b"}\n");
+    answers::json(body)
+}
+
+/// A user with whole roles.
+fn write_user(name: &str, roles: &[Role]) -> Vec<u8> {
+    written(|out| {
+        out.extend(b"{\"user\":");
+        v2::write_string(out, name.as_bytes());
+        for (at, role) in roles.iter().enumerate() {
+            let before: &[u8] = if at == 0 { b",\"roles\":[" } else { b"," };
+            out.extend(before);
+            role.write(out);
+        }
+        if !roles.is_empty() {
+            out.push(b']');
+        }
+        out.push(b'}');
+    })
+}
+
+fn written(write: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
+    let mut out = Vec::new();
+    write(&mut out);
+    out
+}
+
+fn line(mut json: Vec<u8>) -> Response<Body> {
+    json.push(b'\n');
+    answers::json(json)
+}
+
+/// `/v2/auth/users/NAME`.
+async fn for_user(asked: &Asked<'_>, name: &str) -> Result<Response<Body>, Failure> {
+    match *asked.method {
+        Method::PUT => put_user(asked, name).await,
+        Method::DELETE => {
+            if name == ROOT && is_enabled(asked.member()) {
+                let why = "Cannot delete root user while auth is enabled.";
+                return Err(refused(StatusCode::FORBIDDEN, why));
+            }
+            delete(asked, "users", name).await.map_err(|why| {
+                let missing = format_args!("User {name} does not exist");
+                instead(why, error::KEY_NOT_FOUND, StatusCode::NOT_FOUND, missing)
+            })?;
+            tracing::info!("user-name" = name, "deleted a user");
+            Ok(answers::json(""))
+        }
+        _ => {
+            let user = user(asked.member(), name)?;
+            let roles = user.roles().iter().map(|name| role(asked.member(), name));
+            let roles = roles.collect::<Result<Vec<Role>, _>>()?;
+            Ok(line(write_user(&user.name, &roles)))
+        }
+    }
+}
+
+async fn put_user(asked: &Asked<'_>, name: &str) -> Result<Response<Body>, Failure> {
+    let change = User::parse(&asked.body).map_err(|_| MALFORMED)?;
+    if change.name != name {
+        let why = "User JSON name does not match the name in the URL";
+        return Err(Failure::Wrong(why));
+    }
+    let is_update = change.grant.is_some() || change.revoke.is_some();
+    if is_update && !change.roles().is_empty() {
+        return Err(Failure::Wrong(
+            "User JSON contains both roles and grant/revoke",
+        ));
+    }
+    asked.session.view(false).await.map_err(unavailable)?;
+    let known = user(asked.member(), name);
+    let (user, is_new) = match known {
+        Ok(known) if change.roles().is_empty() => {
+            let hash = match change.password.is_empty() {
+                true => None,
+                false => Some(hash(asked, name, &change.password).await?),
+            };
+            let user = known.updated(&change, hash)?;
+            let stored = written(|out| user.write(out, true));
+            write(asked, &format!("users/{name}"), stored, true).await?;
+            tracing::info!("user-name" = name, "updated a user");
+            (user, false)
+        }
+        Err(missing) if is_update => return Err(missing.into()),
+        _ => {
+            // With roles it can only be a new one, but then etcd answers 200.
+            let is_new = change.roles().is_empty();
+            (create_user(asked, change).await?, is_new)
+        }
+    };
+    let mut response = line(written(|out| user.write(out, false)));
+    if is_new {
+        *response.status_mut() = StatusCode::CREATED;
+    }
+    Ok(response)
+}
+
+async fn create_user(asked: &Asked<'_>, user: User) -> Result<User, Failure> {
+    let mut user = user.with_root_role();
+    let name = user.name.clone();
+    if user.password.is_empty() {
+        let why = format_args!("Cannot create user {name} with an empty password");
+        return Err(refused(StatusCode::BAD_REQUEST, why));
+    }
+    user.password = hash(asked, &name, &user.password).await?;
+    let stored = written(|out| user.write(out, true));
+    let created = write(asked, &format!("users/{name}"), stored, false).await;
+    created.map_err(|why| {
+        let exists = format_args!("User {name} already exists.");
+        instead(why, error::NODE_EXIST, StatusCode::CONFLICT, exists)
+    })?;
+    tracing::info!("user-name" = name, "created a user");
+    Ok(user)
+}
+
+async fn hash(asked: &Asked<'_>, user: &str, password: &str) -> Result<String, Failure> {
+    let remote = &asked.caller.remote;
+    let hash = asked
+        .passwords
+        .hash(Client { remote, user }, password.to_owned());
+    let hash = hash.await;
+    let hash = hash.map_err(|why| Failure::Store(store::Refusal::Unavailable(why)))?;
+    hash.ok_or_else(|| {
+        let why = "the password is longer than 72 bytes";
+        refused(StatusCode::BAD_REQUEST, why)
+    })
+}
+
+/// `/v2/auth/roles/NAME`.
+async fn for_role(asked: &Asked<'_>, name: &str) -> Result<Response<Body>, Failure> {
+    match *asked.method {
+        Method::PUT => put_role(asked, name).await,
+        Method::DELETE => {
+            need_changeable(name)?;
+            delete(asked, "roles", name).await.map_err(|why| {
+                let missing = format_args!("Role {name} doesn't exist.");
+                instead(why, error::KEY_NOT_FOUND, StatusCode::NOT_FOUND, missing)
+            })?;
+            tracing::info!("role-name" = name, "deleted a role");
+            Ok(answers::json(""))
+        }
+        _ => {
+            let role = role(asked.member(), name)?;
+            Ok(line(written(|out| role.write(out))))
+        }
+    }
+}
+
+async fn put_role(asked: &Asked<'_>, name: &str) -> Result<Response<Body>, Failure> {
+    let change = Role::parse(&asked.body).map_err(|_| MALFORMED)?;
+    if change.name != name {
+        let why = "Role JSON name does not match the name in the URL";
+        return Err(Failure::Wrong(why));
+    }
+    if !change.is_update() {
+        create_role(asked, &change).await?;
+        let mut response = line(written(|out| change.write(out)));
+        *response.status_mut() = StatusCode::CREATED;
+        return Ok(response);
+    }
+    if !change.permissions.is_empty() {
+        let why = "Role JSON contains both permissions and grant/revoke";
+        return Err(Failure::Wrong(why));
+    }
+    need_changeable(name)?;
+    asked.session.view(false).await.map_err(unavailable)?;
+    let old = role(asked.member(), name)?;
+    let role = old.updated(&change)?;
+    let stored = written(|out| role.write(out));
+    write(asked, &format!("roles/{name}"), stored.clone(), true).await?;
+    tracing::info!("role-name" = name, "updated a role");
+    Ok(line(stored))
+}
+
+async fn create_role(asked: &Asked<'_>, role: &Role) -> Result<(), Failure> {
+    let name = &role.name;
+    need_changeable(name)?;
+    let stored = written(|out| role.write(out));
+    let created = write(asked, &format!("roles/{name}"), stored, false).await;
+    created.map_err(|why| {
+        let exists = format_args!("Role {name} already exists.");
+        instead(why, error::NODE_EXIST, StatusCode::CONFLICT, exists)
+    })?;
+    tracing::info!("role-name" = name, "created a new role");
+    Ok(())
+}
+
+fn need_changeable(role: &str) -> Result<(), Failure> {
+    if role != ROOT {
+        return Ok(());
+    }
+    let why = format_args!("Cannot modify role {role}: is root role.");
+    Err(refused(StatusCode::FORBIDDEN, why))
+}
+
+const MALFORMED: Failure = Failure::Wrong("Invalid JSON in request body.");
+
+/// The store's refusal, or etcd's words for it if it has this code.
+fn instead(
+    why: store::Refusal,
+    code: error::Code,
+    status: StatusCode,
+    text: impl std::fmt::Display,
+) -> Failure {
+    match why.is(code) {
+        true => refused(status, text),
+        false => Failure::Store(why),
+    }
+}
+
+fn unavailable(status: transport::grpc::status::Status) -> Failure {
+    Failure::Store(store::Refusal::from(status))
+}
+
+/// Writes a key that must exist, or must not.
+async fn write(
+    asked: &Asked<'_>,
+    path: &str,
+    value: Vec<u8>,
+    exists: bool,
+) -> Result<(), store::Refusal> {
+    make_dirs(asked).await?;
+    let request = pb::Request {
+        val: Some(value.into()),
+        ..request("PUT", &format!("{DIR}/{path}"), exists)
+    };
+    store::run(asked.session, request).await.map(drop)
+}
+
+async fn delete(asked: &Asked<'_>, kind: &str, name: &str) -> Result<(), store::Refusal> {
+    make_dirs(asked).await?;
+    let request = request("DELETE", &format!("{DIR}/{kind}/{name}"), true);
+    store::run(asked.session, request).await.map(drop)
+}
+
+/// Creates the directories and the switch before the first change.
+async fn make_dirs(asked: &Asked<'_>) -> Result<(), store::Refusal> {
+    if read(asked.member(), ENABLED).is_some() {
+        return Ok(());
+    }
+    for dir in ["", "/users", "/roles"] {
+        let request = pb::Request {
+            dir: Some(true),
+            ..request("PUT", &format!("{DIR}{dir}"), false)
+        };
+        need_created(store::run(asked.session, request).await)?;
+    }
+    let request = pb::Request {
+        val: Some("false".into()),
+        ..request("PUT", &format!("{DIR}/{ENABLED}"), false)
+    };
+    need_created(store::run(asked.session, request).await)
+}
+
+/// Another client may have been faster.
+fn need_created(outcome: Result<Arc<v2::Event>, store::Refusal>) -> Result<(), store::Refusal> {
+    match outcome {
+        Err(why) if !why.is(error::NODE_EXIST) => Err(why),
+        _ => Ok(()),
+    }
+}
+
+fn request(method: &str, path: &str, exists: bool) -> pb::Request {
+    pb::Request {
+        prev_exist: Some(exists),
+        ..store::request(method, path.as_bytes().to_vec())
+    }
+}

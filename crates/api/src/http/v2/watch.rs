@@ -1,0 +1,103 @@
+//! Requests that wait for a change of a key. Headers are sent at once, and events follow as they
+//! happen: one, or with `stream=true` all of them.
+//!
+//! A watch that waits costs a channel and a place in the hub. Only one of HTTP/1.0 has a timer.
+
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use futures_util::Stream;
+use http::Response;
+use member::{Member, V2Outlet};
+use proto::etcdserverpb as pb;
+use replica::v2_watch::{BUFFERED_MAX, Wanted, WatcherId};
+use state::v2::{self, Event};
+use tokio::sync::mpsc;
+use transport::grpc::body::Body;
+use transport::streams;
+
+use super::answers;
+use super::asked::Asked;
+use super::store::{self, Refusal};
+
+pub fn answer(asked: &Asked, request: &pb::Request) -> Result<Response<Body>, Refusal> {
+    let member = asked.member();
+    let metrics = &asked.session.metrics.v2;
+    metrics.watch_requests.inc();
+    let wanted = Wanted {
+        path: request.path(),
+        is_recursive: request.recursive(),
+        is_stream: request.stream(),
+        from: request.since(),
+    };
+    let room = if wanted.is_stream { BUFFERED_MAX } else { 1 };
+    let (sender, events) = mpsc::channel(room);
+    let started = member.v2_watchers().watch(&wanted, V2Outlet(sender));
+    let started = started.map_err(Refusal::Rejected);
+    let started = started.inspect_err(|refusal| metrics.failed("GET", refusal.status()))?;
+    let body = Events {
+        member: member.clone(),
+        past: started.past.into(),
+        events,
+        watcher: started.watcher,
+        left: match wanted.is_stream {
+            _ if member.v2_watches_end() => 0,
+            true => usize::MAX,
+            false => 1,
+        },
+    };
+    let mut response = answers::json("");
+    streams::respond_with(&mut response, body, streams::json_filler(asked.version));
+    answers::add_indexes(&mut response, member, started.index);
+    Ok(response)
+}
+
+/// The body of an answer to a watch.
+struct Events {
+    member: Arc<Member>,
+    /// What happened before the request.
+    past: VecDeque<Arc<Event>>,
+    /// Closed by the hub when the client reads too slowly or the member stops.
+    events: mpsc::Receiver<Arc<Event>>,
+    watcher: Option<WatcherId>,
+    /// Events that the client still wants.
+    left: usize,
+}
+
+impl Stream for Events {
+    type Item = Bytes;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
+        if self.left == 0 {
+            return Poll::Ready(None);
+        }
+        let event = match self.past.pop_front() {
+            Some(event) => Some(event),
+            None => ready!(self.events.poll_recv(cx)),
+        };
+        self.left -= 1;
+        Poll::Ready(event.map(|event| {
+            let mut line = Vec::new();
+            v2::write_event(
+                &mut line,
+                &event,
+                v2::KEYS.as_bytes(),
+                store::now_ns(),
+                true,
+            );
+            line.push(b'\n');
+            line.into()
+        }))
+    }
+}
+
+impl Drop for Events {
+    fn drop(&mut self) {
+        if let Some(watcher) = &self.watcher {
+            self.member.v2_watchers().stop(watcher);
+        }
+    }
+}

@@ -1,0 +1,268 @@
+//! Reads the JSON values of a request's body while they arrive, as messages of a method.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::{Bytes, BytesMut};
+use futures_util::Stream;
+use http_body::{Body as _, Frame};
+use member::Member;
+use proto::error::Code;
+use proto::schema::{self, Message};
+use tokio::sync::mpsc;
+use transport::grpc::status::Status;
+use transport::listen::Remote;
+use transport::{Aborted, Incoming};
+
+use super::read;
+use super::scan::Scanner;
+use super::websocket::Part;
+use crate::admission::arriving::{self, Meter};
+use crate::call::Call;
+
+/// The text of a request.
+pub enum Source {
+    Http(Incoming),
+    Websocket(mpsc::Receiver<Part>),
+}
+
+impl Source {
+    /// The next part. `None`: it has ended.
+    fn poll_part(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Part, Aborted>>> {
+        match self {
+            Source::Http(body) => {
+                let frame = ready!(Pin::new(body).poll_frame(cx));
+                let part = |frame: Frame<Bytes>| Part {
+                    data: frame.into_data().unwrap_or_default(),
+                    is_continued: false,
+                };
+                Poll::Ready(frame.map(|frame| frame.map(part)))
+            }
+            Source::Websocket(parts) => parts.poll_recv(cx).map(|part| part.map(Ok)),
+        }
+    }
+}
+
+/// Messages of one request.
+pub struct Values {
+    member: Arc<Member>,
+    remote: Remote,
+    /// Of the value that arrives.
+    meter: Meter,
+    /// `None` when it has ended.
+    source: Option<Source>,
+    /// Received, but not converted yet.
+    buffer: BytesMut,
+    /// Bytes of `buffer` that the scanner has seen.
+    scanned: usize,
+    scanner: Scanner,
+    /// The buffer ends within a websocket's message, whose values count only when it is complete.
+    is_continued: bool,
+    schema: &'static Message,
+    /// Largest message.
+    bytes_max: usize,
+    is_over: bool,
+}
+
+impl Values {
+    pub fn new(source: Option<Source>, call: &Call) -> Self {
+        let member = call.member().clone();
+        Values {
+            bytes_max: member.limits.message_bytes_max(),
+            member,
+            remote: call.caller.remote.clone(),
+            meter: Meter::default(),
+            source,
+            buffer: BytesMut::new(),
+            scanned: 0,
+            scanner: Scanner::default(),
+            is_continued: false,
+            schema: schema::of(call.method).0,
+            is_over: false,
+        }
+    }
+
+    /// The first message, when the body has ended. A body without one stands for a message with
+    /// default values.
+    ///
+    /// # Errors
+    /// The body is incomplete, is no JSON, or does not fit the message.
+    pub async fn first(&mut self) -> Result<Bytes, Status> {
+        // A websocket may wait for its message. A body has begun with its head.
+        let has_begun = matches!(self.source, Some(Source::Http(_)));
+        let first = std::future::poll_fn(|cx| match self.poll(cx) {
+            Poll::Pending if has_begun => self.meter.poll_late(cx).map(Err),
+            outcome => outcome,
+        });
+        let message = first.await?.unwrap_or_default();
+        if let Some(Source::Http(body)) = &mut self.source {
+            if !body.is_end_stream() {
+                let held = message.len() + self.buffer.len();
+                self.meter.hold(&self.member, &self.remote, held)?;
+            }
+            arriving::skip(body).await?;
+            self.meter.end();
+        }
+        Ok(message)
+    }
+
+    /// What was not read.
+    pub fn into_rest(self) -> Option<Source> {
+        self.source
+    }
+
+    /// Takes the next value out of the buffer, if it is complete.
+    fn take(&mut self) -> Result<Option<Bytes>, String> {
+        if self.is_continued {
+            return Ok(None);
+        }
+        let end = self.scanner.read(&self.buffer[self.scanned..])?;
+        let end = match end {
+            Some(end) => self.scanned + end,
+            None if self.source.is_none() && self.scanner.may_end() => self.buffer.len(),
+            None => {
+                self.scanned = self.buffer.len();
+                return Ok(None);
+            }
+        };
+        let text = self.buffer.split_to(end);
+        (self.scanned, self.scanner) = (0, Scanner::default());
+        self.meter.end();
+        let message = read::message(text.trim_ascii_start(), self.schema)?;
+        Ok(Some(message.into()))
+    }
+
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
+        let refused = |why| Status::new(Code::InvalidArgument, why);
+        loop {
+            if let Some(message) = self.take().map_err(refused)? {
+                self.check(message.len())?;
+                return Poll::Ready(Ok(Some(message)));
+            }
+            // Base64 needs four letters for three bytes. The rest is for blanks and names.
+            if self.buffer.len() > self.bytes_max.saturating_mul(2) {
+                self.check(self.buffer.len())?;
+            }
+            let Some(source) = &mut self.source else {
+                if self.is_between_values() {
+                    return Poll::Ready(Ok(None));
+                }
+                return Poll::Ready(Err(refused("unexpected EOF".to_owned())));
+            };
+            let Poll::Ready(part) = source.poll_part(cx) else {
+                // A stream may wait for ever between its values.
+                if self.is_between_values() {
+                    return Poll::Pending;
+                }
+                return self.meter.poll_late(cx).map(Err);
+            };
+            match part {
+                None => self.source = None,
+                Some(Ok(part)) => {
+                    self.buffer.extend_from_slice(&part.data);
+                    self.is_continued = part.is_continued;
+                    let held = self.buffer.len();
+                    self.meter.hold(&self.member, &self.remote, held)?;
+                }
+                Some(Err(_)) => {
+                    self.source = None;
+                    return Poll::Ready(Err(refused("unexpected EOF".to_owned())));
+                }
+            }
+        }
+    }
+
+    fn is_between_values(&self) -> bool {
+        self.scanner.is_blank() && !self.is_continued
+    }
+
+    fn check(&self, size: usize) -> Result<(), Status> {
+        if size <= self.bytes_max {
+            return Ok(());
+        }
+        let max = self.bytes_max;
+        let why = format!("grpc: received message larger than max ({size} vs. {max})");
+        Err(Status::new(Code::ResourceExhausted, why))
+    }
+}
+
+impl Stream for Values {
+    type Item = Result<Bytes, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.is_over {
+            return Poll::Ready(None);
+        }
+        let next = ready!(self.poll(cx));
+        self.is_over = !matches!(next, Ok(Some(_)));
+        Poll::Ready(next.transpose())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::StreamExt as _;
+    use proto::methods::Method;
+
+    use super::*;
+    use crate::admission::arriving::tests::impatient;
+    use crate::call::tests::call;
+
+    /// The values of a request that has sent these parts, and not its end.
+    fn open(parts: &[&[u8]]) -> (mpsc::Sender<Part>, Values) {
+        let (sender, receiver) = mpsc::channel(parts.len().max(1));
+        for part in parts {
+            let part = Part {
+                data: Bytes::copy_from_slice(part),
+                is_continued: false,
+            };
+            sender.try_send(part).expect("room for all parts");
+        }
+        let source = Some(Source::Websocket(receiver));
+        (sender, Values::new(source, &call(Method::Range, &[])))
+    }
+
+    #[tokio::test]
+    async fn a_value_that_never_ends_is_refused_but_a_stream_may_pause() {
+        let (_sender, mut values) = open(&[b"{} {\"limit\":"]);
+        values.meter = impatient();
+        let refused = values.next().await.expect("the first value");
+        assert_eq!(refused, Ok(Bytes::new()));
+        values.meter = impatient();
+        let refused = values.next().await.expect("an answer");
+        let refused = refused.expect_err("only half a value");
+        assert_eq!(refused.message, "timed out reading the body");
+
+        let (sender, mut values) = open(&[b"{}\n"]);
+        values.next().await.expect("a value").expect("a message");
+        values.meter = impatient();
+        let next = values.next();
+        let waits = tokio::time::timeout(std::time::Duration::from_millis(20), next).await;
+        assert!(waits.is_err(), "{waits:?}");
+        drop(sender);
+        assert!(values.next().await.is_none());
+    }
+
+    #[tokio::test]
+    async fn values_that_have_not_ended_share_a_bounded_memory() {
+        let half = [&b"{\"key\":\""[..], &vec![b'a'; 1 << 20]].concat();
+        let (_sender, mut first) = open(&[&half]);
+        let member = first.member.clone();
+        let mut open: Vec<_> = Vec::new();
+        let refused = loop {
+            assert!(open.len() < 300, "256 MiB are enough for more");
+            let (sender, mut values) = self::open(&[&half]);
+            values.member = member.clone();
+            match futures_util::poll!(values.next()) {
+                Poll::Pending => open.push((sender, values)),
+                Poll::Ready(refused) => break refused,
+            }
+        };
+        let refused = refused.expect("an answer").expect_err("no room");
+        assert_eq!(refused.message, "etcdserver: too many requests");
+        assert!(open.len() > 50, "{}", open.len());
+        drop(open);
+        assert!(futures_util::poll!(first.next()).is_pending());
+    }
+}

@@ -1,0 +1,496 @@
+//! The JSON gateway: every method of the v3 API as `POST /v3/…` with a JSON body.
+//!
+//! A request is found in [`ROUTES`], its body is converted by [`read`], and [`crate::invoke`]
+//! answers it like a gRPC call. [`write`] converts the answer. Streams answer one line for each
+//! message; [`body`] reads theirs while they run. Texts and codes are those of etcd 3.7's gateway.
+//! Beside it, [`text`] serves keys as plain text.
+//! Source: grpc-gateway v2.29, `runtime`; upstream `server/embed/serve.go`.
+
+mod body;
+mod read;
+mod scan;
+pub mod text;
+mod websocket;
+mod write;
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt as _};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Version, header};
+use proto::error::Code;
+use proto::methods::{Kind, Method};
+use proto::schema::{self, Message};
+use state::v2::write_string;
+use tokio::sync::mpsc;
+use transport::Incoming;
+use transport::grpc::body::{Body, Pieces};
+use transport::grpc::frame::{Messages, PREFIX_BYTES};
+use transport::grpc::metadata::Metadata;
+use transport::grpc::status::Status;
+use transport::{Caller, Tunnel, streams};
+
+use crate::admission::room;
+use crate::call::Call;
+use crate::inner::Answers;
+use crate::invoke::{self, Answer};
+use crate::session::Session;
+use body::{Source, Values};
+use write::Writer;
+
+/// The path of each method below `/v3/`.
+const ROUTES: &[(&str, Method)] = &[
+    ("kv/range", Method::Range),
+    ("kv/put", Method::Put),
+    ("kv/deleterange", Method::DeleteRange),
+    ("kv/txn", Method::Txn),
+    ("kv/compaction", Method::Compact),
+    ("watch", Method::Watch),
+    ("lease/grant", Method::LeaseGrant),
+    ("lease/revoke", Method::LeaseRevoke),
+    ("kv/lease/revoke", Method::LeaseRevoke),
+    ("lease/keepalive", Method::LeaseKeepAlive),
+    ("lease/timetolive", Method::LeaseTimeToLive),
+    ("kv/lease/timetolive", Method::LeaseTimeToLive),
+    ("lease/leases", Method::LeaseLeases),
+    ("kv/lease/leases", Method::LeaseLeases),
+    ("cluster/member/add", Method::MemberAdd),
+    ("cluster/member/remove", Method::MemberRemove),
+    ("cluster/member/update", Method::MemberUpdate),
+    ("cluster/member/list", Method::MemberList),
+    ("cluster/member/promote", Method::MemberPromote),
+    ("maintenance/alarm", Method::Alarm),
+    ("maintenance/status", Method::Status),
+    ("maintenance/defragment", Method::Defragment),
+    ("maintenance/hash", Method::Hash),
+    ("maintenance/hashkv", Method::HashKV),
+    ("maintenance/snapshot", Method::Snapshot),
+    ("maintenance/transfer-leadership", Method::MoveLeader),
+    ("maintenance/downgrade", Method::Downgrade),
+    ("auth/enable", Method::AuthEnable),
+    ("auth/disable", Method::AuthDisable),
+    ("auth/status", Method::AuthStatus),
+    ("auth/authenticate", Method::Authenticate),
+    ("auth/user/add", Method::UserAdd),
+    ("auth/user/get", Method::UserGet),
+    ("auth/user/list", Method::UserList),
+    ("auth/user/delete", Method::UserDelete),
+    ("auth/user/changepw", Method::UserChangePassword),
+    ("auth/user/grant", Method::UserGrantRole),
+    ("auth/user/revoke", Method::UserRevokeRole),
+    ("auth/role/add", Method::RoleAdd),
+    ("auth/role/get", Method::RoleGet),
+    ("auth/role/list", Method::RoleList),
+    ("auth/role/delete", Method::RoleDelete),
+    ("auth/role/grant", Method::RoleGrantPermission),
+    ("auth/role/revoke", Method::RoleRevokePermission),
+    ("lock/lock", Method::Lock),
+    ("lock/unlock", Method::Unlock),
+    ("election/campaign", Method::Campaign),
+    ("election/proclaim", Method::Proclaim),
+    ("election/leader", Method::Leader),
+    ("election/observe", Method::Observe),
+    ("election/resign", Method::Resign),
+];
+
+/// Prefixes of the paths: today's, and those of 3.3 and 3.2.
+const PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
+
+/// Answer to a client whose certificate would name its user in gRPC. In etcd the gateway is a client
+/// of its own server, and so cannot pass the certificate on.
+const NO_CERTIFICATES: &str = "CommonName of client sending a request against gateway will be ignored and not used as expected";
+
+/// The rest of a path that belongs to the gateway.
+pub fn path_of(path: &str) -> Option<&str> {
+    PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix))
+}
+
+/// Answers a request. `path` comes from [`path_of`]. Takes the request's body if the answer needs
+/// it.
+pub async fn answer(
+    session: &Rc<Session>,
+    caller: &Rc<Caller>,
+    request: &Request<()>,
+    path: &str,
+    body: &mut Option<Incoming>,
+) -> Response<Body> {
+    if let Some(refusal) = refuse_certificate(session, caller) {
+        return refusal;
+    }
+    let headers = request.headers();
+    if request.version() == Version::HTTP_11 && websocket::is_wanted(headers) {
+        return open_websocket(session, caller, headers, path);
+    }
+    let asked = Asked {
+        path,
+        is_post: request.method() == http::Method::POST,
+        version: request.version(),
+        headers,
+    };
+    let mut source = body.take().map(Source::Http);
+    let response = respond(session, caller, asked, &mut source).await;
+    if let Some(Source::Http(rest)) = source {
+        *body = Some(rest);
+    }
+    response
+}
+
+/// Refuses a client that may expect to be the user whom its certificate names.
+fn refuse_certificate(session: &Session, caller: &Caller) -> Option<Response<Body>> {
+    let certificate = caller.remote.certificate.as_ref()?;
+    let is_expected =
+        !certificate.common_name.is_empty() && session.member.view.load().auth().is_enabled();
+    is_expected.then(|| super::error(StatusCode::BAD_REQUEST, NO_CERTIFICATES))
+}
+
+/// What a request says before its body.
+struct Asked<'a> {
+    /// Below the prefix.
+    path: &'a str,
+    is_post: bool,
+    version: Version,
+    headers: &'a HeaderMap,
+}
+
+async fn respond(
+    session: &Rc<Session>,
+    caller: &Rc<Caller>,
+    asked: Asked<'_>,
+    source: &mut Option<Source>,
+) -> Response<Body> {
+    let Some((_, method)) = ROUTES.iter().find(|(known, _)| *known == asked.path) else {
+        return refuse(&Status::new(Code::NotFound, "Not Found"));
+    };
+    if !asked.is_post {
+        return refuse(&Status::unimplemented("Method Not Allowed"));
+    }
+    let metadata = match metadata(asked.headers) {
+        Ok(metadata) => metadata,
+        Err(status) => return refuse(&status),
+    };
+    let call = Call::new(session.clone(), caller.clone(), *method, metadata);
+    let call = call.traced(asked.headers);
+    let values = Values::new(source.take(), &call);
+    if method.info().kind == Kind::Unary {
+        unary(&call, values, source).await
+    } else {
+        stream(call, values, asked.version).await
+    }
+}
+
+/// Goes on with one call over a websocket, whose method is always POST.
+fn open_websocket(
+    session: &Rc<Session>,
+    caller: &Rc<Caller>,
+    headers: &HeaderMap,
+    path: &str,
+) -> Response<Body> {
+    let (session, caller, path) = (session.clone(), caller.clone(), path.to_owned());
+    let token = websocket::token(headers).map(|token| (header::AUTHORIZATION, token));
+    let tunnel: Tunnel = Box::new(move |socket| {
+        Box::pin(async move {
+            // The client's next part waits until the call reads this one.
+            let (sender, receiver) = mpsc::channel(1);
+            let mut source = Some(Source::Websocket(receiver));
+            let asked = Asked {
+                path: &path,
+                is_post: true,
+                version: Version::HTTP_11,
+                headers: &token.into_iter().collect(),
+            };
+            let answer = respond(&session, &caller, asked, &mut source);
+            websocket::serve(socket, sender, answer).await;
+        })
+    });
+    let refusal = || super::error(StatusCode::BAD_REQUEST, "Bad Request");
+    websocket::accept(headers, tunnel).unwrap_or_else(refusal)
+}
+
+async fn unary(call: &Call, mut values: Values, rest: &mut Option<Source>) -> Response<Body> {
+    let outcome = match call.in_time(values.first()).await {
+        Ok(message) => {
+            if matches!(call.method, Method::Lock | Method::Campaign) {
+                // Or it might go to a client that is gone, until its lease ends.
+                call.caller.must_stay();
+            }
+            invoke::answer(call, message).await
+        }
+        Err(status) => Err(status),
+    };
+    *rest = values.into_rest();
+    let schema = schema::of(call.method).1;
+    let written = outcome.and_then(|answer| match answer {
+        Answer::Whole(answer) => {
+            let mut text = Vec::new();
+            convert(&mut text, &answer[PREFIX_BYTES..], schema)?;
+            Ok(Body::Full(Some(room::keep_for(call, text.into()))))
+        }
+        Answer::Large(_, pieces) => Ok(Body::Parts(Box::pin(large(pieces, schema)))),
+    });
+    written.map_or_else(|status| refuse(&status), answered)
+}
+
+/// Converts a large answer while the client reads it.
+fn large(pieces: Pieces, schema: &'static Message) -> impl Stream<Item = Result<Bytes, Status>> {
+    let mut text = Vec::new();
+    let writer = Writer::begin(&mut text, schema);
+    let first = Some((pieces, writer, text, PREFIX_BYTES));
+    futures_util::stream::try_unfold(first, async |next| {
+        let Some((mut pieces, mut writer, mut text, prefix)) = next else {
+            return Ok(None);
+        };
+        let Some(piece) = pieces.next().await.transpose()? else {
+            writer.end(&mut text).ok_or_else(not_written)?;
+            return Ok(Some((text.into(), None)));
+        };
+        let written = writer.fields(&mut text, &piece.data[prefix..]);
+        written.ok_or_else(not_written)?;
+        Ok(Some((text.into(), Some((pieces, writer, Vec::new(), 0)))))
+    })
+}
+
+/// Answers a method that streams. Waits for the first message, because a call that fails before it
+/// has the status of its error.
+async fn stream(call: Call, mut values: Values, version: Version) -> Response<Body> {
+    let schema = schema::of(call.method).1;
+    let (messages, rest) = if call.method.info().kind.client_streams() {
+        (Messages::converted(Box::pin(values)), None)
+    } else {
+        match call.in_time(values.first()).await {
+            Ok(message) => (Messages::one(&message), values.into_rest()),
+            Err(status) => return refuse(&status),
+        }
+    };
+    let mut answers = match invoke::stream(call, messages).await {
+        Ok(pieces) => Answers::new(pieces),
+        Err(status) => return end_at_once(&status),
+    };
+    let first = match answers.next().await {
+        Some(Err(status)) => return end_at_once(&status),
+        first => first,
+    };
+    let all = futures_util::stream::iter(first).chain(answers);
+    let lines = all.map(move |answer| {
+        // Kept until the end, see `Body::Unary`.
+        let _ = &rest;
+        line(answer, schema)
+    });
+    let mut response = answered(Body::Empty);
+    streams::respond_with(&mut response, lines, streams::json_filler(version));
+    response
+}
+
+/// A successful answer, with the header that etcd's gateway passes on from its server.
+fn answered(body: Body) -> Response<Body> {
+    let name = HeaderName::from_static("grpc-metadata-content-type");
+    let mut response = json(body);
+    let kind = HeaderValue::from_static("application/grpc");
+    response.headers_mut().insert(name, kind);
+    response
+}
+
+/// One line of a streaming answer: a message, or the error that ends it.
+fn line(answer: Result<Bytes, Status>, schema: &Message) -> Bytes {
+    let mut text = b"{\"result\":".to_vec();
+    let written = answer.and_then(|answer| convert(&mut text, &answer, schema));
+    if let Err(status) = written {
+        text.clear();
+        text.extend(b"{\"error\":");
+        write_status(&mut text, &status);
+    }
+    text.extend(b"}\n");
+    text.into()
+}
+
+fn convert(text: &mut Vec<u8>, answer: &[u8], schema: &Message) -> Result<(), Status> {
+    let written = write::message(text, answer, schema);
+    written.ok_or_else(not_written)
+}
+
+fn not_written() -> Status {
+    Status::internal("failed to marshal the answer")
+}
+
+/// The headers of a gRPC call that these headers stand for.
+fn metadata(headers: &HeaderMap) -> Result<Metadata, Status> {
+    let mut metadata = HeaderMap::new();
+    for (name, value) in headers {
+        let known = match name.as_str() {
+            "authorization" => "authorization",
+            "grpc-timeout" => "grpc-timeout",
+            "grpc-metadata-authorization" => "authorization",
+            "grpc-metadata-token" => "token",
+            "grpc-metadata-hasleader" => "hasleader",
+            "grpc-metadata-client-api-version" => "client-api-version",
+            _ => continue,
+        };
+        metadata.entry(known).or_insert_with(|| value.clone());
+    }
+    Metadata::read(&metadata).map_err(|_| {
+        let timeout = headers.get("grpc-timeout").map(HeaderValue::as_bytes);
+        let timeout = String::from_utf8_lossy(timeout.unwrap_or_default());
+        let why = format!("invalid grpc-timeout: {timeout}");
+        Status::new(Code::InvalidArgument, why)
+    })
+}
+
+fn json(body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
+    let kind = HeaderValue::from_static("application/json");
+    response.headers_mut().insert(header::CONTENT_TYPE, kind);
+    response
+}
+
+/// The answer to a call that failed.
+fn refuse(status: &Status) -> Response<Body> {
+    let mut text = Vec::new();
+    write_status(&mut text, status);
+    let mut response = json(Body::Full(Some(text.into())));
+    *response.status_mut() = http_status(status.code);
+    if status.code == Code::Unauthenticated
+        && let Ok(why) = HeaderValue::from_str(&status.message)
+    {
+        response.headers_mut().insert(header::WWW_AUTHENTICATE, why);
+    }
+    response
+}
+
+/// The answer to a stream that failed before its first message.
+fn end_at_once(status: &Status) -> Response<Body> {
+    let schema = schema::of(Method::Watch).1;
+    let line = line(Err(status.clone()), schema);
+    let mut response = json(Body::Full(Some(line)));
+    *response.status_mut() = http_status(status.code);
+    response
+}
+
+fn write_status(text: &mut Vec<u8>, status: &Status) {
+    text.extend(format!("{{\"code\":{},\"message\":", status.code.number()).into_bytes());
+    write_string(text, status.message.as_bytes());
+    text.push(b'}');
+}
+
+/// Source: grpc-gateway, `HTTPStatusFromCode`.
+fn http_status(code: Code) -> StatusCode {
+    let number = match code {
+        Code::Ok => 200,
+        Code::Canceled => 499,
+        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => 400,
+        Code::DeadlineExceeded => 504,
+        Code::NotFound => 404,
+        Code::AlreadyExists | Code::Aborted => 409,
+        Code::PermissionDenied => 403,
+        Code::Unauthenticated => 401,
+        Code::ResourceExhausted => 429,
+        Code::Unimplemented => 501,
+        Code::Unavailable => 503,
+        Code::Unknown | Code::Internal | Code::DataLoss => 500,
+    };
+    StatusCode::from_u16(number).expect("a status")
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message as _;
+    use proto::error;
+    use proto::etcdserverpb::{RangeResponse, ResponseHeader};
+    use proto::mvccpb::KeyValue;
+    use transport::grpc::body::Piece;
+
+    use super::*;
+
+    #[test]
+    fn every_method_of_etcds_gateway_has_a_path() {
+        let has_path = |method: &&Method| ROUTES.iter().any(|(_, known)| known == *method);
+        let without: Vec<&Method> = proto::methods::ALL
+            .iter()
+            .filter(|method| !has_path(method))
+            .collect();
+        let expected = [
+            &Method::RangeStream,
+            &Method::HealthCheck,
+            &Method::HealthList,
+            &Method::HealthWatch,
+            &Method::Reflect,
+            &Method::ReflectAlpha,
+        ];
+        assert_eq!(without, expected);
+    }
+
+    #[test]
+    fn older_prefixes_lead_to_the_same_methods() {
+        for path in ["/v3/kv/put", "/v3beta/kv/put", "/v3alpha/kv/put"] {
+            assert_eq!(path_of(path), Some("kv/put"));
+        }
+        assert_eq!(path_of("/v3"), None);
+    }
+
+    #[test]
+    fn headers_become_metadata() {
+        let read = |name: &'static str, value: &'static str| {
+            let headers = [(
+                HeaderName::from_static(name),
+                HeaderValue::from_static(value),
+            )];
+            metadata(&headers.into_iter().collect())
+        };
+        for name in ["authorization", "grpc-metadata-token"] {
+            let token = read(name, "abc").expect("good headers").token;
+            assert_eq!(token, Some(HeaderValue::from_static("abc")), "{name}");
+        }
+        let leader = read("grpc-metadata-hasleader", "true");
+        assert!(leader.expect("good headers").wants_leader);
+        let why = read("grpc-timeout", "soon").expect_err("no time").message;
+        assert_eq!(why, "invalid grpc-timeout: soon");
+    }
+
+    #[tokio::test]
+    async fn a_large_answer_is_converted_piece_by_piece() {
+        let kv = KeyValue {
+            key: "a".into(),
+            ..Default::default()
+        };
+        let (head, pairs, end) = (
+            RangeResponse {
+                header: Some(ResponseHeader::default()),
+                kvs: vec![kv.clone()],
+                ..Default::default()
+            },
+            RangeResponse {
+                kvs: vec![kv; 2],
+                ..Default::default()
+            },
+            RangeResponse {
+                count: 3,
+                ..Default::default()
+            },
+        );
+        let prefixed = [vec![0; PREFIX_BYTES], head.encode_to_vec()].concat();
+        let parts = [prefixed, pairs.encode_to_vec(), end.encode_to_vec()];
+        let schema = schema::of(Method::Range).1;
+        let text = async |last: Option<Status>| {
+            let pieces = parts.clone().map(|data| Ok(Piece::one(data.into())));
+            let pieces = pieces.into_iter().chain(last.map(Err));
+            let pieces = Box::pin(futures_util::stream::iter(pieces));
+            let texts: Vec<_> = large(pieces, schema).collect().await;
+            assert_eq!(texts.len(), parts.len() + 1);
+            let texts: Result<Vec<Bytes>, Status> = texts.into_iter().collect();
+            texts.map(|texts| texts.concat())
+        };
+        let mut expected = Vec::new();
+        convert(&mut expected, &parts.concat()[PREFIX_BYTES..], schema).expect("a message");
+        assert_eq!(text(None).await, Ok(expected));
+        let why = Status::from(&error::COMPACTED);
+        assert_eq!(text(Some(why.clone())).await, Err(why));
+    }
+
+    #[test]
+    fn an_error_in_a_stream_is_its_last_line() {
+        let status = Status::new(Code::OutOfRange, "a \"b\"");
+        let line = line(Err(status), schema::of(Method::Watch).1);
+        assert_eq!(
+            line,
+            "{\"error\":{\"code\":11,\"message\":\"a \\\"b\\\"\"}}\n"
+        );
+    }
+}

@@ -1,0 +1,129 @@
+//! Maps each method to the function that answers it.
+
+use std::pin::Pin;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use prost::Message;
+use proto::methods::Method;
+use proto::nested;
+use state::validate;
+use transport::grpc::body::Pieces;
+use transport::grpc::frame::{self, Messages};
+use transport::grpc::status::Status;
+
+use crate::admission::room;
+use crate::call::Call;
+use crate::grpc::{health, reflection};
+use crate::invoke::Answer;
+use crate::services::{
+    auth, cluster, keepalive, kv, lease, lock, maintenance, range_stream, watch,
+};
+use crate::services::{range, read_only_txn};
+
+/// The answer of a method. It is on the heap, so that a call is as large as its own method needs, and
+/// does not grow with the largest.
+pub type Answering<'a> = Pin<Box<dyn Future<Output = Result<Answer, Status>> + 'a>>;
+
+/// Answers a unary method.
+pub fn unary<'a>(call: &'a Call, message: Bytes) -> Answering<'a> {
+    match call.method {
+        Method::Range => Box::pin(async move { range::range(call, frame::decode(message)?).await }),
+        Method::Put => Box::pin(async move { kv::put(call, frame::decode(message)?).await }),
+        Method::DeleteRange => {
+            Box::pin(async move { kv::delete_range(call, frame::decode(message)?).await })
+        }
+        Method::Txn => Box::pin(async move {
+            let decoded = frame::decode(message.clone());
+            let request = decoded.or_else(|why| nested::txn(message).ok_or(why));
+            let request = request?;
+            validate::txn(&request, call.member().limits.txn_ops_max)?;
+            if validate::is_read_only(&request) {
+                return read_only_txn::answer(call, request).await;
+            }
+            kv::txn(call, request).await
+        }),
+        Method::Compact => decoded(call, message, kv::compact),
+        Method::LeaseGrant => decoded(call, message, lease::grant),
+        Method::LeaseRevoke => decoded(call, message, lease::revoke),
+        Method::LeaseTimeToLive => decoded(call, message, lease::time_to_live),
+        Method::LeaseLeases => decoded(call, message, lease::leases),
+        Method::MemberList => decoded(call, message, cluster::member_list),
+        Method::MemberAdd => decoded(call, message, cluster::member_add),
+        Method::MemberRemove => decoded(call, message, cluster::member_remove),
+        Method::MemberUpdate => decoded(call, message, cluster::member_update),
+        Method::MemberPromote => decoded(call, message, cluster::member_promote),
+        Method::Alarm => decoded(call, message, maintenance::alarm),
+        Method::Status => decoded(call, message, maintenance::status),
+        Method::Defragment => decoded(call, message, maintenance::defragment),
+        Method::Hash => decoded(call, message, maintenance::hash),
+        Method::HashKV => decoded(call, message, maintenance::hash_kv),
+        Method::MoveLeader => decoded(call, message, maintenance::move_leader),
+        Method::Downgrade => decoded(call, message, maintenance::downgrade),
+        Method::AuthEnable => decoded(call, message, auth::enable),
+        Method::AuthDisable => decoded(call, message, auth::disable),
+        Method::AuthStatus => decoded(call, message, auth::status),
+        Method::Authenticate => decoded(call, message, auth::authenticate),
+        Method::UserAdd => decoded(call, message, auth::user_add),
+        Method::UserGet => decoded(call, message, auth::user_get),
+        Method::UserList => decoded(call, message, auth::user_list),
+        Method::UserDelete => decoded(call, message, auth::user_delete),
+        Method::UserChangePassword => decoded(call, message, auth::user_change_password),
+        Method::UserGrantRole => decoded(call, message, auth::user_grant_role),
+        Method::UserRevokeRole => decoded(call, message, auth::user_revoke_role),
+        Method::RoleAdd => decoded(call, message, auth::role_add),
+        Method::RoleGet => decoded(call, message, auth::role_get),
+        Method::RoleList => decoded(call, message, auth::role_list),
+        Method::RoleDelete => decoded(call, message, auth::role_delete),
+        Method::RoleGrantPermission => decoded(call, message, auth::role_grant_permission),
+        Method::RoleRevokePermission => decoded(call, message, auth::role_revoke_permission),
+        Method::Lock => decoded(call, message, lock::lock),
+        Method::Unlock => decoded(call, message, lock::unlock),
+        Method::Campaign => decoded(call, message, lock::campaign),
+        Method::Proclaim => decoded(call, message, lock::proclaim),
+        Method::Leader => decoded(call, message, lock::leader),
+        Method::Resign => decoded(call, message, lock::resign),
+        Method::HealthCheck => decoded(call, message, health::check),
+        Method::HealthList => decoded(call, message, health::list),
+        other => Box::pin(std::future::ready(Err(not_yet(other)))),
+    }
+}
+
+/// Opens a streaming method.
+pub async fn stream(call: Rc<Call>, messages: Messages) -> Result<Pieces, Status> {
+    match call.method {
+        Method::Watch => Ok(watch::watch(call, messages)),
+        Method::LeaseKeepAlive => Ok(keepalive::keep_alive(call, messages)),
+        Method::RangeStream => range_stream::range_stream(call, messages).await,
+        Method::Snapshot => maintenance::snapshot(call, messages).await,
+        Method::Observe => lock::observe(call, messages).await,
+        Method::HealthWatch => health::watch(call, messages).await,
+        Method::Reflect | Method::ReflectAlpha => Ok(reflection::reflect(call, messages)),
+        other => Err(not_yet(other)),
+    }
+}
+
+/// Decodes the request and calls the handler.
+fn decoded<'a, Q, F>(call: &'a Call, message: Bytes, handler: F) -> Answering<'a>
+where
+    Q: Message + Default + 'a,
+    F: AsyncFnOnce(&'a Call, Q) -> Result<Bytes, Status> + 'a,
+{
+    Box::pin(async move {
+        let answer = handler(call, frame::decode(message)?).await?;
+        // They change nothing, so they can still be refused.
+        if matches!(
+            call.method,
+            Method::Leader | Method::LeaseTimeToLive | Method::LeaseLeases
+        ) {
+            room::need(call, answer.len())?;
+        }
+        Ok(Answer::Whole(answer))
+    })
+}
+
+/// Error for a method of etcd that this version does not support. `docs/compat.md` lists them.
+pub fn not_yet(method: Method) -> Status {
+    let name = method.info().name;
+    Status::unimplemented(format!("quorate: {name} is not available yet"))
+}

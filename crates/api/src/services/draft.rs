@@ -1,0 +1,391 @@
+//! Encodes answers that have lists of pairs, without decoding the stored pairs.
+//!
+//! A message begins with its length, and so does each message inside of it. So a large answer is
+//! first made as a [`Draft`]: it has all lengths, but most of its pairs are not read yet.
+
+use std::collections::VecDeque;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use member::reads::read_failed;
+use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
+use proto::error::Code;
+use proto::etcdserverpb as pb;
+use proto::etcdserverpb::response_op::Response;
+use state::{Deferred, RangeResult, ReadView, Unread};
+use transport::grpc::frame;
+use transport::grpc::status::Status;
+
+use crate::admission::room;
+
+/// Larger answers are read while they are sent.
+pub const WHOLE_BYTES: usize = 1 << 20;
+/// Largest message. Source: upstream `server/etcdserver/api/v3rpc/grpc.go`.
+const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
+/// Memory for the order of the sorted ranges in one answer, besides the last of them.
+const LISTS_BYTES_MAX: usize = 64 << 20;
+
+/// The pairs in `RangeResponse` and in `DeleteRangeResponse`.
+const KVS: u32 = 2;
+const PREV_KVS: u32 = 3;
+/// The pair in `PutResponse`.
+const PREV_KV: u32 = 2;
+/// The results in `TxnResponse`.
+const RESPONSES: u32 = 3;
+/// Fields of `ResponseOp`.
+const RESPONSE_RANGE: u32 = 1;
+const RESPONSE_PUT: u32 = 2;
+const RESPONSE_DELETE_RANGE: u32 = 3;
+const RESPONSE_TXN: u32 = 4;
+/// The only field of `RangeStreamResponse`.
+const RANGE_RESPONSE: u32 = 1;
+
+/// A message whose pairs may not all be read yet.
+#[derive(Default)]
+pub struct Draft {
+    pub parts: VecDeque<Part>,
+    /// Of the whole message.
+    pub length: usize,
+    pub pairs: usize,
+    /// Comparisons and ranges, if it answers a read-only transaction.
+    pub reads: u64,
+}
+
+/// A part of a message. It ends behind a field, or behind the length of an inner message.
+pub enum Part {
+    Ready(Bytes),
+    /// At least one pair, and the number of their field.
+    Unread(Unread, u32),
+}
+
+impl Draft {
+    /// About how much memory it needs until it is sent.
+    pub fn bytes(&self) -> usize {
+        let lists = self.parts.iter().map(|part| match part {
+            Part::Ready(_) => 0,
+            Part::Unread(unread, _) => unread.list_bytes(),
+        });
+        self.length.min(room::STREAMED_BYTES) + lists.sum::<usize>()
+    }
+
+    fn of(message: &impl Message) -> Draft {
+        let mut draft = Draft::default();
+        draft.push(message.encode_to_vec().into());
+        draft
+    }
+
+    fn push(&mut self, fields: Bytes) {
+        self.length += fields.len();
+        self.parts.push_back(Part::Ready(fields));
+    }
+
+    fn append(&mut self, mut fields: Draft) {
+        self.length += fields.length;
+        self.pairs += fields.pairs;
+        self.parts.append(&mut fields.parts);
+    }
+
+    /// Makes the message a field of another one.
+    fn into_field(mut self, number: u32) -> Draft {
+        let mut start = BytesMut::new();
+        begin_field(number, self.length, &mut start);
+        self.length += start.len();
+        self.parts.push_front(Part::Ready(start.freeze()));
+        self
+    }
+}
+
+/// Makes the draft of one answer. It reads about [`WHOLE_BYTES`] of the pairs.
+pub struct Drafter<'a> {
+    view: &'a ReadView,
+    /// Bytes that may still be read.
+    room: usize,
+    /// Bytes that lists may still take.
+    lists_room: usize,
+}
+
+impl<'a> Drafter<'a> {
+    /// `share_max` comes from [`room::share_max`].
+    pub fn new(view: &'a ReadView, share_max: usize) -> Self {
+        Drafter {
+            view,
+            room: WHOLE_BYTES,
+            lists_room: share_max.min(LISTS_BYTES_MAX),
+        }
+    }
+
+    /// A `RangeResponse`.
+    pub fn range(
+        &mut self,
+        header: Option<pb::ResponseHeader>,
+        result: &RangeResult,
+        unread: Unread,
+    ) -> Result<Draft, Status> {
+        let fields = RangeFields::of(header, result);
+        let mut draft = Draft::of(&fields.head);
+        self.add_pairs(&mut draft, KVS, &result.kvs, unread)?;
+        draft.push(fields.tail.encode_to_vec().into());
+        Ok(draft)
+    }
+
+    /// The `TxnResponse` of a transaction that only reads.
+    pub fn read_only_txn(
+        &mut self,
+        header: Option<pb::ResponseHeader>,
+        request: &pb::TxnRequest,
+    ) -> Result<Draft, Status> {
+        let branch = self.view.txn_branch(request).map_err(read_failed)?;
+        let mut draft = Draft::of(&pb::TxnResponse {
+            header,
+            succeeded: branch.succeeded,
+            responses: Vec::new(),
+        });
+        draft.reads = u64::from(branch.compared) + branch.ranges.len() as u64;
+        for range in branch.ranges {
+            let (result, unread) = self
+                .view
+                .range_head(range, self.room)
+                .map_err(read_failed)?;
+            draft.append(self.range_in_txn(&result, unread)?.into_field(RESPONSES));
+            check_length(draft.length)?;
+        }
+        Ok(draft)
+    }
+
+    /// The `TxnResponse` of an entry, with the reads that it lacks.
+    pub fn txn(
+        &mut self,
+        mut response: pb::TxnResponse,
+        deferred: &mut Deferred,
+    ) -> Result<Draft, Status> {
+        let operations = std::mem::take(&mut response.responses);
+        let mut draft = Draft::of(&response);
+        for operation in operations {
+            let operation = match operation.response {
+                Some(Response::ResponseRange(_)) => match deferred.take_next() {
+                    Some(range) => {
+                        let (result, unread) = range.head(self.room).map_err(read_failed)?;
+                        self.range_in_txn(&result, unread)?
+                    }
+                    None => Draft::of(&operation),
+                },
+                Some(Response::ResponseDeleteRange(deletion)) => {
+                    let deletion = self.deletion(&deletion, deferred)?;
+                    deletion.into_field(RESPONSE_DELETE_RANGE)
+                }
+                Some(Response::ResponseTxn(nested)) => {
+                    self.txn(nested, deferred)?.into_field(RESPONSE_TXN)
+                }
+                Some(Response::ResponsePut(put)) => {
+                    self.put(&put, deferred)?.into_field(RESPONSE_PUT)
+                }
+                None => Draft::of(&operation),
+            };
+            draft.append(operation.into_field(RESPONSES));
+            check_length(draft.length)?;
+        }
+        Ok(draft)
+    }
+
+    /// The `DeleteRangeResponse` of an entry, with the previous pairs if it lacks them.
+    pub fn deletion(
+        &mut self,
+        response: &pb::DeleteRangeResponse,
+        deferred: &mut Deferred,
+    ) -> Result<Draft, Status> {
+        self.with_previous(Draft::of(response), PREV_KVS, deferred)
+    }
+
+    /// The `PutResponse` of an entry, with the previous pair if it lacks it.
+    pub fn put(
+        &mut self,
+        response: &pb::PutResponse,
+        deferred: &mut Deferred,
+    ) -> Result<Draft, Status> {
+        self.with_previous(Draft::of(response), PREV_KV, deferred)
+    }
+
+    fn with_previous(
+        &mut self,
+        mut draft: Draft,
+        number: u32,
+        deferred: &mut Deferred,
+    ) -> Result<Draft, Status> {
+        if let Some(range) = deferred.take_next() {
+            let (result, unread) = range.head(self.room).map_err(read_failed)?;
+            self.add_pairs(&mut draft, number, &result.kvs, unread)?;
+        }
+        Ok(draft)
+    }
+
+    /// A `ResponseOp`. Its header has only the revision, as in etcd.
+    fn range_in_txn(&mut self, result: &RangeResult, unread: Unread) -> Result<Draft, Status> {
+        let header = pb::ResponseHeader {
+            revision: result.revision,
+            ..Default::default()
+        };
+        let range = self.range(Some(header), result, unread)?;
+        Ok(range.into_field(RESPONSE_RANGE))
+    }
+
+    fn add_pairs(
+        &mut self,
+        draft: &mut Draft,
+        number: u32,
+        read: &[Bytes],
+        unread: Unread,
+    ) -> Result<(), Status> {
+        let mut fields = BytesMut::new();
+        put_pairs(number, read, &mut fields);
+        self.room = self.room.saturating_sub(fields.len());
+        draft.pairs += read.len();
+        draft.push(fields.freeze());
+        if unread.is_empty() {
+            return Ok(());
+        }
+        if self.lists_room == 0 && unread.list_bytes() > 0 {
+            let why = "quorate: the answer has too many large sorted ranges; ask for them singly";
+            return Err(Status::new(Code::ResourceExhausted, why));
+        }
+        self.lists_room = self.lists_room.saturating_sub(unread.list_bytes());
+        let measured = self.view.measure(&unread, |length| {
+            draft.pairs += 1;
+            draft.length += field_bytes(length);
+        });
+        draft.parts.push_back(Part::Unread(unread, number));
+        measured.map_err(read_failed)
+    }
+}
+
+/// Refuses an answer that is too large for one message, in grpc-go's words.
+pub fn check_length(length: usize) -> Result<(), Status> {
+    if length <= MESSAGE_BYTES_MAX {
+        return Ok(());
+    }
+    let why =
+        format!("grpc: trying to send message larger than max ({length} vs. {MESSAGE_BYTES_MAX})");
+    Err(Status::new(Code::ResourceExhausted, why))
+}
+
+/// Length of an encoded message, such as a pair, as a field whose number is below 16.
+fn field_bytes(length: usize) -> usize {
+    key_len(KVS) + encoded_len_varint(length as u64) + length
+}
+
+fn pairs_bytes(kvs: &[Bytes]) -> usize {
+    kvs.iter().map(|kv| field_bytes(kv.len())).sum()
+}
+
+fn begin_field(number: u32, length: usize, to: &mut BytesMut) {
+    encode_key(number, WireType::LengthDelimited, to);
+    encode_varint(length as u64, to);
+}
+
+/// Appends encoded pairs as fields with this number.
+pub fn put_pairs(number: u32, kvs: &[Bytes], to: &mut BytesMut) {
+    to.reserve(pairs_bytes(kvs));
+    for kv in kvs {
+        begin_field(number, kv.len(), to);
+        to.put_slice(kv);
+    }
+}
+
+/// The fields of a `RangeResponse`, in their order.
+pub struct RangeFields<'a> {
+    head: pb::RangeResponse,
+    kvs: &'a [Bytes],
+    tail: pb::RangeResponse,
+}
+
+impl<'a> RangeFields<'a> {
+    pub fn of(header: Option<pb::ResponseHeader>, result: &'a RangeResult) -> Self {
+        RangeFields {
+            head: pb::RangeResponse {
+                header,
+                ..Default::default()
+            },
+            kvs: &result.kvs,
+            tail: pb::RangeResponse {
+                more: result.more,
+                count: result.count,
+                ..Default::default()
+            },
+        }
+    }
+
+    /// Builds a framed `RangeResponse`.
+    pub fn frame(&self) -> Bytes {
+        self.write(begin_frame(self.length()))
+    }
+
+    /// Builds a framed `RangeStreamResponse`.
+    pub fn frame_streamed(&self) -> Bytes {
+        let length = self.length();
+        let mut framed = begin_frame(field_bytes(length));
+        begin_field(RANGE_RESPONSE, length, &mut framed);
+        self.write(framed)
+    }
+
+    fn length(&self) -> usize {
+        self.head.encoded_len() + pairs_bytes(self.kvs) + self.tail.encoded_len()
+    }
+
+    fn write(&self, mut to: BytesMut) -> Bytes {
+        self.head.encode(&mut to).expect("the buffer grows");
+        put_pairs(KVS, self.kvs, &mut to);
+        self.tail.encode(&mut to).expect("the buffer grows");
+        to.freeze()
+    }
+}
+
+fn begin_frame(length: usize) -> BytesMut {
+    let mut framed = BytesMut::with_capacity(frame::PREFIX_BYTES + length);
+    frame::put_prefix(&mut framed, length);
+    framed
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::mvccpb::KeyValue;
+
+    use super::*;
+
+    #[test]
+    fn a_range_framed_by_hand_is_what_the_encoder_would_write() {
+        let kv = |key: &'static str| KeyValue {
+            key: key.into(),
+            value: "v".into(),
+            mod_revision: 7,
+            ..Default::default()
+        };
+        let header = Some(pb::ResponseHeader {
+            cluster_id: 1,
+            member_id: 2,
+            revision: 3,
+            raft_term: 4,
+        });
+        let expected = pb::RangeResponse {
+            header,
+            kvs: vec![kv("a"), kv("b")],
+            more: true,
+            count: 9,
+        };
+        let kvs = expected
+            .kvs
+            .iter()
+            .map(|kv| kv.encode_to_vec().into())
+            .collect();
+        let result = RangeResult {
+            revision: 3,
+            kvs,
+            more: true,
+            count: 9,
+        };
+        let fields = RangeFields::of(header, &result);
+        assert_eq!(fields.frame(), frame::encode(&expected));
+        let expected = pb::RangeStreamResponse {
+            range_response: Some(expected),
+        };
+        assert_eq!(fields.frame_streamed(), frame::encode(&expected));
+    }
+}

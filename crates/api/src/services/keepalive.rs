@@ -1,0 +1,212 @@
+//! Answers `etcdserverpb.Lease/LeaseKeepAlive`. Many keepalives of a stream may run at once. Their
+//! answers keep the order of the requests.
+
+use std::collections::VecDeque;
+use std::future::Future;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::BytesMut;
+use futures_util::Stream;
+use member::Member;
+use member::calls;
+use member::cluster::forward;
+use proto::error::{self, RpcError};
+use proto::etcdserverpb as pb;
+use replica::{Reply, Request};
+use tokio::task::JoinHandle;
+use transport::grpc::body::{Piece, Pieces};
+use transport::grpc::frame::{self, Messages};
+use transport::grpc::status::Status;
+
+use crate::access;
+use crate::call::Call;
+use crate::session::Session;
+
+/// Keepalives of one stream that may wait for their answers. Further requests stay in the
+/// connection's buffer.
+const UNDER_WAY_MAX: usize = 128;
+/// Size at which collected answers are sent.
+const PIECE_BYTES: usize = 16 << 10;
+
+/// Serves a stream of keepalives. If a lease does not exist, the answer has a TTL of 0.
+pub fn keep_alive(call: Rc<Call>, messages: Messages) -> Pieces {
+    Box::pin(KeepAlives {
+        call,
+        messages,
+        under_way: VecDeque::new(),
+        is_over: false,
+        failed: None,
+    })
+}
+
+struct KeepAlives {
+    call: Rc<Call>,
+    messages: Messages,
+    under_way: VecDeque<UnderWay>,
+    /// Whether the client has closed its direction.
+    is_over: bool,
+    /// Error that ends the stream after the answers before it are sent.
+    failed: Option<Status>,
+}
+
+struct UnderWay {
+    id: i64,
+    /// Made before the renewal, so that its revision may be too old, but never too new.
+    header: Option<pb::ResponseHeader>,
+    renewal: Renewal,
+}
+
+/// The member that renews the lease.
+enum Renewal {
+    /// This member, which leads as far as it knows.
+    Here(calls::Call),
+    /// The leader. All forwarded keepalives of a stream run at the same time.
+    Forwarded(JoinHandle<Result<Option<i64>, &'static RpcError>>),
+}
+
+impl Renewal {
+    fn begin(session: &Session, id: i64) -> Result<Self, Status> {
+        let member = &session.member;
+        if !member.raft.get().is_leader {
+            return Ok(Renewal::forwarded(member, id));
+        }
+        Ok(Renewal::Here(session.send(Request::LeaseRenew { id })?))
+    }
+
+    fn forwarded(member: &Arc<Member>, id: i64) -> Self {
+        let member = member.clone();
+        Renewal::Forwarded(tokio::spawn(
+            async move { forward::renew(&member, id).await },
+        ))
+    }
+
+    /// Returns the TTL for the client. If this member no longer leads, forwards the request to the
+    /// new leader.
+    fn poll(
+        &mut self,
+        member: &Arc<Member>,
+        id: i64,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<i64, Status>> {
+        loop {
+            match self {
+                Renewal::Here(call) => match ready!(Pin::new(call).poll(cx)) {
+                    Ok(Reply::LeaseRenewed { ttl_s }) => {
+                        return Poll::Ready(Ok(ttl_s.unwrap_or(0)));
+                    }
+                    Ok(other) => {
+                        return Poll::Ready(Err(Status::internal(format!(
+                            "a renewal was answered with {other:?}"
+                        ))));
+                    }
+                    Err(why) if forward::is_not_leading(why) => {
+                        *self = Renewal::forwarded(member, id);
+                    }
+                    Err(why) => return Poll::Ready(Err(Status::from(why))),
+                },
+                Renewal::Forwarded(task) => {
+                    return Poll::Ready(match ready!(Pin::new(task).poll(cx)) {
+                        Ok(Ok(ttl_s)) => Ok(ttl_s.unwrap_or(0)),
+                        Ok(Err(why)) => Err(Status::from(why)),
+                        Err(_) => Err(Status::from(&error::STOPPED)),
+                    });
+                }
+            }
+        }
+    }
+}
+
+impl Drop for Renewal {
+    fn drop(&mut self) {
+        if let Renewal::Forwarded(task) = self {
+            task.abort();
+        }
+    }
+}
+
+impl KeepAlives {
+    fn member(&self) -> &Arc<Member> {
+        self.call.member()
+    }
+
+    /// Reads the client's requests while fewer than [`UNDER_WAY_MAX`] are waiting.
+    fn poll_questions(&mut self, cx: &mut Context<'_>) -> Result<(), Status> {
+        while !self.is_over && self.under_way.len() < UNDER_WAY_MAX {
+            let Poll::Ready(message) = self.messages.poll_next(cx)? else {
+                break;
+            };
+            let Some(message) = message else {
+                self.is_over = true;
+                break;
+            };
+            self.call.received(&message);
+            let pb::LeaseKeepAliveRequest { id } = frame::decode(message)?;
+            access::need_service(self.member())?;
+            let view = self.member().view.load();
+            // Authentication may be newer than the stream.
+            self.call.need_user(&view)?;
+            self.call
+                .permit(&view, |auth, user| auth.may_renew(user, view.leases(), id))?;
+            let header = self.member().header(view.revision());
+            let renewal = Renewal::begin(&self.call.session, id)?;
+            self.under_way.push_back(UnderWay {
+                id,
+                header,
+                renewal,
+            });
+        }
+        Ok(())
+    }
+
+    /// Collects finished answers from the front of the queue.
+    fn poll_answers(&mut self, cx: &mut Context<'_>) -> Piece {
+        let mut data = BytesMut::new();
+        let mut messages = 0;
+        while self.failed.is_none()
+            && data.len() < PIECE_BYTES
+            && let Some(front) = self.under_way.front_mut()
+            && let Poll::Ready(answer) = front.renewal.poll(self.call.member(), front.id, cx)
+        {
+            let UnderWay { id, header, .. } =
+                self.under_way.pop_front().expect("the front was just seen");
+            match answer {
+                Ok(ttl) => {
+                    frame::append(&mut data, &pb::LeaseKeepAliveResponse { header, id, ttl });
+                    messages += 1;
+                }
+                Err(status) => self.failed = Some(status),
+            }
+        }
+        Piece {
+            data: data.freeze(),
+            messages,
+        }
+    }
+}
+
+impl Stream for KeepAlives {
+    type Item = Result<Piece, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.failed.is_none()
+            && let Err(status) = self.poll_questions(cx)
+        {
+            self.failed = Some(status);
+        }
+        let piece = self.poll_answers(cx);
+        if piece.messages > 0 {
+            return Poll::Ready(Some(Ok(piece)));
+        }
+        if let Some(status) = self.failed.take() {
+            self.under_way.clear();
+            return Poll::Ready(Some(Err(status)));
+        }
+        if self.is_over && self.under_way.is_empty() {
+            return Poll::Ready(None);
+        }
+        Poll::Pending
+    }
+}

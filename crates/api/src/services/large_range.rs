@@ -1,0 +1,228 @@
+//! An answer with many pairs, which is read while it is sent.
+//!
+//! So it needs little memory, and the thread answers other calls meanwhile. The client receives one
+//! message, as always: its length is known before the values are read.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use futures_util::stream;
+use member::Member;
+use member::calls::shares::Share;
+use member::reads::read_failed;
+use proto::error;
+use state::{ReadView, Unread};
+use tokio::task::JoinHandle;
+use transport::grpc::body::{Piece, Pieces};
+use transport::grpc::frame;
+use transport::grpc::status::Status;
+
+use super::draft::{self, Draft, Part};
+use crate::call::Call;
+use crate::invoke::Answer;
+
+/// Bytes read at once. They take about as long as a few small calls.
+const PIECE_BYTES: usize = 256 << 10;
+/// The view of the range is kept for this long. Later pieces come from newer views, so that a
+/// client that does not read keeps no old files and memory. The answer then breaks off if a
+/// compaction has passed its revision. The answer to a write can use no newer view: it breaks off
+/// if the client reads nothing during one such period.
+const VIEW_KEPT: Duration = Duration::from_secs(60);
+
+/// Frames a draft that was made of this view.
+pub fn answer(call: &Call, view: Arc<ReadView>, draft: Draft) -> Result<Answer, Status> {
+    draft::check_length(draft.length)?;
+    let (length, mut parts) = (frame::PREFIX_BYTES + draft.length, draft.parts);
+    let mut start = BytesMut::with_capacity(length.min(PIECE_BYTES));
+    frame::put_prefix(&mut start, draft.length);
+    take_ready(&mut parts, &mut start);
+    if parts.is_empty() {
+        return Ok(Answer::Whole(start.freeze()));
+    }
+    parts.push_front(Part::Ready(start.freeze()));
+    let range = LargeRange::new(call, view, parts);
+    Ok(Answer::Large(length, range.pieces()))
+}
+
+/// Moves the parts before the next unread pair.
+fn take_ready(parts: &mut VecDeque<Part>, to: &mut BytesMut) {
+    while let Some(Part::Ready(data)) = parts.front() {
+        to.extend_from_slice(data);
+        parts.pop_front();
+    }
+}
+
+/// The pieces of one framed message.
+struct LargeRange {
+    rest: Rc<RefCell<Rest>>,
+    letting_go: JoinHandle<()>,
+    _room: Option<Box<Share>>,
+}
+
+/// The parts that are not sent yet, and where they are read.
+struct Rest {
+    member: Arc<Member>,
+    view: Option<Arc<ReadView>>,
+    parts: VecDeque<Part>,
+    /// Whether the client has read a piece since [`Rest::let_go`].
+    has_moved: bool,
+    is_given_up: bool,
+}
+
+impl LargeRange {
+    fn new(call: &Call, view: Arc<ReadView>, parts: VecDeque<Part>) -> Self {
+        let rest = Rc::new(RefCell::new(Rest {
+            member: call.member().clone(),
+            view: Some(view),
+            parts,
+            has_moved: false,
+            is_given_up: false,
+        }));
+        let kept = rest.clone();
+        let letting_go = tokio::task::spawn_local(async move {
+            loop {
+                tokio::time::sleep(VIEW_KEPT).await;
+                kept.borrow_mut().let_go();
+            }
+        });
+        LargeRange {
+            rest,
+            letting_go,
+            _room: call.room.share.take(),
+        }
+    }
+
+    /// Makes the pieces while the client reads.
+    fn pieces(self) -> Pieces {
+        Box::pin(stream::unfold(self, async |range| {
+            // Lets the thread look for requests on other connections, whatever else is ready.
+            tokio::task::yield_now().await;
+            let piece = range.rest.borrow_mut().next();
+            piece.map(|piece| (piece, range))
+        }))
+    }
+}
+
+impl Rest {
+    /// See [`VIEW_KEPT`].
+    fn let_go(&mut self) {
+        self.view = None;
+        let keeps_files =
+            |part: &Part| matches!(part, Part::Unread(unread, _) if unread.keeps_files());
+        if !std::mem::take(&mut self.has_moved) && self.parts.iter().any(keeps_files) {
+            self.parts.clear();
+            self.is_given_up = true;
+        }
+    }
+
+    fn next(&mut self) -> Option<Result<Piece, Status>> {
+        self.has_moved = true;
+        if std::mem::take(&mut self.is_given_up) {
+            return Some(Err(Status::from(&error::TIMEOUT)));
+        }
+        let data = match self.parts.pop_front()? {
+            Part::Ready(data) => Ok(data),
+            Part::Unread(unread, number) => self.read_on(unread, number),
+        };
+        let messages = usize::from(self.parts.is_empty());
+        Some(data.map(|data| Piece { data, messages }))
+    }
+
+    /// Reads a piece, and keeps the rest for the next one.
+    fn read_on(&mut self, mut unread: Unread, number: u32) -> Result<Bytes, Status> {
+        let view = self.view.clone();
+        let view = view.unwrap_or_else(|| self.member.view.load_full());
+        let kvs = view.read_on(&mut unread, PIECE_BYTES);
+        if !unread.is_empty() {
+            self.parts.push_front(Part::Unread(unread, number));
+        }
+        let mut data = BytesMut::new();
+        draft::put_pairs(number, &kvs.map_err(read_failed)?, &mut data);
+        take_ready(&mut self.parts, &mut data);
+        Ok(data.freeze())
+    }
+}
+
+impl Drop for LargeRange {
+    fn drop(&mut self) {
+        self.letting_go.abort();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::StreamExt as _;
+    use prost::Message as _;
+    use proto::etcdserverpb as pb;
+    use proto::methods::Method;
+    use proto::raftpb::Entry;
+    use replica::Ticket;
+    use replica::workers::ApplyJob;
+
+    use super::draft::Drafter;
+    use super::*;
+    use crate::call::tests::call;
+
+    /// The answer to a deletion of ten large pairs.
+    fn deletion() -> Pieces {
+        let mut requests = vec![pb::InternalRaftRequest::default(); 11];
+        for (key, request) in (b'a'..).zip(&mut requests[..10]) {
+            request.put = Some(pb::PutRequest {
+                key: vec![key].into(),
+                value: vec![0; PIECE_BYTES].into(),
+                ..Default::default()
+            });
+        }
+        requests[10].delete_range = Some(pb::DeleteRangeRequest {
+            key: "a".into(),
+            range_end: "z".into(),
+            prev_kv: true,
+        });
+        let entries = (1..).zip(requests).map(|(index, request)| {
+            let entry = Entry {
+                term: Some(1),
+                index: Some(index),
+                data: Some(request.encode_to_vec().into()),
+                ..Default::default()
+            };
+            (entry, Some(Ticket(index)))
+        });
+        let job = ApplyJob {
+            entries: entries.collect(),
+            is_cheap: false,
+        };
+        let mut apply = member::testing::parts().booted.apply;
+        let mut output = apply.apply([job]).expect("no fault");
+        let view = Arc::new(output.published.view);
+        let deferred = &mut output.answers[10].applied.deferred;
+        let draft = Drafter::new(&view, usize::MAX).deletion(&Default::default(), deferred);
+        match answer(
+            &call(Method::DeleteRange, &[]),
+            view,
+            draft.expect("a draft"),
+        ) {
+            Ok(Answer::Large(_, pieces)) => pieces,
+            _ => panic!("no large answer"),
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_answer_to_a_write_waits_for_a_slow_client_but_not_for_one_that_stopped() {
+        let read = async |pause| {
+            let mut pieces = deletion();
+            while let Some(piece) = pieces.next().await {
+                piece?;
+                tokio::time::sleep(pause).await;
+            }
+            Ok(())
+        };
+        let tasks = tokio::task::LocalSet::new();
+        assert_eq!(tasks.run_until(read(VIEW_KEPT * 3 / 4)).await, Ok(()));
+        let late = Status::from(&error::TIMEOUT);
+        assert_eq!(tasks.run_until(read(VIEW_KEPT * 3)).await, Err(late));
+    }
+}

@@ -1,0 +1,201 @@
+//! Answers `v3lockpb.Lock` and `v3electionpb.Election`.
+//!
+//! Both are queues of keys; see [`client::turns`]. A client that waits costs this member its call
+//! and one watch. If it goes away or its time is up, its key is deleted.
+//!
+//! etcd's services call the server as a client would, and lose the codes of errors on the way:
+//! clients see errors of etcd's list as `Unknown`. Source: upstream
+//! `server/etcdserver/api/v3lock`, `v3election`.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use client::Error;
+use client::turns::{self, Cluster as _, Lost, Observer, Place};
+use futures_util::StreamExt as _;
+use proto::error::{self, Code};
+use proto::etcdserverpb as pb;
+use proto::methods::Method;
+use proto::v3electionpb as election;
+use proto::v3lockpb as lock;
+use transport::grpc::body::{Piece, Pieces};
+use transport::grpc::frame::{self, Messages};
+use transport::grpc::status::Status;
+
+use crate::admission::room;
+use crate::call::Call;
+use crate::inner::Inner;
+
+/// Time to live of a lease for clients that bring none, in seconds. Nobody renews it.
+const TTL_S: i64 = 60;
+
+pub async fn lock(call: &Call, request: lock::LockRequest) -> Result<Bytes, Status> {
+    let inner = Inner::of(call);
+    let lease = lease(&inner, request.lease).await?;
+    let place = Place::take(&inner, &request.name, lease, Bytes::new()).await;
+    let mut waiting = Waiting::begin(&inner, place.map_err(unknown)?);
+    match waiting.place.wait(&inner).await {
+        Ok(()) => {}
+        Err(Lost::Expired) => return Err(unlisted("mutex: session is expired")),
+        Err(Lost::Failed(why)) => return Err(unknown(why)),
+    }
+    let place = waiting.end();
+    Ok(frame::encode(&lock::LockResponse {
+        header: place.header,
+        key: place.key,
+    }))
+}
+
+pub async fn unlock(call: &Call, request: lock::UnlockRequest) -> Result<Bytes, Status> {
+    let delete = pb::DeleteRangeRequest {
+        key: request.key,
+        ..Default::default()
+    };
+    let deleted = Inner::of(call).call(Method::DeleteRange, &delete).await;
+    let deleted: pb::DeleteRangeResponse = deleted.map_err(unknown)?;
+    Ok(frame::encode(&lock::UnlockResponse {
+        header: deleted.header,
+    }))
+}
+
+pub async fn campaign(call: &Call, request: election::CampaignRequest) -> Result<Bytes, Status> {
+    let inner = Inner::of(call);
+    let lease = lease(&inner, request.lease).await?;
+    let place = Place::take(&inner, &request.name, lease, request.value.clone()).await;
+    let mut waiting = Waiting::begin(&inner, place.map_err(unknown)?);
+    let leader = waiting.place.leader_key(request.name, lease);
+    // As in etcd, of the time when the place was taken.
+    let header = waiting.place.header;
+    if waiting.place.has_other_value(&request.value) {
+        let proclaimed = turns::proclaim(&inner, &leader, request.value).await;
+        proclaimed.map_err(unknown)?.ok_or_else(not_leader)?;
+    }
+    match waiting.place.wait(&inner).await {
+        Ok(()) => {}
+        Err(Lost::Expired) => return Err(not_leader()),
+        Err(Lost::Failed(why)) => return Err(unknown(why)),
+    }
+    waiting.end();
+    Ok(frame::encode(&election::CampaignResponse {
+        header,
+        leader: Some(leader),
+    }))
+}
+
+pub async fn proclaim(call: &Call, request: election::ProclaimRequest) -> Result<Bytes, Status> {
+    let mut leader = request.leader.ok_or_else(no_leader_field)?;
+    let inner = Inner::of(call);
+    // Without a lease, the key would outlive its leader.
+    leader.lease = lease(&inner, leader.lease).await?;
+    let proclaimed = turns::proclaim(&inner, &leader, request.value).await;
+    let header = proclaimed.map_err(unknown)?.ok_or_else(not_leader)?;
+    Ok(frame::encode(&election::ProclaimResponse {
+        header: Some(header),
+    }))
+}
+
+pub async fn leader(call: &Call, request: election::LeaderRequest) -> Result<Bytes, Status> {
+    let found = turns::leader(&Inner::of(call), &request.name).await;
+    let none = || unlisted("election: no leader");
+    Ok(frame::encode(&found.map_err(unknown)?.ok_or_else(none)?))
+}
+
+pub async fn resign(call: &Call, request: election::ResignRequest) -> Result<Bytes, Status> {
+    let leader = request.leader.ok_or_else(no_leader_field)?;
+    let resigned = turns::resign(&Inner::of(call), &leader).await;
+    let header = resigned.map_err(unknown)?;
+    Ok(frame::encode(&election::ResignResponse { header }))
+}
+
+/// Serves a stream of leaders. An error ends it as if there were nothing more to tell, as in etcd.
+pub async fn observe(call: Rc<Call>, mut messages: Messages) -> Result<Pieces, Status> {
+    let request: election::LeaderRequest = call.only(&mut messages).await?;
+    let observer = Observer::new(Inner::of(&call), &request.name);
+    let reports = futures_util::stream::unfold(observer, async |mut observer| {
+        Some((observer.next().await.ok()?, observer))
+    });
+    Ok(Box::pin(reports.map(move |report| {
+        let report = frame::encode(&report);
+        room::need(&call, report.len())?;
+        Ok(Piece::one(room::keep_for(&call, report)))
+    })))
+}
+
+/// The client's lease, or a new one.
+async fn lease(inner: &Inner, given: i64) -> Result<i64, Status> {
+    if given != 0 {
+        return Ok(given);
+    }
+    let request = pb::LeaseGrantRequest { ttl: TTL_S, id: 0 };
+    let granted = inner.call(Method::LeaseGrant, &request).await;
+    let granted: pb::LeaseGrantResponse = granted.map_err(unknown)?;
+    Ok(granted.id)
+}
+
+/// A client that waits for its turn. Unless it comes to its end, the place is given up.
+struct Waiting<'a> {
+    inner: &'a Inner,
+    place: Place,
+    is_over: bool,
+}
+
+impl<'a> Waiting<'a> {
+    fn begin(inner: &'a Inner, place: Place) -> Self {
+        Waiting {
+            inner,
+            place,
+            is_over: false,
+        }
+    }
+
+    /// The place's turn has come.
+    fn end(mut self) -> Place {
+        self.is_over = true;
+        self.place.clone()
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        if !self.is_over {
+            self.inner.leave_behind(Method::Txn, &self.place.leaving());
+        }
+    }
+}
+
+fn unlisted(text: &'static str) -> Status {
+    Status::new(Code::Unknown, text)
+}
+
+fn not_leader() -> Status {
+    unlisted("election: not leader")
+}
+
+fn no_leader_field() -> Status {
+    unlisted("\"leader\" field must be provided")
+}
+
+/// Refuses a call because of its user, with etcd's code. etcd's services for locks and elections
+/// check no user themselves, so the error is that of their first inner call.
+pub fn refused(method: Method, refusal: Status) -> Status {
+    match method.info().service {
+        "v3lockpb.Lock" | "v3electionpb.Election" => unknown(refusal.into()),
+        _ => refusal,
+    }
+}
+
+/// The error of an inner call as etcd's services return it.
+fn unknown(why: Error) -> Status {
+    match why {
+        Error::Status(status) => {
+            let is_listed = error::ALL.iter().any(|known| known.text == status.message);
+            let code = if is_listed {
+                Code::Unknown
+            } else {
+                status.code
+            };
+            Status::new(code, status.message)
+        }
+        Error::DeadlineExceeded { .. } => Status::from(&error::CONTEXT_DEADLINE_EXCEEDED),
+    }
+}

@@ -1,0 +1,255 @@
+//! Answers `etcdserverpb.Maintenance`.
+
+use std::pin::pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use config::VERSION_ETCD;
+use member::backend_file::Backup;
+use member::reads::read_failed;
+use member::reads::{beside, hash_of};
+use member::{Member, defragment};
+use proto::error;
+use proto::etcdserverpb as pb;
+use proto::etcdserverpb::alarm_request::AlarmAction;
+use proto::etcdserverpb::downgrade_request::DowngradeAction;
+use proto::membershippb::DowngradeInfoSetRequest;
+use replica::{MemberId, Reply, Request};
+use state::version::Version;
+use state::{ReadView, Response};
+use tokio::sync::OwnedSemaphorePermit;
+use transport::grpc::body::Pieces;
+use transport::grpc::frame::{self, Messages};
+use transport::grpc::status::Status;
+
+use super::kv::unexpected;
+use super::snapshot;
+use crate::access;
+use crate::call::Call;
+
+/// Returns the state of this member, from its own knowledge. Works in every state of the cluster.
+pub async fn status(call: &Call, _request: pb::StatusRequest) -> Result<Bytes, Status> {
+    let member = call.member();
+    let (raft, view) = (member.raft.get(), member.view.load());
+    let downgrade = view.cluster_version().downgrade_target.clone();
+    Ok(frame::encode(&pb::StatusResponse {
+        header: member.header(view.revision()),
+        version: VERSION_ETCD.to_owned(),
+        db_size: signed(view.file_bytes()),
+        leader: raft.leader,
+        raft_index: raft.committed,
+        raft_term: raft.term,
+        raft_applied_index: view.applied().0,
+        errors: errors(raft.leader, &view),
+        db_size_in_use: signed(view.live_bytes()),
+        is_learner: raft.is_learner,
+        storage_version: storage_version(&view),
+        db_size_quota: signed(member.settings().quota_shown),
+        downgrade_info: Some(pb::DowngradeInfo {
+            enabled: downgrade.is_some(),
+            target_version: downgrade.unwrap_or_default(),
+        }),
+    }))
+}
+
+fn errors(leader: u64, view: &ReadView) -> Vec<String> {
+    let mut errors = Vec::new();
+    if leader == 0 {
+        errors.push(error::NO_LEADER.text.to_owned());
+    }
+    // The text that Go prints for the message.
+    errors.extend(view.alarms().get(0).into_iter().map(|alarm| {
+        let kind = pb::AlarmType::try_from(alarm.alarm).map_or_else(
+            |_| alarm.alarm.to_string(),
+            |kind| kind.as_str_name().to_owned(),
+        );
+        format!("memberID:{} alarm:{kind}", alarm.member_id)
+    }));
+    errors
+}
+
+/// Version of the data format in snapshots: the cluster's version without the patch number. Empty
+/// until the cluster has agreed on one.
+pub fn storage_version(view: &ReadView) -> String {
+    let version = view.cluster_version().version;
+    version.map_or_else(String::new, |version| version.minor_only().to_string())
+}
+
+pub async fn alarm(call: &Call, mut request: pb::AlarmRequest) -> Result<Bytes, Status> {
+    match AlarmAction::try_from(request.action) {
+        Ok(AlarmAction::Get) => {}
+        Ok(_) => access::need_root(call).await?,
+        Err(_) => return Err(Status::from(&error::UNKNOWN_METHOD)),
+    }
+    if request.alarm == pb::AlarmType::None as i32 && request.action == AlarmAction::Activate as i32
+    {
+        // Between members this is a quarantine (`state::alarm`). From a client it has no effect.
+        request.member_id = 0;
+    }
+    let request = pb::InternalRaftRequest {
+        alarm: Some(request),
+        ..Default::default()
+    };
+    match call.response(request).await? {
+        Response::Alarm(mut response) => {
+            call.member().complete(&mut response.header);
+            Ok(frame::encode(&response))
+        }
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// Frees disk space now. The response has no header, as in etcd.
+pub async fn defragment(call: &Call, _request: pb::DefragmentRequest) -> Result<Bytes, Status> {
+    let done = pin!(defragment::defragment(call.member()));
+    call.caller.unpaused(done).await?;
+    Ok(frame::encode(&pb::DefragmentResponse::default()))
+}
+
+/// Hashes all data. This takes long, so it does not run on the connection's thread.
+pub async fn hash(call: &Call, _request: pb::HashRequest) -> Result<Bytes, Status> {
+    let place = pin!(call.member().long_calls.hash());
+    let place = call.caller.unpaused(place).await?;
+    let view = call.member().view.load_full();
+    let revision = view.revision();
+    let begun = Instant::now();
+    let hash = beside(place, move || view.hash()).await?;
+    let hash = hash.map_err(|fault| read_failed(fault.into()))?;
+    call.member().metrics.hash.observe(begun.elapsed());
+    Ok(frame::encode(&pb::HashResponse {
+        header: call.member().header(revision),
+        hash,
+    }))
+}
+
+pub async fn hash_kv(call: &Call, request: pb::HashKvRequest) -> Result<Bytes, Status> {
+    let hash = pin!(hash_of(call.member(), request.revision));
+    let hash = call.caller.unpaused(hash).await?;
+    Ok(frame::encode(&pb::HashKvResponse {
+        header: call.member().header(hash.current_revision),
+        hash: hash.hash,
+        compact_revision: hash.compact_revision,
+        hash_revision: hash.hash_revision,
+    }))
+}
+
+/// Moves the leadership to another member. The response has no header, as in etcd.
+pub async fn move_leader(call: &Call, request: pb::MoveLeaderRequest) -> Result<Bytes, Status> {
+    if !call.member().raft.get().is_leader {
+        return Err(Status::from(&error::NOT_LEADER));
+    }
+    let target = request.target_id;
+    let is_voter = {
+        let view = call.member().view.load();
+        view.members()
+            .get(target)
+            .is_some_and(|member| !member.is_learner)
+    };
+    if !is_voter {
+        return Err(Status::from(&error::BAD_LEADER_TRANSFEREE));
+    }
+    let target = MemberId(target);
+    match call.session.ask(Request::MoveLeader { target }).await? {
+        Reply::LeaderMoved => Ok(frame::encode(&pb::MoveLeaderResponse::default())),
+        other => Err(Status::internal(format!(
+            "a transfer was answered with {other:?}"
+        ))),
+    }
+}
+
+/// Lowest version that a cluster may be downgraded to. Older members do not know the log entries
+/// that start and end a downgrade, and would stop at them for good.
+const DOWNGRADE_MIN: Version = Version::new(3, 5, 0);
+
+/// Validates, starts or cancels a downgrade of the cluster by one minor version.
+pub async fn downgrade(call: &Call, request: pb::DowngradeRequest) -> Result<Bytes, Status> {
+    let version = match DowngradeAction::try_from(request.action) {
+        Ok(DowngradeAction::Validate) => can_downgrade(call, &request.version).await?.1,
+        Ok(DowngradeAction::Enable) => {
+            let (target, version) = can_downgrade(call, &request.version).await?;
+            announce(call, Some(target)).await?;
+            version
+        }
+        Ok(DowngradeAction::Cancel) => {
+            let view = call.session.view(false).await?;
+            // Without a downgrade there is nothing to cancel. etcd reports this as success.
+            if view.cluster_version().downgrade_target.is_some() {
+                announce(call, None).await?;
+            }
+            let version = view.cluster_version().version;
+            version.ok_or(&error::CLUSTER_VERSION_UNAVAILABLE)?
+        }
+        Err(_) => return Err(Status::from(&error::UNKNOWN_METHOD)),
+    };
+    Ok(frame::encode(&pb::DowngradeResponse {
+        header: call.member().header(call.member().view.load().revision()),
+        version: format!("{}.{}", version.major, version.minor),
+    }))
+}
+
+/// Checks a downgrade. Returns the target, and the cluster's current version.
+async fn can_downgrade(call: &Call, target: &str) -> Result<(Version, Version), Status> {
+    let view = call.session.view(false).await?;
+    let cluster = view.cluster_version();
+    let target = downgrade_target(target)?;
+    let version = cluster.version.ok_or(&error::CLUSTER_VERSION_UNAVAILABLE)?;
+    let is_one_below =
+        Some(target.minor) == version.minor.checked_sub(1) && target.major == version.major;
+    if !is_one_below || target < DOWNGRADE_MIN {
+        return Err(Status::from(&error::INVALID_DOWNGRADE_TARGET_VERSION));
+    }
+    if cluster.downgrade_target.is_some() {
+        return Err(Status::from(&error::DOWNGRADE_IN_PROCESS));
+    }
+    Ok((target.minor_only(), version))
+}
+
+async fn announce(call: &Call, target: Option<Version>) -> Result<(), Status> {
+    let request = pb::InternalRaftRequest {
+        downgrade_info_set: Some(DowngradeInfoSetRequest {
+            enabled: target.is_some(),
+            ver: target.map_or_else(String::new, |target| target.to_string()),
+        }),
+        ..Default::default()
+    };
+    call.response(request).await.map(|_| ())
+}
+
+/// Parses `X.Y` or `X.Y.Z`.
+fn downgrade_target(text: &str) -> Result<Version, Status> {
+    let version = Version::parse(text).or_else(|| Version::parse(&format!("{text}.0")));
+    version.ok_or_else(|| Status::from(&error::WRONG_DOWNGRADE_VERSION_FORMAT))
+}
+
+/// Streams the data as etcd's backend file.
+pub async fn snapshot(call: Rc<Call>, mut messages: Messages) -> Result<Pieces, Status> {
+    let _request: pb::SnapshotRequest = call.only(&mut messages).await?;
+    let place = SnapshotPlace {
+        _place: call.member().long_calls.snapshot()?,
+        member: call.member().clone(),
+        begun: Instant::now(),
+    };
+    let view = call.member().view.load_full();
+    let version = storage_version(&view);
+    snapshot::stream_of(Arc::new(Backup(view)), version, place)
+}
+
+/// Permit of a running snapshot. Records its duration when dropped.
+struct SnapshotPlace {
+    _place: OwnedSemaphorePermit,
+    member: Arc<Member>,
+    begun: Instant,
+}
+
+impl Drop for SnapshotPlace {
+    fn drop(&mut self) {
+        let duration = &self.member.metrics.backend_snapshot;
+        duration.observe(self.begun.elapsed());
+    }
+}
+
+fn signed(bytes: u64) -> i64 {
+    i64::try_from(bytes).unwrap_or(i64::MAX)
+}

@@ -1,0 +1,17 @@
+//! Answers etcd's services, with one module for each. A handler is a function from a call's context
+//! and its decoded request to a response.
+
+pub mod auth;
+pub mod cluster;
+pub mod draft;
+pub mod keepalive;
+pub mod kv;
+pub mod large_range;
+pub mod lease;
+pub mod lock;
+pub mod maintenance;
+pub mod range;
+pub mod range_stream;
+pub mod read_only_txn;
+pub mod snapshot;
+pub mod watch;

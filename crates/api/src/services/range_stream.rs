@@ -1,0 +1,119 @@
+//! Answers `etcdserverpb.KV/RangeStream`: sends a range in parts, so that neither the server nor
+//! the client must hold all of it.
+//!
+//! All parts show the store at the revision of the first one. Each is read from a new view, because
+//! a view kept for a slow client would keep old files on disk. If that revision is compacted
+//! meanwhile, the stream may fail, as in etcd. The last message has header, more and count. All
+//! messages merged are the answer of `Range`.
+//!
+//! For an order other than that of keys, the whole range is sorted before the first message. etcd
+//! sorts each part separately, so it sends some keys twice and others never.
+
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use futures_util::Stream;
+use member::reads::read_failed;
+use proto::etcdserverpb as pb;
+use state::{RangeResult, Unread, validate};
+use transport::grpc::body::{Piece, Pieces};
+use transport::grpc::frame::Messages;
+use transport::grpc::status::Status;
+
+use super::draft::RangeFields;
+use super::range;
+use crate::call::Call;
+
+/// Keys of the first message. Source: upstream `server/etcdserver/v3_server.go`.
+const FIRST_KEYS: usize = 10;
+/// Limit for the pairs in one message; a larger pair gets its own message. gRPC clients reject
+/// messages above 4 MiB by default, even if `--max-request-bytes` is larger.
+const MESSAGE_BYTES: usize = 1 << 20;
+
+/// Serves a streamed range.
+pub async fn range_stream(call: Rc<Call>, mut messages: Messages) -> Result<Pieces, Status> {
+    let request: pb::RangeRequest = call.only(&mut messages).await?;
+    validate::range_stream(&request)?;
+    let view = call.session.view(request.serializable).await?;
+    call.permit(&view, |auth, user| {
+        auth.may_read(user, &request.key, &request.range_end)
+    })?;
+    call.session.metrics.ranges.inc();
+    let keys = range::keys_visited(&view, &request);
+    let head = range::read_with_room(&call, &view, keys, move |view| {
+        let (result, unread) = view
+            .range_head(&request, MESSAGE_BYTES)
+            .map_err(read_failed)?;
+        // The pairs, and the message that is made of them.
+        let bytes = match unread.is_empty() {
+            true => 2 * result.kvs.iter().map(Bytes::len).sum::<usize>(),
+            false => 2 * MESSAGE_BYTES + unread.list_bytes(),
+        };
+        Ok((bytes, (result, unread)))
+    });
+    let (mut last, unread) = head.await?;
+    Ok(Box::pin(RangeStream {
+        call,
+        pairs: std::mem::take(&mut last.kvs).into_iter(),
+        unread,
+        last,
+        keys: FIRST_KEYS,
+        is_over: false,
+    }))
+}
+
+struct RangeStream {
+    call: Rc<Call>,
+    /// Pairs that were read but not sent yet.
+    pairs: std::vec::IntoIter<Bytes>,
+    unread: Unread,
+    /// The fields that only the last message has.
+    last: RangeResult,
+    /// Most keys of the next message. The number doubles, as in etcd.
+    keys: usize,
+    is_over: bool,
+}
+
+impl RangeStream {
+    fn next(&mut self) -> Result<Piece, Status> {
+        let member = self.call.member();
+        if self.pairs.len() == 0 {
+            let pairs = member.view.load().read_on(&mut self.unread, MESSAGE_BYTES);
+            self.pairs = pairs.map_err(read_failed)?.into_iter();
+        }
+        let mut bytes = 0;
+        let fits = |pair: &&Bytes| {
+            let is_first = bytes == 0;
+            bytes += pair.len();
+            is_first || bytes <= MESSAGE_BYTES
+        };
+        let next = self.pairs.as_slice().iter().take(self.keys);
+        let count = next.take_while(fits).count();
+        self.keys = self.keys.saturating_mul(2);
+        let mut result = RangeResult {
+            kvs: self.pairs.by_ref().take(count).collect(),
+            ..self.last
+        };
+        self.is_over = self.pairs.len() == 0 && self.unread.is_empty();
+        let mut header = member.header(result.revision);
+        if !self.is_over {
+            (header, result.more, result.count) = (None, false, 0);
+        }
+        Ok(Piece::one(
+            RangeFields::of(header, &result).frame_streamed(),
+        ))
+    }
+}
+
+impl Stream for RangeStream {
+    type Item = Result<Piece, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.is_over {
+            return Poll::Ready(None);
+        }
+        Poll::Ready(Some(self.next()))
+    }
+}

@@ -1,0 +1,76 @@
+//! Answers a transaction that only reads. It is treated like a range: a long one waits for its turn
+//! and is prepared on another thread, and a large answer is read while it is sent.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use arc_swap::Guard;
+use member::metrics::RequestType;
+use proto::etcdserverpb as pb;
+use proto::etcdserverpb::request_op::Request;
+use state::{ReadView, validate};
+use transport::grpc::status::Status;
+
+use super::draft::Drafter;
+use super::large_range;
+use super::range::{self, LONG_KEYS};
+use crate::admission::room;
+use crate::call::Call;
+use crate::invoke::Answer;
+
+/// `request` must be valid and read-only.
+pub async fn answer(call: &Call, request: pb::TxnRequest) -> Result<Answer, Status> {
+    let is_serializable = validate::is_serializable(&request);
+    let view = call.session.view(is_serializable).await?;
+    // As in etcd, the time does not include the wait for the leader.
+    let begun = Instant::now();
+    let answer = read(call, view, request).await;
+    let (metrics, took) = (&call.session.metrics, begun.elapsed());
+    metrics.request(RequestType::READ_ONLY_TXN, answer.is_ok(), took);
+    if took > call.member().settings().warning_apply {
+        metrics.slow_reads.inc();
+    }
+    answer
+}
+
+async fn read(
+    call: &Call,
+    view: Guard<Arc<ReadView>>,
+    request: pb::TxnRequest,
+) -> Result<Answer, Status> {
+    call.permit(&view, |auth, user| {
+        auth.may_txn(user, view.leases(), &request)
+    })?;
+    let header = call.member().header(view.revision());
+    let keys = keys_visited(&view, &request);
+    let share_max = room::share_max(call);
+    let read = move |view: &ReadView| {
+        let draft = Drafter::new(view, share_max).read_only_txn(header, &request)?;
+        Ok((draft.bytes(), draft))
+    };
+    let draft = range::read_with_room(call, &view, keys, read).await?;
+    call.session.metrics.read_only_txn(draft.reads);
+    large_range::answer(call, Guard::into_inner(view), draft)
+}
+
+/// At most about this many keys are looked at.
+fn keys_visited(view: &ReadView, request: &pb::TxnRequest) -> i64 {
+    let compared = request.compare.iter();
+    let compared = compared.map(|compare| range::keys_in(view, &compare.key, &compare.range_end));
+    let operations = request.success.iter().chain(&request.failure);
+    let read = operations.map(|operation| match &operation.request {
+        Some(Request::RequestRange(range)) => range::keys_visited(view, range),
+        _ => 0,
+    });
+    let (compared, read): (i64, i64) = (compared.sum(), read.sum());
+    if compared > LONG_KEYS || read <= LONG_KEYS {
+        return compared + read;
+    }
+    // Only the other branch may be long. An error is reported when it is read.
+    let chosen = view.txn_branch(request).unwrap_or_default().ranges;
+    compared
+        + chosen
+            .iter()
+            .map(|range| range::keys_visited(view, range))
+            .sum::<i64>()
+}

@@ -1,0 +1,86 @@
+//! Answers `Maintenance.Snapshot`: sends the backend file in messages, with its hash at the end.
+//!
+//! Clients take the hash as proof that the file is complete. So it is sent only after the last
+//! byte. If the transfer ends earlier, the call ends with an error.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::stream;
+use member::backend_file::{Blob, Source, Spawn, spawn, start};
+use proto::etcdserverpb::SnapshotResponse;
+use sha2::{Digest, Sha256};
+use tokio::sync::mpsc;
+use transport::grpc::body::{Piece, Pieces};
+use transport::grpc::frame;
+use transport::grpc::status::Status;
+
+/// Streams a snapshot of `view`: the file in parts, then the SHA-256 of all of them. `place` is
+/// dropped when the work has ended.
+///
+/// # Errors
+/// No thread can be started.
+pub fn stream_of(
+    view: Arc<impl Source>,
+    version: String,
+    place: impl Send + 'static,
+) -> Result<Pieces, Status> {
+    stream_with(spawn, view, version, place)
+}
+
+fn stream_with(
+    spawn: Spawn,
+    view: Arc<impl Source>,
+    version: String,
+    place: impl Send + 'static,
+) -> Result<Pieces, Status> {
+    let reading = Some(Reading {
+        inbox: start(spawn, view, place)?,
+        hash: Sha256::new(),
+        left: None,
+    });
+    Ok(Box::pin(stream::unfold(reading, move |reading| {
+        next(reading, version.clone())
+    })))
+}
+
+/// The receiving end of a snapshot.
+struct Reading {
+    inbox: mpsc::Receiver<Blob>,
+    hash: Sha256,
+    /// Bytes of the file that have not arrived yet. `None` before the first part.
+    left: Option<u64>,
+}
+
+async fn next(
+    reading: Option<Reading>,
+    version: String,
+) -> Option<(Result<Piece, Status>, Option<Reading>)> {
+    let mut reading = reading?;
+    let (blob, remaining_bytes, after) = match (reading.inbox.recv().await, reading.left) {
+        (Some(Ok((blob, left))), _) => {
+            reading.hash.update(&blob);
+            reading.left = Some(left);
+            (blob, left, Some(reading))
+        }
+        (Some(Err(status)), _) => return Some((Err(status), None)),
+        (None, Some(0)) => {
+            let hash = reading.hash.finalize();
+            (Bytes::copy_from_slice(&hash), 0, None)
+        }
+        (None, _) => {
+            let why = "the snapshot ended before the file was complete";
+            return Some((Err(Status::internal(why)), None));
+        }
+    };
+    let message = SnapshotResponse {
+        header: None,
+        remaining_bytes,
+        blob,
+        version,
+    };
+    Some((Ok(Piece::one(frame::encode(&message))), after))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,338 @@
+//! Answers `etcdserverpb.Watch`: translates between the messages of a stream and the hub that owns
+//! its watchers.
+//!
+//! A stream may have many watchers. Requests are read while responses are written. But if a client
+//! does not read and many responses wait, its requests have to wait too.
+
+use std::borrow::Cow;
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use bytes::{BufMut, Bytes, BytesMut};
+use futures_util::Stream;
+use member::auth::{self, User};
+use member::calls::watching;
+use prost::Message as _;
+use proto::error::{self, Code};
+use proto::etcdserverpb as pb;
+use proto::etcdserverpb::watch_request::RequestUnion;
+use replica::watch::{Message, Refuses};
+use transport::grpc::body::{Piece, Pieces};
+use transport::grpc::frame::{self, Messages};
+use transport::grpc::status::Status;
+
+use crate::access;
+use crate::call::Call;
+use crate::observe::audit;
+use crate::observe::spans;
+use crate::observe::stats;
+
+/// If more messages than this wait for the client, its requests have to wait.
+const QUEUED_MAX: usize = 32;
+/// Requests read before responses are sent.
+const REQUESTS_AT_ONCE: usize = 64;
+/// Bytes taken from the stream's queue at once.
+const TAKEN_BYTES: usize = 64 << 10;
+/// Events larger than this are not copied. The response uses the bytes that all watchers share.
+const SHARED_BYTES: usize = 16 << 10;
+
+/// Message for watchers without a user when authentication is enabled.
+const AUTH_WAS_ENABLED: &str = "quorate: authentication was enabled; watch again, as a user";
+
+/// Serves a watch stream.
+pub fn watch(call: Rc<Call>, messages: Messages) -> Pieces {
+    let stream = call.session.watches.open();
+    Box::pin(Watch {
+        call,
+        requests: Some(messages),
+        held_up: None,
+        stream,
+        pieces: VecDeque::new(),
+        user: None,
+        reviewed: None,
+    })
+}
+
+struct Watch {
+    call: Rc<Call>,
+    /// `None` after the client has closed its direction. This does not end its watchers.
+    requests: Option<Messages>,
+    /// A request for which the hub has no room. In a box, because it is rare.
+    held_up: Option<Box<Bytes>>,
+    stream: watching::Stream,
+    pieces: VecDeque<Piece>,
+    /// The user who created the last watcher, while authentication is enabled.
+    user: Option<User>,
+    /// Version of the permissions that all watchers were checked with. `None` before the first one.
+    reviewed: Option<(bool, u64)>,
+}
+
+impl Watch {
+    fn poll_requests(&mut self, cx: &mut Context<'_>) -> Result<(), Status> {
+        let mut count = 0;
+        while self.stream.queued() <= QUEUED_MAX {
+            if count == REQUESTS_AT_ONCE {
+                cx.waker().wake_by_ref();
+                break;
+            }
+            let message = match (self.held_up.take(), &mut self.requests) {
+                (Some(message), _) => *message,
+                (None, None) => break,
+                (None, Some(requests)) => match requests.poll_next(cx)? {
+                    Poll::Pending => break,
+                    Poll::Ready(None) => {
+                        self.requests = None;
+                        break;
+                    }
+                    Poll::Ready(Some(message)) => {
+                        self.call.received(&message);
+                        message
+                    }
+                },
+            };
+            if self.stream.poll_room(cx).is_pending() {
+                self.held_up = Some(Box::new(message));
+                break;
+            }
+            self.send(frame::decode(message)?);
+            count += 1;
+        }
+        Ok(())
+    }
+
+    /// Lets the hub cancel the watchers that the user has no permission for any more.
+    ///
+    /// If authentication was enabled after a watcher was created without a user, the stream ends
+    /// with an error after which clients of etcd open it again, now with a token.
+    fn review(&mut self) -> Result<(), Status> {
+        access::need_service(self.call.member())?;
+        let Some(reviewed) = self.reviewed else {
+            return Ok(());
+        };
+        let view = self.call.member().view.load();
+        let version = auth::version(view.auth());
+        if version == reviewed {
+            return Ok(());
+        }
+        self.reviewed = Some(version);
+        if !view.auth().is_enabled() {
+            return Ok(());
+        }
+        let Some(user) = self.user.clone() else {
+            return Err(Status::new(Code::Unavailable, AUTH_WAS_ENABLED));
+        };
+        let view = Arc::clone(&view);
+        let refuses = move |key: &[u8], range_end: &[u8]| {
+            let auth = view.auth();
+            let refused = auth.may_read(user.at(auth), key, range_end).err()?;
+            Some(refused.0.long_text().into())
+        };
+        self.stream.review(Refuses(Box::new(refuses)));
+        Ok(())
+    }
+
+    /// The reason for refusing a watcher, in the long form that clients of etcd look for.
+    fn refusal(&mut self, create: &pb::WatchCreateRequest) -> Option<String> {
+        let view = self.call.member().view.load_full();
+        let key = match &create.key[..] {
+            b"" => b"\0",
+            key => key,
+        };
+        if let Ok(Some(user)) = self.call.user(&view) {
+            self.user = Some(user.lasting());
+        }
+        let permitted = self.call.permit(&view, |auth, user| {
+            auth.may_read(user, key, &create.range_end)
+        });
+        if permitted.is_ok() {
+            let version = auth::version(view.auth());
+            self.reviewed.get_or_insert(version);
+        }
+        permitted.err().map(|why| why.long_text())
+    }
+
+    /// Passes a request to the hub. Ignores a request of an unknown kind, as etcd does.
+    fn send(&mut self, request: pb::WatchRequest) {
+        let revision = self.call.member().view.load().revision();
+        match request.request_union {
+            Some(RequestUnion::CreateRequest(create)) => {
+                tracing::debug!(
+                    remote = self.call.caller.address(),
+                    "request content" = stats::watch(&create),
+                    "watch requested"
+                );
+                let refusal = self.refusal(&create);
+                audit::watcher(&self.call, &create, refusal.as_deref());
+                if refusal.is_none() {
+                    spans::watcher(&self.call, &create);
+                }
+                let refusal = refusal.map(Cow::Owned);
+                self.stream.create(create, revision, refusal);
+            }
+            Some(RequestUnion::CancelRequest(cancel)) => self.stream.cancel(cancel.watch_id),
+            Some(RequestUnion::ProgressRequest(_)) => self.stream.progress(revision),
+            None => {}
+        }
+    }
+
+    fn poll_responses(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        let mut taken = Vec::new();
+        let poll = self.stream.poll_take(cx, TAKEN_BYTES, &mut taken);
+        if !taken.is_empty() {
+            let begun = Instant::now();
+            self.encode(&taken);
+            self.count(&taken, begun.elapsed());
+        }
+        poll.map_err(Status::from)
+    }
+
+    /// Encodes messages as pieces. Small messages share a piece. Large events get their own,
+    /// without a copy.
+    fn encode(&mut self, messages: &[Message]) {
+        let mut data = BytesMut::new();
+        let mut count = 0;
+        for message in messages {
+            if message.canceled {
+                self.log_cancelled(message);
+            }
+            let head = pb::WatchResponse {
+                header: self.call.member().header(message.header_revision),
+                watch_id: message.watch_id,
+                created: message.created,
+                canceled: message.canceled,
+                compact_revision: message.compact_revision,
+                cancel_reason: message.cancel_reason.to_string(),
+                fragment: message.fragment,
+                events: Vec::new(),
+            };
+            let shared = message.events.len() > SHARED_BYTES;
+            let length = head.encoded_len() + message.events.len();
+            let copied = if shared { head.encoded_len() } else { length };
+            data.reserve(5 + copied);
+            frame::put_prefix(&mut data, length);
+            // The events are the last field of the message, so they can follow directly.
+            head.encode(&mut data).expect("the buffer grows as needed");
+            count += 1;
+            if shared {
+                self.push(data.split(), count);
+                count = 0;
+                self.pieces.push_back(Piece {
+                    data: message.events.clone(),
+                    messages: 0,
+                });
+            } else {
+                data.put_slice(&message.events);
+            }
+        }
+        self.push(data, count);
+    }
+
+    fn log_cancelled(&self, message: &Message) {
+        let reason = match &*message.cancel_reason {
+            "" if message.compact_revision > 0 => error::COMPACTED.text,
+            "" => "the client cancelled it",
+            reason => reason,
+        };
+        tracing::debug!(
+            remote = self.call.caller.address(),
+            "watch-id" = message.watch_id,
+            "compact-revision" = message.compact_revision,
+            reason,
+            "watch cancelled"
+        );
+    }
+
+    /// Records the duration of messages that were encoded together, in equal shares. Reading the
+    /// clock for each one would cost as much as a small message.
+    fn count(&self, messages: &[Message], took: Duration) {
+        let sending = &self.call.member().metrics.watch_sending;
+        let share = took / u32::try_from(messages.len()).unwrap_or(u32::MAX);
+        let (mut control, mut progress, mut with_events, mut events) = (0, 0, 0, 0);
+        for message in messages {
+            match message.event_count {
+                0 if message.created || message.canceled => control += 1,
+                0 => progress += 1,
+                count => {
+                    with_events += 1;
+                    events += count as u64;
+                }
+            }
+        }
+        for (histogram, count) in [
+            (&sending.control, control),
+            (&sending.progress, progress),
+            (&sending.events, with_events),
+        ] {
+            if count > 0 {
+                histogram.observe_several(share, count);
+            }
+        }
+        if events > 0 {
+            let per_event = share.mul_f64(with_events as f64 / events as f64);
+            sending.per_event.observe_several(per_event, with_events);
+        }
+    }
+
+    fn push(&mut self, data: BytesMut, messages: usize) {
+        if messages > 0 {
+            self.pieces.push_back(Piece {
+                data: data.freeze(),
+                messages,
+            });
+        }
+    }
+}
+
+impl Stream for Watch {
+    type Item = Result<Piece, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if let Some(piece) = self.pieces.pop_front() {
+            return Poll::Ready(Some(Ok(piece)));
+        }
+        if let Err(status) = self.review().and_then(|()| self.poll_requests(cx)) {
+            return Poll::Ready(Some(Err(status)));
+        }
+        match self.poll_responses(cx) {
+            Poll::Pending => {
+                // Most streams are idle most of the time.
+                self.pieces.shrink_to_fit();
+                Poll::Pending
+            }
+            Poll::Ready(Ok(())) => Poll::Ready(self.pieces.pop_front().map(Ok)),
+            Poll::Ready(Err(status)) => Poll::Ready(Some(Err(status))),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::methods::Method;
+
+    use super::*;
+    use crate::access::tests::with_authentication;
+    use crate::call::tests::call;
+
+    #[tokio::test]
+    async fn a_stream_that_never_had_a_watcher_outlives_changes_of_users() {
+        let call = Rc::new(call(Method::Watch, &[]));
+        call.member().view.store(with_authentication(&[]).0);
+        let mut watch = Watch {
+            stream: call.session.watches.open(),
+            call: call.clone(),
+            requests: None,
+            held_up: None,
+            pieces: VecDeque::new(),
+            user: None,
+            reviewed: None,
+        };
+        let refusal = watch.refusal(&pb::WatchCreateRequest::default());
+        assert_eq!(refusal, Some(error::USER_EMPTY.long_text()));
+        call.member().view.store(with_authentication(&["bob"]).0);
+        assert_eq!(watch.review(), Ok(()));
+    }
+}

@@ -1,0 +1,176 @@
+//! Finds out why a value is wrong: a character that looks like another one, a list with other
+//! separators than commas, a word that is not among the choices.
+//!
+//! etcd's own texts, such as `invalid value`, often name a consequence. Start with [`of_refusal`].
+
+use transport::go_errors::quote;
+use transport::url::Url;
+
+use super::finding::Cause;
+use super::gates::GATES;
+use super::table::Row;
+use super::value::Kind;
+
+/// The cause of an option's value that its kind refuses.
+pub(super) fn of_refusal(row: &Row, text: &str) -> Option<Cause> {
+    let wanted = match row.kind {
+        Kind::Urls | Kind::Origins => return of_list(text, Spaces::Around).or(of_urls(row, text)),
+        Kind::Gates => return of_list(text, Spaces::Anywhere).or(of_gates(text)),
+        Kind::Choice(words) => one_of(words),
+        Kind::Bool => one_of(&["true", "false"]),
+        Kind::Int | Kind::Uint | Kind::Uint32 => {
+            "must be a whole number in the option's range, without a unit".to_owned()
+        }
+        Kind::Duration => "must be a number with a unit: ns, us, ms, s, m or h".to_owned(),
+        Kind::Text | Kind::Any | Kind::Strings | Kind::List => return None,
+    };
+    Some(strange_character(text).unwrap_or((0, wanted)))
+}
+
+/// The cause of a value that etcd accepts, but takes for something else than was meant.
+pub(super) fn of_doubt(row: &Row, text: &str) -> Option<Cause> {
+    let choice =
+        |words: &[&str]| (!text.is_empty() && !words.contains(&text)).then(|| (0, one_of(words)));
+    match (row.name, row.kind) {
+        _ if row.secret => None,
+        ("metrics", _) => choice(&["basic", "extensive"]),
+        ("backend-bbolt-freelist-type", _) => choice(&["array", "map"]),
+        ("log-outputs" | "peer-cert-allowed-cn" | "client-cert-allowed-cn", _) => {
+            of_list(text, Spaces::Inside)
+        }
+        (_, Kind::Strings | Kind::List) => of_list(text, Spaces::Nowhere),
+        _ => None,
+    }
+}
+
+/// `must be one of: a, b`.
+pub(super) fn one_of(words: &[&str]) -> String {
+    format!("must be one of: {}", words.join(", "))
+}
+
+/// Where the items of a list may have spaces.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Spaces {
+    Nowhere,
+    /// At both ends, from where they are removed.
+    Around,
+    /// Between words, as in the name of a file.
+    Inside,
+    Anywhere,
+}
+
+/// The items of a list with their offsets.
+pub(super) fn items(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    text.split(',').scan(0, |next, item| {
+        let offset = std::mem::replace(next, *next + item.len() + 1);
+        Some((offset, item))
+    })
+}
+
+/// The first mistake in the punctuation of a list.
+pub(super) fn of_list(text: &str, spaces: Spaces) -> Option<Cause> {
+    if let Some((at, sign)) = text.char_indices().find(|(_, c)| ";，、；".contains(*c)) {
+        let cause = format!("{} separates nothing; use a plain comma", name_of(sign));
+        return Some((at, cause));
+    }
+    let is_bracketed = text.starts_with('[') && text.ends_with(']') && !text.contains("::");
+    if is_bracketed {
+        return Some((0, "write the list without brackets".to_owned()));
+    }
+    let mut each = items(text).filter(|_| !text.is_empty());
+    strange_character(text).or_else(|| each.find_map(|(at, item)| of_item(at, item, spaces)))
+}
+
+fn of_item(at: usize, item: &str, spaces: Spaces) -> Option<Cause> {
+    let word = item.trim();
+    let before = item.len() - item.trim_start().len();
+    let inner = word.find(char::is_whitespace);
+    let (offset, cause) = match (spaces, inner) {
+        _ if word.is_empty() => (at.saturating_sub(1), "an item is empty; remove the comma"),
+        _ if item.starts_with(['"', '\'']) => (at, "the quotes are part of the item; remove them"),
+        (Spaces::Nowhere | Spaces::Around, Some(inner)) => (
+            at + before + inner,
+            "a space separates nothing; use a comma between items, and no spaces",
+        ),
+        (Spaces::Nowhere | Spaces::Inside, _) if word != item => (
+            if before > 0 { at } else { at + word.len() },
+            "the space is part of the item; remove it",
+        ),
+        _ => return None,
+    };
+    Some((offset, cause.to_owned()))
+}
+
+fn of_urls(row: &Row, text: &str) -> Option<Cause> {
+    let (at, item) = items(text).find(|(_, item)| row.kind.read(item).is_err())?;
+    Some((at, not_a_url(item)))
+}
+
+/// What to write instead of `item`, which [`Url::parse`] refuses.
+pub(super) fn not_a_url(item: &str) -> String {
+    let item = item.trim();
+    let lack = match item {
+        _ if !item.contains("://") => "has no scheme",
+        _ if Url::parse(&format!("{item}:1")).is_ok() => "has no port",
+        _ => "is no such URL",
+    };
+    format!(
+        "write http://HOST:PORT, https://HOST:PORT or unix://PATH; {} {lack}",
+        quote(item)
+    )
+}
+
+fn of_gates(text: &str) -> Option<Cause> {
+    let (at, _) = items(text).find(|(_, item)| Kind::Gates.read(item).is_err())?;
+    let gates = GATES.iter().map(|gate| gate.name);
+    let names: Vec<_> = gates.chain(["AllAlpha", "AllBeta"]).collect();
+    let cause = format!("write NAME=true or NAME=false; NAME {}", one_of(&names));
+    Some((at, cause))
+}
+
+/// The first character that is invisible, or that only looks like a sign of ASCII.
+pub(super) fn strange_character(text: &str) -> Option<Cause> {
+    text.char_indices().find_map(|(at, letter)| {
+        let name = name_of_strange(letter)?;
+        let remedy = match letter {
+            '“' | '”' | '„' | '‘' | '’' => "use straight quotes: \"",
+            _ if is_invisible(letter) => "remove it",
+            _ => "use the plain one of ASCII",
+        };
+        Some((at, format!("{name} is taken for a letter; {remedy}")))
+    })
+}
+
+/// Whether a character shows as nothing or as a space, without being white space of ASCII.
+pub(super) fn is_invisible(letter: char) -> bool {
+    let has_no_width = matches!(
+        letter,
+        '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}' | '\u{feff}'
+    );
+    let is_blank = letter.is_whitespace() || letter.is_control();
+    has_no_width || (is_blank && !matches!(letter, ' ' | '\t' | '\n' | '\r'))
+}
+
+/// A character as a message names it.
+pub(super) fn name_of(letter: char) -> String {
+    name_of_strange(letter).unwrap_or_else(|| quote(&letter.to_string()))
+}
+
+fn name_of_strange(letter: char) -> Option<String> {
+    let name = match letter {
+        '\u{a0}' | '\u{202f}' => "a no-break space",
+        '\u{3000}' => "a full-width space",
+        '\u{feff}' => "a byte order mark",
+        '“' | '”' | '„' | '‘' | '’' => "a typographic quote",
+        '\u{2010}'..='\u{2015}' | '\u{2212}' => "a typographic dash",
+        '，' => "a full-width comma",
+        '、' => "an ideographic comma",
+        '：' => "a full-width colon",
+        '；' => "a full-width semicolon",
+        '＝' => "a full-width equals sign",
+        '\u{ff01}'..='\u{ff5e}' | '。' => "a full-width character",
+        _ if is_invisible(letter) => "an invisible character",
+        _ => return None,
+    };
+    Some(format!("{name} (U+{:04X})", u32::from(letter)))
+}

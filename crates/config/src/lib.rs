@@ -1,0 +1,307 @@
+//! Reads the configuration from the command line, `ETCD_*` variables or a file into one [`Config`],
+//! with etcd's names, precedence, checks and messages.
+//!
+//! Reading never acts. It opens nothing, reads no environment and ends no process: all input comes
+//! through [`Env`], and the result is an [`Outcome`]. Options without effect are never silently
+//! accepted, see [`Config::not_yet`].
+//!
+//! Start with [`read`], then [`table`], from which everything else is derived.
+
+mod addresses;
+mod causes;
+mod check;
+mod cluster;
+mod discovery;
+mod doors;
+mod effective;
+mod env_file;
+mod finding;
+mod gates;
+mod given;
+mod help;
+mod hints;
+mod slips;
+mod systemd;
+pub mod table;
+mod tls;
+mod validate;
+mod value;
+mod variables;
+mod yaml;
+
+#[cfg(test)]
+mod tests;
+
+pub use check::check;
+pub use cluster::same_urls;
+pub use discovery::{Discovery, Proxy, ProxyMode, V3};
+pub use effective::{
+    Auth, AutoCompaction, Bootstrap, Checks, Config, InitialCheck, Keepalive, Limits, Monitoring,
+    QUOTA_BYTES_DEFAULT, Raft, SocketOptions, Tracing, Urls,
+};
+pub use finding::{Finding, Report};
+pub use gates::{FeatureGates, GATES, Gate, Stage};
+pub use given::{Given, Origin, Setting};
+pub use help::VERSION_ETCD;
+pub use logging::{Level, NOT_SHOWN, Note};
+
+pub use value::{Kind, Value};
+
+use std::io;
+use std::net::UdpSocket;
+
+use env_file::EnvFile;
+use given::Flags;
+
+/// Input besides the arguments.
+pub struct Env<'a> {
+    /// Name by which the program was called.
+    pub program: String,
+    /// All environment variables.
+    pub env: Vec<(String, String)>,
+    /// Reads a file.
+    pub read_file: &'a dyn Fn(&str) -> io::Result<Vec<u8>>,
+    /// Returns this machine's address as seen by others, if there is one. See [`default_host`].
+    pub default_host: &'a dyn Fn() -> Option<String>,
+}
+
+impl Env<'_> {
+    fn variable(&self, name: &str) -> Option<&str> {
+        let found = self.env.iter().find(|(key, _)| key == name);
+        found.map(|(_, value)| value.as_str())
+    }
+}
+
+impl Env<'static> {
+    /// Input of this process. Invalid UTF-8 is replaced by replacement characters.
+    pub fn of_this_process() -> Self {
+        let text = |os: std::ffi::OsString| os.to_string_lossy().into_owned();
+        Env {
+            program: std::env::args_os().next().map(text).unwrap_or_default(),
+            env: std::env::vars_os()
+                .map(|(key, value)| (text(key), text(value)))
+                .collect(),
+            read_file: &read_small_file,
+            default_host: &default_host,
+        }
+    }
+}
+
+/// Result of reading a configuration.
+#[derive(Debug)]
+pub enum Outcome {
+    /// Start a member. Log the notes after opening the log.
+    Run(Box<Config>, Vec<Note>),
+    /// Print the texts and end the process.
+    Exit(Exit),
+}
+
+/// Result of a command that starts no member. Write `stdout` and `stderr` unchanged, log `notes` to
+/// standard error with [`logging::print_notes`], and exit with `code`.
+#[derive(Debug, Default, PartialEq)]
+pub struct Exit {
+    /// Exit code: 0 for help and version, 1 for a bad configuration, 2 for bad flags.
+    pub code: u8,
+    /// Text for standard output.
+    pub stdout: String,
+    /// Text for standard error.
+    pub stderr: String,
+    /// Log lines.
+    pub notes: Vec<Note>,
+}
+
+impl Exit {
+    /// Writes all texts and returns the exit code.
+    pub fn act(&self) -> std::process::ExitCode {
+        use std::io::Write as _;
+        // Ignore errors: a closed stream has no reader.
+        let _ = io::stdout().write_all(self.stdout.as_bytes());
+        let _ = io::stderr().write_all(self.stderr.as_bytes());
+        logging::print_notes(&self.notes);
+        std::process::ExitCode::from(self.code)
+    }
+}
+
+/// Reads the configuration of a member. `args` are the arguments after the program's name.
+///
+/// A configuration file overrides all other flags and variables. Without one, a variable sets an
+/// option whose flag is not given.
+/// Source: upstream `server/etcdmain/config.go`, `parse`.
+pub fn read(args: &[String], env: &Env<'_>) -> Outcome {
+    if let Some(command @ "grpc-proxy") = args.first().map(String::as_str) {
+        return failed(
+            Vec::new(),
+            vec![format!("the command {command:?} is not available yet")],
+        );
+    }
+    let (flags, positional) = match given::read_flags(args) {
+        Ok((Flags::Start(given), positional)) => (given, positional),
+        Ok((Flags::Help, _)) => {
+            return Outcome::Exit(Exit {
+                stdout: help::help(),
+                ..Exit::default()
+            });
+        }
+        Err(mistakes) => {
+            let stderr = format!("{}\n{}\n", mistakes.join("\n"), help::USAGE);
+            return Outcome::Exit(Exit {
+                code: 2,
+                stderr,
+                ..Exit::default()
+            });
+        }
+    };
+    if let Some(hint) = positional
+        .first()
+        .and_then(|_| hints::command_of_a_client(&positional))
+    {
+        return Outcome::Exit(Exit {
+            code: 1,
+            stderr: format!("{hint}\n"),
+            ..Exit::default()
+        });
+    }
+    if let Some(argument) = positional.first() {
+        return failed(
+            Vec::new(),
+            vec![format!(
+                "{} is not a valid flag",
+                transport::go_errors::quote(argument)
+            )],
+        );
+    }
+    if flags.flag("version") {
+        return Outcome::Exit(Exit {
+            stdout: help::version(),
+            ..Exit::default()
+        });
+    }
+    let mut command_line = vec![env.program.clone()];
+    command_line.extend(shown(args));
+    let mut report = Report::default();
+    let running = Note::new(Level::Info, "Running: ").with("args", command_line);
+    report.notes.push(running.routine());
+    match load(flags, env, &EnvFile::find(env), &mut report) {
+        Some(config) => Outcome::Run(Box::new(config), report.notes),
+        None => failed(report.notes, report.mistakes),
+    }
+}
+
+/// Makes the configuration from the flags and the variables, or from the file that they name.
+/// `file` is where the variables came from. `None`: `report` has the mistakes.
+fn load(flags: Given, env: &Env<'_>, file: &EnvFile, report: &mut Report) -> Option<Config> {
+    if let Some(why) = &file.refusal {
+        report.stop(why.clone());
+        return None;
+    }
+    let path = Some(flags.text("config-file")).filter(|path| !path.is_empty());
+    let path = path.as_deref().or(env.variable("ETCD_CONFIG_FILE"));
+    let given = match path.filter(|path| !path.is_empty()) {
+        Some(path) => {
+            let given = from_file(path, env, file, report);
+            variables::overridden(&given, &flags, &env.env, file, report);
+            given
+        }
+        None => {
+            let mut given = flags;
+            variables::read(&mut given, &env.env, file, report);
+            given
+        }
+    };
+    if !report.mistakes.is_empty() {
+        return None;
+    }
+    Config::new(given, env.default_host, report)
+}
+
+/// Address of the interface with the default route, for [`Env::default_host`].
+///
+/// Sends no packet: "connecting" a UDP socket to an address reserved for documentation is enough to
+/// make the system choose the local address.
+pub fn default_host() -> Option<String> {
+    let socket = UdpSocket::bind("0.0.0.0:0").ok()?;
+    socket.connect("192.0.2.1:9").ok()?;
+    let address = socket.local_addr().ok()?.ip();
+    (!address.is_unspecified() && !address.is_loopback()).then(|| address.to_string())
+}
+
+/// Resolves `host:port`, for [`Config::check_bootstrap`].
+pub fn resolve(host_port: &str) -> Option<String> {
+    transport::dns::first_address(host_port).map(|address| address.to_string())
+}
+
+/// Largest configuration file that is read.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+fn read_small_file(path: &str) -> io::Result<Vec<u8>> {
+    use std::io::Read as _;
+    let mut bytes = Vec::new();
+    std::fs::File::open(path)?
+        .take(FILE_BYTES_MAX + 1)
+        .read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(io::Error::other(
+            "larger than 1 MiB, the limit for a configuration file",
+        ));
+    }
+    Ok(bytes)
+}
+
+fn from_file(path: &str, env: &Env<'_>, file: &EnvFile, report: &mut Report) -> Given {
+    match (env.read_file)(path) {
+        Ok(bytes) => {
+            let given = yaml::read(path, &bytes, report);
+            let text = "loaded server configuration, other configuration command line flags and environment variables will be ignored if provided";
+            let note = Note::new(Level::Info, text).with("path", path);
+            report
+                .notes
+                .extend(report.mistakes.is_empty().then_some(note));
+            given
+        }
+        Err(why) => {
+            let why = match why.kind() {
+                io::ErrorKind::NotFound => "no such file or directory".to_owned(),
+                io::ErrorKind::PermissionDenied => "permission denied".to_owned(),
+                _ => why.to_string(),
+            };
+            let line = file.line("ETCD_CONFIG_FILE", path);
+            let finding = Finding::new("config-file", format!("open {path}: {why}"));
+            report.stop(finding.explain(line.map(|line| &line.source)));
+            Given::default()
+        }
+    }
+}
+
+/// Ends a start because of mistakes in the configuration. Logs one line for each, with etcd's text.
+fn failed(mut notes: Vec<Note>, mistakes: Vec<String>) -> Outcome {
+    notes.extend(mistakes.into_iter().map(verify_failed));
+    Outcome::Exit(Exit {
+        code: 1,
+        notes,
+        ..Exit::default()
+    })
+}
+
+fn verify_failed(mistake: String) -> Note {
+    Note::new(Level::Warn, "failed to verify flags").with("error", mistake)
+}
+
+/// Returns the arguments for the log, without secret values.
+fn shown(args: &[String]) -> Vec<String> {
+    let mut hide_next = false;
+    let mut out = Vec::with_capacity(args.len());
+    for arg in args {
+        let body = arg.trim_start_matches('-');
+        let (name, value) = body
+            .split_once('=')
+            .map_or((body, None), |(name, value)| (name, Some(value)));
+        let secret = arg.starts_with('-') && table::find(name).is_some_and(|row| row.secret);
+        out.push(match (hide_next, secret, value) {
+            (true, _, _) => NOT_SHOWN.to_owned(),
+            (false, true, Some(_)) => format!("--{name}={NOT_SHOWN}"),
+            _ => arg.clone(),
+        });
+        hide_next = !hide_next && secret && value.is_none();
+    }
+    out
+}

@@ -1,0 +1,334 @@
+//! Parses YAML into a tree with positions, by the rules of Go's library: the scalars of YAML 1.1,
+//! anchors, merge keys, and the last of equal keys.
+//!
+//! Start with [`parse`]. Source: `go.yaml.in/yaml/v2`, `decode.go` and `resolve.go`;
+//! `sigs.k8s.io/yaml`, which passes the result on as JSON.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use base64::Engine as _;
+use transport::numbers::{read_int, read_uint};
+
+use super::events::{Invalid, Kind, Parser};
+use crate::finding::Place;
+
+/// Most levels of a document, also through aliases. Options need four.
+const DEPTH_MAX: usize = 64;
+/// Most bytes and nodes of a document after its aliases are replaced.
+const SIZE_MAX: usize = 2 << 20;
+
+const TAG_PREFIX: &str = "tag:yaml.org,2002:";
+
+/// A value. An alias is the node of its anchor.
+#[derive(Debug)]
+pub(super) struct Node {
+    pub place: Place,
+    pub content: Content,
+    /// Whether an alias names this node.
+    pub is_aliased: Cell<bool>,
+    size: usize,
+    depth: usize,
+}
+
+#[derive(Debug)]
+pub(super) enum Content {
+    Scalar(Scalar),
+    Sequence(Vec<Rc<Node>>),
+    /// The entries in the order in which they replace each other, with those of merge keys.
+    Mapping(Vec<Entry>),
+}
+
+#[derive(Debug)]
+pub(super) struct Scalar {
+    pub text: String,
+    pub meaning: Meaning,
+    /// Position of the first character, if the file has the text letter by letter on one line.
+    pub verbatim: Option<Place>,
+}
+
+/// The type of a scalar.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Meaning {
+    Null,
+    Bool(bool),
+    /// Also a number with a point or an exponent whose value is whole: JSON does not tell them apart.
+    Integer(i128),
+    /// The key `<<`.
+    Merge,
+    Text,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Entry {
+    pub key: String,
+    /// Position of the key.
+    pub place: Place,
+    pub value: Rc<Node>,
+    /// Whether it came by a merge key.
+    pub is_merged: bool,
+}
+
+/// Decodes UTF-8, or UTF-16 with a byte order mark. Invalid bytes become U+FFFD, which [`parse`]
+/// accepts only in remarks.
+pub(crate) fn decode(bytes: &[u8]) -> String {
+    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
+        let units: Vec<_> = rest
+            .chunks_exact(2)
+            .map(|two| unit([two[0], two[1]]))
+            .collect();
+        String::from_utf16_lossy(&units)
+    };
+    let text = match bytes {
+        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
+        _ => String::from_utf8_lossy(bytes).into_owned(),
+    };
+    text.trim_start_matches('\u{feff}').to_owned()
+}
+
+/// The documents of a text. Only the first must be valid, because etcd reads no other.
+pub(super) fn parse(text: &str) -> Result<Vec<Rc<Node>>, Invalid> {
+    refuse_controls(text)?;
+    let mut builder = Builder {
+        parser: Parser::new(text),
+        anchors: BTreeMap::new(),
+    };
+    let mut documents = Vec::new();
+    loop {
+        match builder.document() {
+            Ok(Some(root)) => documents.push(root),
+            Err(invalid) if documents.is_empty() => return Err(invalid),
+            Ok(None) | Err(_) => return Ok(documents),
+        }
+    }
+}
+
+/// The library refuses these too, but does not say where they are.
+fn refuse_controls(text: &str) -> Result<(), Invalid> {
+    let is_refused = |c: char| c.is_control() && !matches!(c, '\t' | '\r' | '\u{85}');
+    for (line, letters) in (1..).zip(text.lines()) {
+        if let Some(at) = letters.chars().position(is_refused) {
+            let character = at + 1;
+            let problem = "control characters are not allowed";
+            return Err(invalid(Place { line, character }, problem));
+        }
+    }
+    Ok(())
+}
+
+fn invalid(place: Place, problem: impl Into<String>) -> Invalid {
+    Invalid {
+        place,
+        problem: problem.into(),
+        context: None,
+    }
+}
+
+struct Builder<'a> {
+    parser: Parser<'a>,
+    anchors: BTreeMap<String, Rc<Node>>,
+}
+
+impl Builder<'_> {
+    fn document(&mut self) -> Result<Option<Rc<Node>>, Invalid> {
+        loop {
+            match self.parser.event()?.kind {
+                Kind::StreamEnd => return Ok(None),
+                Kind::DocumentStart => break,
+                _ => {}
+            }
+        }
+        let root = self.node(0)?;
+        self.parser.event()?;
+        Ok(root)
+    }
+
+    /// Reads a value. `None`: the sequence or mapping around it ends.
+    fn node(&mut self, level: usize) -> Result<Option<Rc<Node>>, Invalid> {
+        let event = self.parser.event()?;
+        let (place, end) = (event.start, event.end);
+        let too_deep = || invalid(place, format!("exceeded max depth of {DEPTH_MAX}"));
+        let content = match event.kind {
+            _ if level > DEPTH_MAX => return Err(too_deep()),
+            Kind::Alias => {
+                let anchor = event.anchor.unwrap_or_default();
+                let unknown = || invalid(place, format!("unknown anchor '{anchor}' referenced"));
+                let node = self.anchors.get(&anchor).ok_or_else(unknown)?;
+                node.is_aliased.set(true);
+                return Ok(Some(node.clone()));
+            }
+            Kind::Scalar {
+                text,
+                tag,
+                is_plain,
+            } => {
+                let scalar = scalar(text, tag.as_deref(), is_plain, (place, end));
+                Content::Scalar(scalar.map_err(|problem| invalid(place, problem))?)
+            }
+            Kind::SequenceStart => Content::Sequence(self.children(level, place)?),
+            Kind::MappingStart => Content::Mapping(entries(&self.children(level, place)?)?),
+            _ => return Ok(None),
+        };
+        let node = Rc::new(Node::new(place, content));
+        if node.depth > DEPTH_MAX {
+            return Err(too_deep());
+        }
+        self.anchors
+            .extend(event.anchor.map(|name| (name, node.clone())));
+        Ok(Some(node))
+    }
+
+    fn children(&mut self, level: usize, place: Place) -> Result<Vec<Rc<Node>>, Invalid> {
+        let (mut children, mut size) = (Vec::new(), 0);
+        while let Some(child) = self.node(level + 1)? {
+            size += child.size;
+            if size > SIZE_MAX {
+                let why = "document is too large, or contains excessive aliasing";
+                return Err(invalid(place, why));
+            }
+            children.push(child);
+        }
+        Ok(children)
+    }
+}
+
+impl Node {
+    fn new(place: Place, content: Content) -> Node {
+        let add = |(size, depth): (usize, usize), (more, child): (usize, &Node)| {
+            (size + more + child.size, depth.max(child.depth + 1))
+        };
+        let (size, depth) = match &content {
+            Content::Scalar(scalar) => (1 + scalar.text.len(), 0),
+            Content::Sequence(items) => items.iter().map(|item| (0, &**item)).fold((1, 0), add),
+            Content::Mapping(entries) => {
+                // An entry takes more memory than its text, and merge keys copy it.
+                let each = entries.iter().map(|one| (16 + one.key.len(), &*one.value));
+                each.fold((1, 0), add)
+            }
+        };
+        Node {
+            place,
+            content,
+            is_aliased: Cell::new(false),
+            size,
+            depth,
+        }
+    }
+
+    pub fn scalar(&self) -> Option<&Scalar> {
+        match &self.content {
+            Content::Scalar(scalar) => Some(scalar),
+            _ => None,
+        }
+    }
+
+    pub fn meaning(&self) -> Option<Meaning> {
+        self.scalar().map(|scalar| scalar.meaning)
+    }
+
+    pub fn is_null(&self) -> bool {
+        self.meaning() == Some(Meaning::Null)
+    }
+}
+
+/// Pairs keys and values. As in Go, a merge key replaces the entries before it, and the first of
+/// several merged mappings wins.
+fn entries(children: &[Rc<Node>]) -> Result<Vec<Entry>, Invalid> {
+    let mut entries = Vec::new();
+    for pair in children.chunks_exact(2) {
+        let (place, value) = (pair[0].place, &pair[1]);
+        let key = pair[0].scalar();
+        let key = key.ok_or_else(|| invalid(place, "invalid map key"))?;
+        if key.meaning != Meaning::Merge {
+            entries.push(Entry {
+                key: key.text.clone(),
+                place,
+                value: value.clone(),
+                is_merged: false,
+            });
+            continue;
+        }
+        let mappings = match &value.content {
+            Content::Sequence(items) => items.as_slice(),
+            _ => std::slice::from_ref(value),
+        };
+        for mapping in mappings.iter().rev() {
+            let Content::Mapping(merged) = &mapping.content else {
+                let problem = "map merge requires map or sequence of maps as the value";
+                return Err(invalid(place, problem));
+            };
+            entries.extend(merged.iter().map(|entry| Entry {
+                is_merged: true,
+                ..entry.clone()
+            }));
+        }
+    }
+    Ok(entries)
+}
+
+fn scalar(
+    mut text: String,
+    tag: Option<&str>,
+    is_plain: bool,
+    (start, end): (Place, Place),
+) -> Result<Scalar, String> {
+    if text.contains(char::REPLACEMENT_CHARACTER) {
+        return Err("invalid UTF-8; save the file as UTF-8".to_owned());
+    }
+    let quotes = usize::from(!is_plain);
+    let is_verbatim = start.line == end.line
+        && start.character + text.chars().count() + 2 * quotes == end.character;
+    let meaning = match tag.map(|tag| tag.strip_prefix(TAG_PREFIX).unwrap_or(tag)) {
+        None if is_plain => resolve(&text),
+        Some("binary") => {
+            let letters: String = text.split_whitespace().collect();
+            let bytes = base64::engine::general_purpose::STANDARD.decode(letters);
+            let bytes = bytes.map_err(|_| "!!binary value contains invalid base64 data")?;
+            text = String::from_utf8_lossy(&bytes).into_owned();
+            Meaning::Text
+        }
+        Some(tag @ ("null" | "bool" | "int" | "float" | "merge")) => match (tag, resolve(&text)) {
+            ("null", found @ Meaning::Null)
+            | ("bool", found @ Meaning::Bool(_))
+            | ("int" | "float", found @ Meaning::Integer(_))
+            | ("float", found @ Meaning::Text)
+            | ("merge", found) => found,
+            _ => return Err(format!("cannot decode the value as a !!{tag}")),
+        },
+        _ => Meaning::Text,
+    };
+    let character = start.character + quotes;
+    Ok(Scalar {
+        text,
+        meaning,
+        verbatim: is_verbatim.then_some(Place { character, ..start }),
+    })
+}
+
+/// The type of a scalar without quotes.
+fn resolve(text: &str) -> Meaning {
+    match text {
+        "" | "~" | "null" | "Null" | "NULL" => Meaning::Null,
+        "y" | "Y" | "yes" | "Yes" | "YES" | "true" | "True" | "TRUE" | "on" | "On" | "ON" => {
+            Meaning::Bool(true)
+        }
+        "n" | "N" | "no" | "No" | "NO" | "false" | "False" | "FALSE" | "off" | "Off" | "OFF" => {
+            Meaning::Bool(false)
+        }
+        "<<" => Meaning::Merge,
+        _ if text.starts_with(|c: char| c.is_ascii_digit() || "+-.".contains(c)) => {
+            integer(&text.replace('_', "")).map_or(Meaning::Text, Meaning::Integer)
+        }
+        _ => Meaning::Text,
+    }
+}
+
+fn integer(text: &str) -> Option<i128> {
+    let signed = read_int(text).map(i128::from);
+    let whole = signed.or_else(|_| read_uint(text).map(i128::from));
+    // Go writes a float with the fewest digits that identify it, and reads these as the integer.
+    let float = || text.parse::<f64>().ok()?.to_string().parse().ok();
+    whole.ok().or_else(float)
+}

@@ -1,0 +1,153 @@
+//! The events of libyaml, with positions. etcd's parser is a port of the same library.
+//!
+//! The crates above libyaml hide what the rules of YAML 1.1 and our messages need: whether a scalar
+//! has quotes, and where it stands. This file has all calls of it.
+#![allow(unsafe_code)]
+
+use std::ffi::CStr;
+use std::marker::PhantomData;
+use std::mem::MaybeUninit;
+
+// Each call through the short name still stands in an `unsafe` block.
+#[allow(clippy::unsafe_removed_from_name)]
+use unsafe_libyaml as sys;
+
+use crate::finding::Place;
+
+pub(super) struct Event {
+    pub kind: Kind,
+    pub start: Place,
+    pub end: Place,
+    /// The anchor that a value defines, or that an alias names.
+    pub anchor: Option<String>,
+}
+
+pub(super) enum Kind {
+    DocumentStart,
+    Alias,
+    Scalar {
+        text: String,
+        tag: Option<String>,
+        is_plain: bool,
+    },
+    SequenceStart,
+    MappingStart,
+    StreamEnd,
+    /// The start of the stream, or the end of a document, sequence or mapping.
+    Other,
+}
+
+/// Why a text is not YAML.
+#[derive(Debug)]
+pub(super) struct Invalid {
+    pub place: Place,
+    pub problem: String,
+    /// What was being read, and where it began.
+    pub context: Option<(String, Place)>,
+}
+
+pub(super) struct Parser<'a> {
+    /// Initialized, and never moved: it points to itself.
+    state: *mut sys::yaml_parser_t,
+    input: PhantomData<&'a str>,
+}
+
+impl<'a> Parser<'a> {
+    pub fn new(input: &'a str) -> Self {
+        let state = Box::into_raw(Box::<sys::yaml_parser_t>::new_uninit()).cast();
+        // SAFETY: the first call initializes `state`. It can't fail, because the library ends the
+        // process when memory runs out. `input` outlives the parser.
+        unsafe {
+            let _ = sys::yaml_parser_initialize(state);
+            sys::yaml_parser_set_input_string(state, input.as_ptr(), input.len() as u64);
+        }
+        Parser {
+            state,
+            input: PhantomData,
+        }
+    }
+
+    /// The next event. After the end or an error it is [`Kind::StreamEnd`].
+    pub fn event(&mut self) -> Result<Event, Invalid> {
+        let mut raw = MaybeUninit::<sys::yaml_event_t>::uninit();
+        // SAFETY: `state` is initialized. A call that succeeds initializes `raw`, which is copied
+        // before it is freed. One that fails leaves static texts or null in the parser.
+        unsafe {
+            if sys::yaml_parser_parse(self.state, raw.as_mut_ptr()).fail {
+                let failed = &*self.state;
+                let context = text(failed.context.cast());
+                return Err(Invalid {
+                    place: place(failed.problem_mark),
+                    problem: text(failed.problem.cast()).unwrap_or_default(),
+                    context: context.map(|context| (context, place(failed.context_mark))),
+                });
+            }
+            let event = copy(raw.assume_init_ref());
+            sys::yaml_event_delete(raw.as_mut_ptr());
+            Ok(event)
+        }
+    }
+}
+
+impl Drop for Parser<'_> {
+    fn drop(&mut self) {
+        // SAFETY: `new` has allocated and initialized `state`, and nothing uses it after this.
+        unsafe {
+            sys::yaml_parser_delete(self.state);
+            drop(Box::from_raw(
+                self.state.cast::<MaybeUninit<sys::yaml_parser_t>>(),
+            ));
+        }
+    }
+}
+
+/// # Safety
+/// The parser has made `raw`, and it is not freed yet.
+unsafe fn copy(raw: &sys::yaml_event_t) -> Event {
+    // SAFETY: the type says which field of the union is set. A scalar has `length` bytes.
+    let (kind, anchor) = unsafe {
+        match raw.type_ {
+            sys::YAML_DOCUMENT_START_EVENT => (Kind::DocumentStart, None),
+            sys::YAML_ALIAS_EVENT => (Kind::Alias, text(raw.data.alias.anchor)),
+            sys::YAML_SCALAR_EVENT => {
+                let scalar = &raw.data.scalar;
+                let bytes = std::slice::from_raw_parts(scalar.value, scalar.length as usize);
+                let kind = Kind::Scalar {
+                    text: String::from_utf8_lossy(bytes).into_owned(),
+                    tag: text(scalar.tag),
+                    is_plain: scalar.style == sys::YAML_PLAIN_SCALAR_STYLE,
+                };
+                (kind, text(scalar.anchor))
+            }
+            sys::YAML_SEQUENCE_START_EVENT => {
+                (Kind::SequenceStart, text(raw.data.sequence_start.anchor))
+            }
+            sys::YAML_MAPPING_START_EVENT => {
+                (Kind::MappingStart, text(raw.data.mapping_start.anchor))
+            }
+            sys::YAML_STREAM_END_EVENT | sys::YAML_NO_EVENT => (Kind::StreamEnd, None),
+            _ => (Kind::Other, None),
+        }
+    };
+    Event {
+        kind,
+        start: place(raw.start_mark),
+        end: place(raw.end_mark),
+        anchor,
+    }
+}
+
+/// # Safety
+/// `pointer` is null, or points to bytes that end with a zero.
+unsafe fn text(pointer: *const u8) -> Option<String> {
+    // SAFETY: the caller's promise.
+    let text = (!pointer.is_null()).then(|| unsafe { CStr::from_ptr(pointer.cast()) })?;
+    Some(text.to_string_lossy().into_owned())
+}
+
+fn place(mark: sys::yaml_mark_t) -> Place {
+    Place {
+        line: mark.line as usize + 1,
+        character: mark.column as usize + 1,
+    }
+}

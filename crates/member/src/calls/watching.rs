@@ -1,0 +1,533 @@
+//! Connects the watch streams of one connection thread with the hubs.
+//!
+//! Hubs run on their own threads and know a stream by its number. Every connection thread has a
+//! [`Mailbox`], where hubs post deliveries in batches with one wake-up, and [`Streams`], the
+//! streams of its connections. A stream uses the same hub until it ends, so its messages keep their
+//! order.
+//!
+//! ```text
+//! 63    56 55                          0
+//! +-------+-----------------------------+
+//! | shard | number of the stream        |
+//! +-------+-----------------------------+
+//! ```
+//!
+//! The hub limits the waiting messages: a stream gets no more than `Limits::stream_messages` and
+//! `Limits::stream_bytes` until it returns credit. Credit for sent messages is collected first,
+//! because waking a hub for each message would cost more than the message. It is returned when a
+//! quarter of the budget has collected, otherwise soon by [`Streams::return_credit`]: a hub that is
+//! short of memory serves only streams that owe no credit.
+
+use std::borrow::Cow;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use proto::error::{self, RpcError};
+use proto::etcdserverpb::WatchCreateRequest;
+use replica::watch::{self, Input, Message, Refuses, StreamId};
+use state::ReadView;
+use tokio::sync::Notify;
+
+use super::inbox::Inbox;
+
+/// Input of a hub.
+pub type HubInput = Input<ReadView>;
+
+/// Message from a hub to a stream.
+#[derive(Debug)]
+pub enum Delivery {
+    Message(Message),
+    /// The hub has ended the stream, because its client does not read.
+    Overrun,
+}
+
+/// The hubs of the member, with one inbox each.
+///
+/// Nothing here waits for room. A hub with many watchers may need seconds for what it has, and all
+/// clients of a connection thread would wait with it. Instead, streams keep their requests while an
+/// inbox is full ([`Stream::poll_room`]). Everything else that they send follows from requests and
+/// messages that passed before.
+pub struct Hubs {
+    pub inboxes: Vec<Arc<Inbox<HubInput>>>,
+}
+
+/// Messages for the watch streams of one connection thread.
+pub type Mailbox = super::mailbox::Mailbox<(StreamId, Delivery)>;
+
+/// Takes the effects of a watch hub.
+pub type Sink = Arc<dyn Fn(Vec<watch::Effect>) + Send + Sync>;
+
+/// Passes the effects of a watch hub to the threads that own the streams.
+pub fn sink(mailboxes: Vec<Arc<Mailbox>>) -> Sink {
+    Arc::new(move |effects| {
+        let mut sorted: Vec<Vec<_>> = mailboxes.iter().map(|_| Vec::new()).collect();
+        for effect in effects {
+            match effect {
+                watch::Effect::Deliver(stream, message) => {
+                    sorted[shard_of(stream)].push((stream, Delivery::Message(message)));
+                }
+                watch::Effect::Overrun(stream) => {
+                    sorted[shard_of(stream)].push((stream, Delivery::Overrun))
+                }
+                watch::Effect::WantsTurn => {}
+            }
+        }
+        for (deliveries, mailbox) in sorted.into_iter().zip(&mailboxes) {
+            if !deliveries.is_empty() {
+                mailbox.post(deliveries);
+            }
+        }
+    })
+}
+
+/// Number of the thread that a stream belongs to.
+pub fn shard_of(stream: StreamId) -> usize {
+    (stream.0 >> SHARD_SHIFT) as usize
+}
+
+const SHARD_SHIFT: u32 = 56;
+/// Credit is returned at once when this much has collected: a quarter of the hub's default budget.
+const OWED_MESSAGES_MAX: usize = 32;
+const OWED_BYTES_MAX: usize = 1 << 20;
+/// Credit is returned after this time at the latest.
+const OWED_FOR: Duration = Duration::from_millis(20);
+
+/// The watch streams of one connection thread.
+pub struct Streams {
+    shard: u64,
+    hubs: Arc<Hubs>,
+    state: RefCell<State>,
+    /// Notified when a stream begins to owe credit, or is held up.
+    owing: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    open: BTreeMap<StreamId, Queue>,
+    /// Streams that owe credit. May contain a stream twice, or one that has ended.
+    owing: Vec<StreamId>,
+    /// Streams with a request for a hub whose inbox is full.
+    held_up: Vec<Waker>,
+    /// Number of streams opened so far. Their numbers are never reused.
+    count: u64,
+}
+
+#[derive(Default)]
+struct Queue {
+    messages: VecDeque<Message>,
+    /// Error that ends the stream after its messages are taken.
+    end: Option<&'static RpcError>,
+    waker: Option<Waker>,
+    hub: usize,
+    owed: Owed,
+}
+
+/// Credit that was not returned to the hub yet.
+#[derive(Clone, Copy, Debug, Default)]
+struct Owed {
+    messages: usize,
+    bytes: usize,
+}
+
+impl Queue {
+    fn wake(&mut self) {
+        if let Some(waker) = self.waker.take() {
+            waker.wake();
+        }
+    }
+}
+
+impl Streams {
+    /// `shard` is the number of the thread and of its mailbox. It must be below 256.
+    pub fn new(shard: usize, hubs: Arc<Hubs>) -> Rc<Self> {
+        assert!(
+            shard < 256,
+            "a stream's number has eight bits for the thread"
+        );
+        assert!(!hubs.inboxes.is_empty(), "a member has at least one hub");
+        Rc::new(Streams {
+            shard: shard as u64,
+            hubs,
+            state: RefCell::default(),
+            owing: Notify::new(),
+        })
+    }
+
+    /// Opens a stream. Uses the hubs in turn.
+    pub fn open(self: &Rc<Self>) -> Stream {
+        let (id, hub) = {
+            let state = &mut *self.state.borrow_mut();
+            state.count += 1;
+            let id = StreamId(self.shard << SHARD_SHIFT | state.count);
+            // Add the shard, so that the first streams of the threads use different hubs.
+            let hub = ((state.count + self.shard) % self.hubs.inboxes.len() as u64) as usize;
+            let queue = Queue {
+                hub,
+                ..Queue::default()
+            };
+            state.open.insert(id, queue);
+            (id, hub)
+        };
+        Stream {
+            streams: self.clone(),
+            id,
+            hub,
+            is_known: Cell::new(false),
+        }
+    }
+
+    /// Passes deliveries to their streams. Drops those for streams that have ended.
+    pub fn deliver(&self, deliveries: Vec<(StreamId, Delivery)>) {
+        let state = &mut *self.state.borrow_mut();
+        for (id, delivery) in deliveries {
+            let Some(queue) = state.open.get_mut(&id) else {
+                continue;
+            };
+            match delivery {
+                Delivery::Message(message) => {
+                    // Most streams never have a second one waiting.
+                    if queue.messages.capacity() == 0 {
+                        queue.messages.reserve_exact(1);
+                    }
+                    queue.messages.push_back(message);
+                }
+                Delivery::Overrun => queue.end = Some(&error::TOO_MANY_REQUESTS),
+            }
+            queue.wake();
+        }
+    }
+
+    /// Returns collected credit to the hubs, and lets streams try again that are held up. Runs beside
+    /// the connections of the thread, and never returns.
+    pub async fn return_credit(&self) {
+        loop {
+            self.owing.notified().await;
+            tokio::time::sleep(OWED_FOR).await;
+            self.return_owed();
+            let held_up = std::mem::take(&mut self.state.borrow_mut().held_up);
+            held_up.into_iter().for_each(Waker::wake);
+        }
+    }
+
+    fn return_owed(&self) {
+        let state = &mut *self.state.borrow_mut();
+        for stream in std::mem::take(&mut state.owing) {
+            if let Some(queue) = state.open.get_mut(&stream) {
+                let owed = std::mem::take(&mut queue.owed);
+                self.give_back(stream, queue.hub, owed);
+            }
+        }
+    }
+
+    fn give_back(&self, stream: StreamId, hub: usize, owed: Owed) {
+        let Owed { messages, bytes } = owed;
+        if messages > 0 {
+            self.hubs.inboxes[hub].push(Input::Credit {
+                stream,
+                messages,
+                bytes,
+            });
+        }
+    }
+
+    /// Wakes every stream, because permissions have changed.
+    pub fn wake_all(&self) {
+        for queue in self.state.borrow_mut().open.values_mut() {
+            queue.wake();
+        }
+    }
+
+    /// Ends every stream, because the member has stopped.
+    pub fn fail_all(&self) {
+        for queue in self.state.borrow_mut().open.values_mut() {
+            queue.end.get_or_insert(&error::STOPPED);
+            queue.wake();
+        }
+    }
+
+    /// Number of open streams.
+    pub fn count(&self) -> usize {
+        self.state.borrow().open.len()
+    }
+}
+
+/// An open stream. Dropping it closes it at its hub.
+pub struct Stream {
+    streams: Rc<Streams>,
+    id: StreamId,
+    hub: usize,
+    /// Whether the hub knows it: from the first request on.
+    is_known: Cell<bool>,
+}
+
+impl Stream {
+    /// Ready when the hub takes a request. Ask before each one.
+    pub fn poll_room(&self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.streams.hubs.inboxes[self.hub].has_room() {
+            return Poll::Ready(());
+        }
+        let state = &mut *self.streams.state.borrow_mut();
+        state.held_up.push(cx.waker().clone());
+        self.streams.owing.notify_one();
+        Poll::Pending
+    }
+
+    /// Requests a watcher; see [`Input::Create`].
+    pub fn create(
+        &self,
+        request: WatchCreateRequest,
+        revision: i64,
+        refusal: Option<Cow<'static, str>>,
+    ) {
+        self.send(Input::Create {
+            stream: self.id,
+            request,
+            revision,
+            refusal,
+        });
+    }
+
+    /// Lets the hub cancel watchers; see [`Input::Review`].
+    pub fn review(&self, refuses: Refuses) {
+        self.send(Input::Review {
+            stream: self.id,
+            refuses,
+        });
+    }
+
+    /// Ends a watcher.
+    pub fn cancel(&self, watch_id: i64) {
+        self.send(Input::Cancel {
+            stream: self.id,
+            watch_id,
+        });
+    }
+
+    /// Requests a progress message; see [`Input::Progress`].
+    pub fn progress(&self, revision: i64) {
+        self.send(Input::Progress {
+            stream: self.id,
+            revision,
+        });
+    }
+
+    /// Number of messages that wait to be taken.
+    pub fn queued(&self) -> usize {
+        let state = self.streams.state.borrow();
+        state
+            .open
+            .get(&self.id)
+            .map_or(0, |queue| queue.messages.len())
+    }
+
+    /// Takes messages for the transport: at least one, and more until they reach `bytes_max`
+    /// together. Waits for the first one. `taken` must be empty.
+    ///
+    /// # Errors
+    /// The reason why the stream has ended, after all earlier messages are taken.
+    pub fn poll_take(
+        &self,
+        cx: &mut Context<'_>,
+        bytes_max: usize,
+        taken: &mut Vec<Message>,
+    ) -> Poll<Result<(), &'static RpcError>> {
+        let state = &mut *self.streams.state.borrow_mut();
+        let queue = state
+            .open
+            .get_mut(&self.id)
+            .expect("a stream is in the table until it is dropped");
+        let mut bytes = 0;
+        while bytes < bytes_max
+            && let Some(message) = queue.messages.pop_front()
+        {
+            bytes += message.size();
+            // As for the queue.
+            if taken.capacity() == 0 {
+                taken.reserve_exact(1);
+            }
+            taken.push(message);
+        }
+        if taken.is_empty() {
+            return match queue.end {
+                Some(why) => Poll::Ready(Err(why)),
+                None => {
+                    queue.waker = Some(cx.waker().clone());
+                    Poll::Pending
+                }
+            };
+        }
+        if queue.owed.messages == 0 {
+            state.owing.push(self.id);
+            self.streams.owing.notify_one();
+        }
+        queue.owed.messages += taken.len();
+        queue.owed.bytes += bytes;
+        if queue.owed.messages < OWED_MESSAGES_MAX && queue.owed.bytes < OWED_BYTES_MAX {
+            return Poll::Ready(Ok(()));
+        }
+        let owed = std::mem::take(&mut queue.owed);
+        self.streams.give_back(self.id, self.hub, owed);
+        Poll::Ready(Ok(()))
+    }
+
+    fn send(&self, input: HubInput) {
+        let inbox = &self.streams.hubs.inboxes[self.hub];
+        if !self.is_known.replace(true) {
+            // Multiply by 2^32 divided by the golden ratio, so that consecutive numbers get very
+            // different jitters.
+            let jitter = (self.id.0 as u32).wrapping_mul(0x9e37_79b9);
+            inbox.push(Input::Open {
+                stream: self.id,
+                jitter,
+            });
+        }
+        inbox.push(input);
+    }
+}
+
+impl Drop for Stream {
+    fn drop(&mut self) {
+        self.streams.state.borrow_mut().open.remove(&self.id);
+        if self.is_known.get() {
+            self.send(Input::Close { stream: self.id });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn streams() -> (Rc<Streams>, Arc<Inbox<HubInput>>) {
+        let hub = Arc::new(Inbox::new(100));
+        let hubs = Arc::new(Hubs {
+            inboxes: vec![hub.clone()],
+        });
+        (Streams::new(5, hubs), hub)
+    }
+
+    fn reported(hub: &Inbox<HubInput>) -> Vec<HubInput> {
+        let mut reported = Vec::new();
+        hub.take(usize::MAX, &mut reported);
+        reported
+    }
+
+    fn message(watch_id: i64) -> Message {
+        Message {
+            watch_id,
+            ..Message::default()
+        }
+    }
+
+    fn take(stream: &Stream, bytes_max: usize) -> Poll<Result<Vec<i64>, &'static RpcError>> {
+        let mut taken = Vec::new();
+        let mut cx = Context::from_waker(Waker::noop());
+        let outcome = stream.poll_take(&mut cx, bytes_max, &mut taken);
+        outcome.map_ok(|()| taken.iter().map(|message| message.watch_id).collect())
+    }
+
+    #[test]
+    fn messages_are_taken_in_order_and_their_credit_goes_back_together() {
+        let (streams, hub) = streams();
+        let stream = streams.open();
+        assert_eq!(shard_of(stream.id), 5);
+        stream.cancel(0);
+        assert!(matches!(
+            reported(&hub)[..],
+            [Input::Open { .. }, Input::Cancel { .. }]
+        ));
+        assert!(take(&stream, 1000).is_pending());
+        let deliver = |n| (stream.id, Delivery::Message(message(n)));
+        streams.deliver((1..=3).map(deliver).collect());
+        let two = message(1).size() + 1;
+        assert_eq!(take(&stream, two), Poll::Ready(Ok(vec![1, 2])));
+        assert_eq!(stream.queued(), 1);
+        assert_eq!(take(&stream, two), Poll::Ready(Ok(vec![3])));
+        assert!(hub.is_empty(), "credit is gathered");
+        streams.return_owed();
+        assert_eq!(credit(&hub), (3, 3 * message(1).size()));
+    }
+
+    #[test]
+    fn much_credit_goes_back_at_once() {
+        let (streams, hub) = streams();
+        let stream = streams.open();
+        let deliver = |n| (stream.id, Delivery::Message(message(n)));
+        streams.deliver((0..OWED_MESSAGES_MAX as i64).map(deliver).collect());
+        assert!(take(&stream, usize::MAX).is_ready());
+        assert_eq!(credit(&hub).0, OWED_MESSAGES_MAX);
+    }
+
+    fn credit(hub: &Inbox<HubInput>) -> (usize, usize) {
+        match reported(hub)[..] {
+            [
+                Input::Credit {
+                    messages, bytes, ..
+                },
+            ] => (messages, bytes),
+            _ => panic!("something other than credit"),
+        }
+    }
+
+    /// A hub with 60,000 watchers needed 25 s for a few batches. All clients of the connection thread
+    /// waited with the one that had a request for it, and lost their leases.
+    #[tokio::test]
+    async fn a_stream_waits_for_a_busy_hub_and_nobody_else_does() {
+        let (streams, hub) = streams();
+        let stream = streams.open();
+        while hub.has_room() {
+            stream.cancel(0);
+        }
+        let room = std::future::poll_fn(|cx| stream.poll_room(cx));
+        tokio::select! {
+            () = room => panic!("the inbox is full"),
+            () = tokio::time::sleep(2 * OWED_FOR) => {}
+        }
+        // Whatever is not a request passes.
+        drop(streams.open());
+        let hub_goes_on = async {
+            tokio::time::sleep(OWED_FOR / 2).await;
+            reported(&hub);
+            std::future::pending().await
+        };
+        tokio::select! {
+            () = std::future::poll_fn(|cx| stream.poll_room(cx)) => {}
+            () = streams.return_credit() => {}
+            () = hub_goes_on => {}
+        }
+    }
+
+    #[test]
+    fn an_overrun_ends_the_stream_after_what_came_before_it() {
+        let (streams, _hub) = streams();
+        let stream = streams.open();
+        streams.deliver(vec![
+            (stream.id, Delivery::Message(message(1))),
+            (stream.id, Delivery::Overrun),
+        ]);
+        assert_eq!(take(&stream, 1000), Poll::Ready(Ok(vec![1])));
+        assert_eq!(
+            take(&stream, 1000),
+            Poll::Ready(Err(&error::TOO_MANY_REQUESTS))
+        );
+    }
+
+    #[test]
+    fn a_dropped_stream_is_closed_at_its_hub_and_late_messages_find_nobody() {
+        let (streams, hub) = streams();
+        drop(streams.open());
+        assert!(hub.is_empty(), "the hub never knew it");
+        let stream = streams.open();
+        let id = stream.id;
+        stream.cancel(0);
+        drop(stream);
+        streams.deliver(vec![(id, Delivery::Message(message(1)))]);
+        assert_eq!(streams.count(), 0);
+        let reported = reported(&hub);
+        assert!(matches!(reported.last(), Some(Input::Close { stream }) if *stream == id));
+    }
+}

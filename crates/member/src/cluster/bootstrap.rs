@@ -1,0 +1,689 @@
+//! Determines a member's identity at its start: from its data, as a founder, or as an added member.
+//!
+//! ```text
+//!   directory `member` exists? --yes------> ids from the log in it
+//!         | no
+//!   --initial-cluster-state=new ----------> ids computed from peer URLs and token
+//!   --initial-cluster-state=existing -----> ids listed by the other members, matched by peer URLs
+//! ```
+//! Without a directory, the member also asks the others whether it has started before. If so, its
+//! log is lost, and it must not start.
+//!
+//! Nothing is written here, so that a mistake leaves no directory behind. Error texts are etcd's,
+//! because people search for them. Where etcd's text does not say what to do next, ours adds it.
+//! Source: upstream `server/etcdserver/bootstrap.go`, `cluster_util.go`,
+//! `api/membership/cluster.go` (`ValidateClusterAndAssignIDs`).
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use config::Config;
+use replica::lost_log::{self, Past};
+use replica::{Input, MemberId};
+use state::membership::{self, Member, id_to_hex};
+use state::version::Version;
+use storage::datadir::Layout;
+use storage::disk::Disk;
+use storage::wal::{Identity, Wal};
+use transport::url::Url;
+
+use super::discover;
+use crate::Member as Running;
+use crate::links::requests::{Asker, RemoteCluster, Versions};
+
+/// Time limit per peer URL when a founder asks the others whether it has started before. Source:
+/// upstream `BootstrapTimeoutEffective`.
+const PATIENCE_NEW: Duration = Duration::from_secs(1);
+/// Time limit per peer URL for the member list of the cluster to join. Source: upstream
+/// `GetClusterFromRemotePeers`.
+const PATIENCE_EXISTING: Duration = Duration::from_secs(10);
+/// Time limit per peer URL when a joining or running member asks whether it has started before.
+const PATIENCE_PAST: Duration = Duration::from_secs(2);
+/// Time for the names in `--initial-cluster` to appear in DNS. Source: upstream
+/// `ValidateClusterAndAssignIDs`.
+const RESOLVE: Duration = Duration::from_secs(30);
+/// Oldest cluster version that this member can join. Source: upstream `MinClusterVersion`.
+const CLUSTER_VERSION_MIN: Version = Version::new(3, 0, 0);
+/// Oldest version with learners. An older member panics when it applies the entry that adds one,
+/// and again at each restart.
+const SERVER_VERSION_MIN: Version = Version::new(3, 4, 0);
+
+/// The identity of a starting member, and its view of the cluster.
+#[derive(Debug)]
+pub struct Beginning {
+    pub identity: Identity,
+    /// All founders of a new cluster, including this member. Otherwise empty.
+    pub founders: Vec<Member>,
+    /// Members of the cluster that this one joins, as one of them listed them. Otherwise empty.
+    pub remotes: Vec<Member>,
+    /// Answer of the other members to whether this one has started before. `Unknown` if this member
+    /// has a data directory, because then it does not ask them.
+    pub past: Past,
+}
+
+/// Why a member does not begin.
+#[derive(Debug)]
+pub enum NotBegun {
+    /// The reason, for the log.
+    Failed(String),
+    /// The cluster behind a discovery URL has all its members. This one becomes a proxy instead.
+    ClusterFull(String),
+}
+
+impl From<String> for NotBegun {
+    fn from(why: String) -> Self {
+        NotBegun::Failed(why)
+    }
+}
+
+/// Determines the identity of this member.
+///
+/// # Errors
+/// The configuration is wrong, or contradicts the data directory or the other members.
+pub async fn begin(config: &Config, disk: &dyn Disk, asker: &Asker) -> Result<Beginning, NotBegun> {
+    let layout = Layout::new(&config.data_dir, config.wal_dir.clone());
+    // To open a directory that can't be read will fail for the same reason, and report it.
+    if layout.has_member(disk).unwrap_or(true) {
+        return Ok(returning(config, disk, &layout));
+    }
+    if config.force_new_cluster {
+        return Err(format!(
+            "--force-new-cluster needs the data of a member, and there is none in {}",
+            config.data_dir.display()
+        )
+        .into());
+    }
+    // The cluster may be listed elsewhere than in --initial-cluster.
+    let config = &*discover::complete(config).await?;
+    let mistakes = config.check_bootstrap(&resolve);
+    if !mistakes.is_empty() {
+        return Err(mistakes.join("\n").into());
+    }
+    let beginning = if config.bootstrap.existing {
+        joining(config, asker).await
+    } else {
+        founding(config, asker).await
+    };
+    Ok(beginning?)
+}
+
+/// The beginning of a member with data. Its log determines the identity, whatever the flags say: a
+/// restored directory has a cluster id of its own, and addresses change. Source: upstream
+/// `bootstrapClusterWithWAL`.
+fn returning(config: &Config, disk: &dyn Disk, layout: &Layout) -> Beginning {
+    let identity = match Wal::identity_of(disk, &layout.wal_dir()) {
+        Ok(stored) => {
+            log_difference(config, stored);
+            stored
+        }
+        // Opening the log will fail for the same reason, and report it.
+        Err(_) => Identity {
+            cluster_id: 0,
+            member_id: 0,
+        },
+    };
+    Beginning {
+        identity,
+        founders: Vec::new(),
+        remotes: Vec::new(),
+        past: Past::Unknown,
+    }
+}
+
+/// The members of the cluster, for one that was added to it and was stopped before it got an entry:
+/// its data says nothing about the others.
+///
+/// # Errors
+/// As when it first began: no member in the configuration answers.
+pub async fn cluster_to_join(config: &Config, asker: &Asker) -> Result<Vec<Member>, NotBegun> {
+    let config = &*discover::complete(config).await?;
+    Ok(running_cluster(config, asker).await?.members)
+}
+
+/// The running cluster that `--initial-cluster` names.
+async fn running_cluster(config: &Config, asker: &Asker) -> Result<RemoteCluster, String> {
+    let cluster = cluster_of(asker, &remote_urls(config)).await;
+    cluster.map_err(|why| format!("cannot fetch cluster info from peer urls: {why}"))
+}
+
+/// Warns if the flags describe another cluster than the data, because a wrong directory is a common
+/// mistake. Flags that founded several members are not compared: members are added and removed, and
+/// the flags of the others stay as they were.
+fn log_difference(config: &Config, stored: Identity) {
+    let bootstrap = &config.bootstrap;
+    if !config.names_cluster() || bootstrap.existing || bootstrap.initial_cluster.len() > 1 {
+        return;
+    }
+    let named = founders(config).and_then(|founders| identity_of(config, &founders));
+    if named == Ok(stored) {
+        return;
+    }
+    let members = bootstrap.initial_cluster.iter();
+    let urls = members.flat_map(|(name, urls)| urls.iter().map(move |url| format!("{name}={url}")));
+    let urls: Vec<String> = urls.collect();
+    tracing::warn!(
+        "data-dir" = %config.data_dir.display(),
+        "local-member-id" = id_to_hex(stored.member_id),
+        "cluster-id" = id_to_hex(stored.cluster_id),
+        name = config.name,
+        "initial-cluster" = urls.join(","),
+        "initial-cluster-token" = bootstrap.token,
+        "the data directory was not founded with this name, --initial-cluster and --initial-cluster-token; they are ignored, and its \
+         member goes on. After a restore or a change of addresses that is right; otherwise look whether --data-dir is"
+    );
+}
+
+/// The beginning of a member of a new cluster.
+async fn founding(config: &Config, asker: &Asker) -> Result<Beginning, String> {
+    let founders = founders(config)?;
+    let identity = identity_of(config, &founders)?;
+    let past = past_of(asker, identity, &founders, PATIENCE_NEW).await;
+    if past == Past::Started {
+        let id = id_to_hex(identity.member_id);
+        return Err(format!(
+            "member {id} has already been bootstrapped (the other members know it, and the data directory {} is empty). If its data is \
+             lost: remove it from the cluster (member remove {id}), add it again (member add), and start it with \
+             --initial-cluster-state=existing and the --initial-cluster that member add prints",
+            config.data_dir.display()
+        ));
+    }
+    Ok(Beginning {
+        identity,
+        founders,
+        remotes: Vec::new(),
+        past,
+    })
+}
+
+/// The beginning of a member that was added to a running cluster.
+async fn joining(config: &Config, asker: &Asker) -> Result<Beginning, String> {
+    let cluster = running_cluster(config, asker).await?;
+    // In etcd's order: by the ids that these members would have as founders. It decides which
+    // resolver error is reported.
+    let founders = founders(config)?;
+    let local: Vec<_> = founders
+        .iter()
+        .filter_map(|founder| {
+            config
+                .bootstrap
+                .initial_cluster
+                .get_key_value(&founder.name)
+        })
+        .collect();
+    let member_id =
+        assign_ids(&cluster.members, &local, &config.name, &resolve).map_err(|why| {
+            format!(
+                "error validating peerURLs {}: {why}",
+                show_cluster(&cluster)
+            )
+        })?;
+    if !is_version_compatible(
+        &cluster.members,
+        member_id,
+        asker,
+        config.raft.request_timeout(),
+    )
+    .await
+    {
+        return Err("incompatible with current running cluster".to_owned());
+    }
+    let learners = cluster.members.iter().filter(|m| m.is_learner).count();
+    if i64::try_from(learners).unwrap_or(i64::MAX) > config.raft.learners_max {
+        return Err("membership: too many learner members in cluster".to_owned());
+    }
+    let identity = Identity {
+        cluster_id: cluster.id,
+        member_id,
+    };
+    // If this member has started before, `replica::boot::start` rejects it.
+    let past = past_of(asker, identity, &cluster.members, PATIENCE_PAST).await;
+    Ok(Beginning {
+        identity,
+        founders: Vec::new(),
+        remotes: cluster.members,
+        past,
+    })
+}
+
+/// Asks all other members at once whether this one has started before; [`lost_log::judge`] decides.
+///
+/// An `--initial-cluster` that has changed since the founding gives another cluster id. So a member
+/// of another cluster also counts if it knows that this one has started: its id is made of its
+/// addresses. Otherwise members that lost their data could found an empty cluster beside the others.
+async fn past_of(
+    asker: &Asker,
+    identity: Identity,
+    members: &[Member],
+    patience: Duration,
+) -> Past {
+    let others = members
+        .iter()
+        .filter(|member| member.id != identity.member_id);
+    let asked = others.map(async |other| {
+        for url in other.peer_urls() {
+            let Ok(cluster) = asker.members(url, patience).await else {
+                continue;
+            };
+            let has_started = |m: &Member| m.id == identity.member_id && !m.client_urls.is_empty();
+            if cluster.id == identity.cluster_id || cluster.members.iter().any(has_started) {
+                return Some((MemberId(other.id), cluster.members));
+            }
+        }
+        None
+    });
+    let answers = futures_util::future::join_all(asked).await;
+    let answers: Vec<_> = answers.into_iter().flatten().collect();
+    lost_log::judge(MemberId(identity.member_id), &answers)
+}
+
+/// Asks the other members again whenever the replica requests it, for as long as this member runs.
+/// They are `remotes` until a membership is applied.
+pub async fn answer_for_past(member: Arc<Running>, remotes: Vec<Member>) {
+    let identity = Identity {
+        cluster_id: member.cluster_id,
+        member_id: member.member_id,
+    };
+    loop {
+        member.past_wanted.notified().await;
+        let applied = member.view.load().members().list();
+        let members = if applied.is_empty() {
+            &remotes
+        } else {
+            &applied
+        };
+        let past = past_of(&member.asker, identity, members, PATIENCE_PAST).await;
+        member.report(Input::Past(past));
+    }
+}
+
+/// Members of a new cluster. Each one publishes its name itself, later.
+fn founders(config: &Config) -> Result<Vec<Member>, String> {
+    let token = &config.bootstrap.token;
+    let member = |(name, urls): (&String, &Vec<Url>)| {
+        let urls: Vec<String> = urls.iter().map(ToString::to_string).collect();
+        Member {
+            id: membership::member_id(&urls, token, None),
+            name: name.clone(),
+            peer_urls: Some(urls),
+            ..Member::default()
+        }
+    };
+    let mut founders: Vec<_> = config
+        .bootstrap
+        .initial_cluster
+        .iter()
+        .map(member)
+        .collect();
+    founders.sort_by_key(|member| member.id);
+    match founders.windows(2).find(|pair| pair[0].id == pair[1].id) {
+        None => Ok(founders),
+        Some(pair) => Err(format!(
+            "member exists with identical ID {}",
+            show(&pair[1])
+        )),
+    }
+}
+
+/// Ids of this member and its cluster. The name selects the member among the founders.
+fn identity_of(config: &Config, founders: &[Member]) -> Result<Identity, String> {
+    let own = founders
+        .iter()
+        .find(|member| member.name == config.name)
+        .ok_or_else(|| {
+            format!(
+                "couldn't find local name \"{}\" in the initial cluster configuration",
+                config.name
+            )
+        })?;
+    let ids: Vec<u64> = founders.iter().map(|member| member.id).collect();
+    Ok(Identity {
+        cluster_id: membership::cluster_id(&ids),
+        member_id: own.id,
+    })
+}
+
+/// Peer URLs of all other members, sorted.
+fn remote_urls(config: &Config) -> Vec<String> {
+    let others = config
+        .bootstrap
+        .initial_cluster
+        .iter()
+        .filter(|(name, _)| **name != config.name);
+    let mut urls: Vec<_> = others
+        .flat_map(|(_, urls)| urls.iter().map(Url::to_string))
+        .collect();
+    urls.sort();
+    urls
+}
+
+/// The cluster, as the first member that answers describes it.
+async fn cluster_of(asker: &Asker, urls: &[String]) -> Result<RemoteCluster, String> {
+    for url in urls {
+        match asker.members(url, PATIENCE_EXISTING).await {
+            Ok(cluster) if cluster.members.is_empty() => {
+                let why = "failed to get raft cluster member(s) from the given URLs";
+                return Err(why.to_owned());
+            }
+            Ok(cluster) => return Ok(cluster),
+            Err(why) => {
+                let address = format!("{url}/members");
+                tracing::warn!(address, error = %why, "failed to get cluster response");
+            }
+        }
+    }
+    Err("could not retrieve cluster information from the given URLs".to_owned())
+}
+
+/// Matches the members of the running cluster with `--initial-cluster` by their peer URLs. Returns
+/// the id of the one called `name` there.
+fn assign_ids(
+    existing: &[Member],
+    local: &[(&String, &Vec<Url>)],
+    name: &str,
+    resolve: &dyn Fn(&str) -> Option<String>,
+) -> Result<u64, String> {
+    if existing.len() != local.len() {
+        return Err("member count is unequal".to_owned());
+    }
+    let mut own = None;
+    for member in existing {
+        let mut last = "%!w(<nil>)".to_owned();
+        let found = local.iter().find(|(_, urls)| {
+            let compared = parse_all(member.peer_urls())
+                .and_then(|existing| config::same_urls(&existing, urls, resolve));
+            compared.map_err(|why| last = why).is_ok()
+        });
+        match found {
+            Some((found, _)) if *found == name => own = Some(member.id),
+            Some(_) => {}
+            None => {
+                return Err(format!(
+                    "PeerURLs: no match found for existing member ({}, [{}]), last resolver error ({last})",
+                    id_to_hex(member.id),
+                    member.peer_urls().join(" "),
+                ));
+            }
+        }
+    }
+    // Every member was matched, and the counts are equal. So `own` is missing only if two members
+    // have the same URLs.
+    own.ok_or_else(|| format!("no member of the cluster has the peer URLs of {name}"))
+}
+
+fn parse_all(urls: &[String]) -> Result<Vec<Url>, String> {
+    urls.iter()
+        .map(|url| Url::parse(url).map_err(|_| format!("failed to parse string to URL: \"{url}\"")))
+        .collect()
+}
+
+/// Whether this member can run with the cluster's version: at least one other member must report a
+/// compatible version, and none an incompatible one. Some may be down.
+async fn is_version_compatible(
+    members: &[Member],
+    own: u64,
+    asker: &Asker,
+    patience: Duration,
+) -> bool {
+    let others: Vec<_> = members.iter().filter(|member| member.id != own).collect();
+    let mut reported = Vec::new();
+    for member in &others {
+        match asker.version(member.peer_urls(), patience).await {
+            Ok(versions) => reported.push((member.id, versions)),
+            Err(why) => {
+                let id = id_to_hex(member.id);
+                tracing::warn!("remote-member-id" = id, error = %why, "failed to get version");
+            }
+        }
+    }
+    let mut is_downgrading = false;
+    for member in &others {
+        if let Ok(enabled) = asker.downgrade_enabled(member.peer_urls(), patience).await {
+            is_downgrading = enabled;
+            break;
+        }
+    }
+    are_versions_compatible(&reported, is_downgrading)
+}
+
+fn are_versions_compatible(reported: &[(u64, Versions)], is_downgrading: bool) -> bool {
+    let own = Version::parse(config::VERSION_ETCD)
+        .expect("our own version is one")
+        .minor_only();
+    let (lowest, highest) = if is_downgrading {
+        // The version that the cluster is being downgraded to must be ours.
+        let above = Version::new(own.major, own.minor + 1, 0);
+        (above, above)
+    } else {
+        (CLUSTER_VERSION_MIN, own)
+    };
+    let mut has_compatible = false;
+    for (id, versions) in reported {
+        let id = id_to_hex(*id);
+        let server = Version::parse(&versions.server);
+        if server.is_some_and(|server| server < SERVER_VERSION_MIN) {
+            tracing::warn!(
+                "remote-member-id" = id,
+                "remote-member-server-version" = versions.server,
+                "this member would stop the remote member, which is older than {SERVER_VERSION_MIN}: \
+                 upgrade it first, or restore a snapshot of it"
+            );
+            return false;
+        }
+        let Some(version) = Version::parse(&versions.cluster) else {
+            tracing::warn!(
+                "remote-member-id" = id,
+                "remote-member-cluster-version" = versions.cluster,
+                "failed to parse cluster version of remote member"
+            );
+            continue;
+        };
+        if version < lowest || version > highest {
+            let how = if version < lowest { "low" } else { "high" };
+            tracing::warn!(
+                "remote-member-id" = id,
+                "remote-member-cluster-version" = %version,
+                "cluster version of remote member is not compatible; too {how}"
+            );
+            return false;
+        }
+        has_compatible = true;
+    }
+    has_compatible
+}
+
+/// Resolves an address. Retries for up to [`RESOLVE`], because the names of members that start
+/// together appear in DNS one after the other.
+fn resolve(host_port: &str) -> Option<String> {
+    let begun = Instant::now();
+    loop {
+        let found = config::resolve(host_port);
+        if found.is_some() || begun.elapsed() > RESOLVE {
+            return found;
+        }
+        tracing::warn!(host = host_port, "failed to resolve URL Host");
+        std::thread::sleep(Duration::from_secs(1));
+    }
+}
+
+/// The cluster as Go prints it: people compare such lines.
+fn show_cluster(cluster: &RemoteCluster) -> String {
+    let members: Vec<_> = cluster.members.iter().map(show).collect();
+    format!(
+        "{{ClusterID:{} Members:[{}] RemovedMemberIDs:[]}}",
+        id_to_hex(cluster.id),
+        members.join(" ")
+    )
+}
+
+fn show(member: &Member) -> String {
+    format!(
+        "&{{ID:{} RaftAttributes:{{PeerURLs:[{}] IsLearner:{}}} Attributes:{{Name:{} ClientURLs:[{}]}}}}",
+        id_to_hex(member.id),
+        member.peer_urls().join(" "),
+        member.is_learner,
+        member.name,
+        member.client_urls.join(" ")
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use storage::datadir::{DataDir, Permissions};
+    use storage::wal;
+
+    use super::*;
+
+    fn config(arguments: &[&str]) -> Config {
+        let arguments: Vec<String> = arguments.iter().map(ToString::to_string).collect();
+        let env = config::Env {
+            program: "etcd".to_owned(),
+            env: Vec::new(),
+            read_file: &|_| Err(std::io::ErrorKind::NotFound.into()),
+            default_host: &|| None,
+        };
+        match config::read(&arguments, &env) {
+            config::Outcome::Run(config, _) => *config,
+            config::Outcome::Exit(exit) => panic!("{exit:?}"),
+        }
+    }
+
+    #[test]
+    fn the_data_directory_decides_whatever_the_flags_say() {
+        let stored = Identity {
+            cluster_id: 7,
+            member_id: 9,
+        };
+        let disk = storage::disk::MemDisk::new();
+        let layout = Layout::new("m1.etcd", None);
+        let options = wal::Options::with_segment_bytes(256 << 10, 4 << 10);
+        DataDir::acquire(Arc::new(disk.clone()), layout.clone(), Permissions::Warn)
+            .and_then(|mut dir| dir.create(stored, options, |_, _| Ok(())))
+            .expect("a member");
+        // The flags of kubeadm, and flags that name a cluster without this member.
+        for cluster in ["m1=http://10.0.0.1:2380", "m3=http://10.0.0.3:2380"] {
+            let config = config(&["--name", "m1", "--initial-cluster", cluster]);
+            assert_eq!(
+                returning(&config, &disk, &layout).identity,
+                stored,
+                "{cluster}"
+            );
+        }
+    }
+
+    /// Ids from the output of two machines in a well-known walkthrough.
+    #[test]
+    fn founders_have_the_ids_that_etcd_gives_them() {
+        let cluster = "etcd1=http://192.168.126.135:2380,etcd2=http://192.168.126.136:2380";
+        let config = config(&["--name", "etcd1", "--initial-cluster", cluster]);
+        let founders = founders(&config).expect("two members");
+        let ids: Vec<_> = founders.iter().map(|m| (m.name.as_str(), m.id)).collect();
+        assert_eq!(
+            ids,
+            [
+                ("etcd2", 0x168a_e043_a1f5_2da5),
+                ("etcd1", 0xe3bf_8bca_a9f9_60b4)
+            ]
+        );
+        let identity = identity_of(&config, &founders).expect("a name");
+        assert_eq!(identity.member_id, 0xe3bf_8bca_a9f9_60b4);
+        assert_eq!(identity.cluster_id, 0xebb4_4d8d_1f09_e651);
+    }
+
+    fn existing(id: u64, urls: &[&str]) -> Member {
+        Member {
+            id,
+            peer_urls: Some(urls.iter().map(ToString::to_string).collect()),
+            ..Member::default()
+        }
+    }
+
+    /// The id that member `name` finds for itself when the cluster consists of `members`.
+    fn join(members: &[Member], name: &str, cluster: &str) -> Result<u64, String> {
+        let config = config(&["--name", name, "--initial-cluster", cluster]);
+        let local: Vec<_> = config.bootstrap.initial_cluster.iter().collect();
+        let resolve = |host: &str| match host {
+            "b.example:1" => Some("10.0.0.2:1".to_owned()),
+            known if known.starts_with("10.") => Some(known.to_owned()),
+            _ => None,
+        };
+        assign_ids(members, &local, name, &resolve)
+    }
+
+    #[test]
+    fn whoever_joins_is_found_by_its_urls_also_through_dns() {
+        let members = [
+            existing(7, &["http://10.0.0.1:1"]),
+            existing(9, &["http://10.0.0.2:1"]),
+        ];
+        let cluster = "a=http://10.0.0.1:1,b=http://b.example:1";
+        assert_eq!(join(&members, "b", cluster), Ok(9));
+        assert_eq!(join(&members, "a", cluster), Ok(7));
+    }
+
+    #[test]
+    fn a_cluster_that_is_not_the_one_described_is_refused_in_etcds_words() {
+        let members = [
+            existing(7, &["http://10.0.0.1:1"]),
+            existing(9, &["http://10.0.0.2:1"]),
+        ];
+        assert_eq!(
+            join(&members, "a", "a=http://10.0.0.1:1"),
+            Err("member count is unequal".to_owned())
+        );
+        assert_eq!(
+            join(&members, "b", "a=http://10.0.0.1:1,b=http://10.0.0.3:1"),
+            Err(
+                "PeerURLs: no match found for existing member (9, [http://10.0.0.2:1]), last resolver error (resolved urls: \
+                 \"http://10.0.0.2:1\" != \"http://10.0.0.3:1\")"
+                    .to_owned()
+            )
+        );
+    }
+
+    #[test]
+    fn one_good_version_is_enough_and_one_bad_too_many() {
+        let reported = |clusters: &[&str]| -> Vec<(u64, Versions)> {
+            let versions = |cluster: &&str| Versions {
+                server: "3.5.1".to_owned(),
+                cluster: cluster.to_string(),
+            };
+            (1..).zip(clusters.iter().map(versions)).collect()
+        };
+        assert!(are_versions_compatible(&reported(&["3.5.0"]), false));
+        assert!(are_versions_compatible(
+            &reported(&["3.7.0", "not_decided"]),
+            false
+        ));
+        for bad in [
+            &[][..],
+            &["not_decided"],
+            &["3.5.0", "3.8.0"],
+            &["2.3.0", "3.5.0"],
+        ] {
+            assert!(!are_versions_compatible(&reported(bad), false), "{bad:?}");
+        }
+        assert!(!are_versions_compatible(&reported(&["3.7.0"]), true));
+        assert!(are_versions_compatible(&reported(&["3.8.0"]), true));
+        // A new cluster has version 3.0.0 at first, however old its members are.
+        let mut old = reported(&["3.0.0"]);
+        for (server, may_join) in [("3.4.23", true), ("3.3.27", false)] {
+            old[0].1.server = server.to_owned();
+            assert_eq!(are_versions_compatible(&old, false), may_join, "{server}");
+        }
+    }
+
+    #[test]
+    fn a_cluster_is_shown_as_go_shows_it() {
+        let mut member = existing(0xab, &["http://a:1", "http://b:1"]);
+        member.name = "n".to_owned();
+        let cluster = RemoteCluster {
+            id: 0x10,
+            members: vec![member],
+        };
+        assert_eq!(
+            show_cluster(&cluster),
+            "{ClusterID:10 Members:[&{ID:ab RaftAttributes:{PeerURLs:[http://a:1 http://b:1] IsLearner:false} \
+             Attributes:{Name:n ClientURLs:[]}}] RemovedMemberIDs:[]}"
+        );
+    }
+}

@@ -1,0 +1,202 @@
+//! Changes the membership: checks requests, proposes them, and forwards promotions to the leader.
+//!
+//! Only the leader can judge a promotion. The replicated state checks every change again when it is
+//! applied. Source: upstream `server/etcdserver/server.go` (`AddMember`, `RemoveMember`,
+//! `PromoteMember`, `UpdateMember`), `server/etcdserver/api/v3rpc/member.go`.
+
+use std::sync::Arc;
+use std::time::{Instant, SystemTime};
+
+use http::{HeaderValue, StatusCode};
+use proto::error::{self, RpcError};
+use proto::raftpb::{ConfChange, ConfChangeType};
+use replica::{MemberId, Reply, Request, members};
+use state::Response;
+use state::membership::{
+    ChangeContext, Member as ClusterMember, id_to_hex, learner_to_json, member_id,
+};
+use transport::url::Url;
+
+use super::forward;
+use crate::Member;
+
+/// The reason for rejecting a change.
+pub type Refusal = &'static RpcError;
+
+/// Adds a learner or a voter. Returns the new member, and then all members.
+pub async fn add(
+    member: &Arc<Member>,
+    peer_urls: &[String],
+    is_learner: bool,
+) -> Result<(ClusterMember, Vec<ClusterMember>), Refusal> {
+    let parsed: Result<Vec<Url>, _> = peer_urls.iter().map(|url| Url::parse(url)).collect();
+    let mut urls = match parsed {
+        Ok(urls) if !urls.is_empty() => urls,
+        _ => return Err(&error::MEMBER_BAD_URLS),
+    };
+    urls.sort();
+    let urls: Vec<String> = urls.iter().map(Url::to_string).collect();
+    let now = SystemTime::now()
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .unwrap_or_default();
+    let added = ClusterMember {
+        id: member_id(
+            &urls,
+            "",
+            Some(i64::try_from(now.as_secs()).unwrap_or(i64::MAX)),
+        ),
+        peer_urls: Some(urls),
+        is_learner,
+        ..ClusterMember::default()
+    };
+    let (kind, context) = if is_learner {
+        (
+            ConfChangeType::ConfChangeAddLearnerNode,
+            learner_to_json(&added, member.settings().learners_max),
+        )
+    } else {
+        (ConfChangeType::ConfChangeAddNode, added.to_json())
+    };
+    let all = change(member, kind, added.id, context).await?;
+    Ok((added, all))
+}
+
+/// Removes a member. Its id can't be used again.
+pub async fn remove(member: &Arc<Member>, id: u64) -> Result<Vec<ClusterMember>, Refusal> {
+    change(member, ConfChangeType::ConfChangeRemoveNode, id, Vec::new()).await
+}
+
+/// Replaces the peer URLs of a member. Like etcd, doesn't check them.
+pub async fn update(
+    member: &Arc<Member>,
+    id: u64,
+    peer_urls: Vec<String>,
+) -> Result<Vec<ClusterMember>, Refusal> {
+    let context = ClusterMember {
+        id,
+        peer_urls: Some(peer_urls),
+        ..ClusterMember::default()
+    };
+    let kind = ConfChangeType::ConfChangeUpdateNode;
+    change(member, kind, id, context.to_json()).await
+}
+
+/// Promotes a learner to a voter. Another member than the leader forwards this, with the token of
+/// the user, whom the leader checks again.
+pub async fn promote(
+    member: &Arc<Member>,
+    id: u64,
+    token: Option<&HeaderValue>,
+) -> Result<Vec<ClusterMember>, Refusal> {
+    let deadline = Instant::now() + member.settings().request_timeout;
+    loop {
+        match promote_here(member, id).await {
+            Err(why) if *why == error::NOT_LEADER || *why == error::NO_LEADER => {}
+            outcome => return outcome,
+        }
+        let leader = forward::wait_for_leader(member, deadline).await?;
+        if leader.id != member.member_id {
+            for url in leader.peer_urls() {
+                let patience = deadline.saturating_duration_since(Instant::now());
+                match member.asker.promote(url, id, token, patience).await {
+                    Ok(members) => return Ok(members),
+                    Err(why) => {
+                        if let Some(refusal) = refusal_in(&why) {
+                            return Err(refusal);
+                        }
+                        tracing::warn!(url, error = %why, "the leader could not be asked to promote a member");
+                    }
+                }
+            }
+        }
+        if Instant::now() >= deadline {
+            return Err(&error::TIMEOUT);
+        }
+        tokio::time::sleep(forward::PAUSE).await;
+    }
+}
+
+/// Promotes a learner, if this member is the leader.
+///
+/// # Errors
+/// [`error::NOT_LEADER`] or [`error::NO_LEADER`] if it is not; otherwise the
+/// reason for the rejection.
+pub async fn promote_here(member: &Arc<Member>, id: u64) -> Result<Vec<ClusterMember>, Refusal> {
+    let status = member.raft.get();
+    if !status.is_leader {
+        return Err(match status.leader {
+            0 => &error::NO_LEADER,
+            _ => &error::NOT_LEADER,
+        });
+    }
+    let context = ChangeContext {
+        member: ClusterMember {
+            id,
+            ..ClusterMember::default()
+        },
+        is_promote: true,
+    };
+    let kind = ConfChangeType::ConfChangeAddNode;
+    let outcome = change(member, kind, id, context.to_json()).await;
+    match &outcome {
+        Ok(_) => member.metrics.learner_promotions.inc(),
+        Err(why) if **why == error::NOT_LEADER || **why == error::NO_LEADER => {}
+        Err(why) => member.metrics.promotion_failed(why.text),
+    }
+    outcome
+}
+
+/// The reason why the leader rejected a promotion; `None` if a retry may help. Source:
+/// upstream `promoteMemberHTTP`.
+fn refusal_in(why: &crate::links::requests::AskError) -> Option<Refusal> {
+    if why.refused_with(StatusCode::NOT_FOUND).is_some() {
+        return Some(&error::MEMBER_NOT_FOUND);
+    }
+    let text = why.refused_with(StatusCode::PRECONDITION_FAILED)?;
+    if text.contains(error::LEARNER_NOT_READY.text) {
+        return Some(&error::LEARNER_NOT_READY);
+    }
+    text.contains("can only promote a learner member")
+        .then_some(&error::MEMBER_NOT_LEARNER)
+}
+
+async fn change(
+    member: &Arc<Member>,
+    kind: ConfChangeType,
+    id: u64,
+    context: Vec<u8>,
+) -> Result<Vec<ClusterMember>, Refusal> {
+    let change = ConfChange {
+        id: Some(member.ids.next()),
+        r#type: Some(kind as i32),
+        node_id: Some(id),
+        context: (!context.is_empty()).then(|| context.into()),
+    };
+    if member.settings().strict_reconfig {
+        let view = member.view.load_full();
+        let connected_us = |id| {
+            let connected = member.connected_for(id)?;
+            Some(u64::try_from(connected.as_micros()).unwrap_or(u64::MAX))
+        };
+        let me = MemberId(member.member_id);
+        members::may_change(view.members(), &change, me, connected_us).inspect_err(|why| {
+            tracing::warn!(
+                "local-member-id" = id_to_hex(member.member_id),
+                "requested-member-id" = id_to_hex(id),
+                change = kind.as_str_name(),
+                error = why.text,
+                "rejecting a change of the members that would put the quorum at risk"
+            );
+        })?;
+    }
+    let begun = Instant::now();
+    match member.ask(Request::ChangeMembers { change }).await {
+        Ok(Reply::Applied(applied)) => match applied.outcome {
+            Ok(Response::Members(members)) => Ok(members),
+            Ok(_) => Ok(member.view.load().members().list()),
+            Err(rejected) => Err(rejected.0),
+        },
+        Ok(_) => Err(&error::UNKNOWN_METHOD),
+        Err(why) => Err(member.why_late(why, begun)),
+    }
+}

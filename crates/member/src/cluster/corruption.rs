@@ -1,0 +1,363 @@
+//! Compares the hashes of all members' keys. One that differs from a majority goes out of service.
+//! [`super::digests`] does the same for all other data.
+//!
+//! The leader compares periodically, and each member once after it was started again. If no
+//! majority agrees, or if the member that differs is etcd, the leader raises the alarm CORRUPT
+//! instead, which stops the writes of the whole cluster. With `InitialCorruptCheck=true` a member
+//! compares its data before it starts, and does not start if they differ.
+//!
+//! An empty store is not compared. etcd hashes it differently before and after a
+//! compaction at its newest revision. So members with equal data would seem to differ
+//! while only some of them have compacted.
+//!
+//! [`replica::corruption`] draws the conclusions from the hashes. Texts in the log are etcd's.
+//! Source: upstream `server/etcdserver/corrupt.go`, `server/etcdserver/server.go`
+//! (`monitorKVHash`, `monitorCompactHash`).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use config::{Checks, InitialCheck};
+use proto::etcdserverpb::alarm_request::AlarmAction;
+use proto::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest};
+use replica::corruption::{self, ANY_MEMBER, Compared, Reported};
+use replica::{MemberId, Request};
+use state::ReadView;
+use state::membership::id_to_hex;
+use storage::wal::Identity;
+use transport::grpc::status::Status;
+
+use crate::Member;
+use crate::links::requests::Asker;
+use crate::reads::hash_of;
+
+/// Time before a member first compares its data with the others after its start, and between two
+/// attempts.
+pub(super) const OWN_CHECK_PAUSE: Duration = Duration::from_secs(10);
+/// Most attempts while other members don't answer.
+pub(super) const OWN_CHECKS_MAX: usize = 6;
+
+/// Compares the data of this member, before it starts, with that of the others. Members that don't
+/// answer are ignored: they may be starting, too.
+///
+/// # Errors
+/// Another member has different data. The text is for the operator.
+pub async fn check_start(
+    view: &ReadView,
+    identity: Identity,
+    asker: &Asker,
+    patience: Duration,
+) -> Result<(), String> {
+    if view.key_count() == 0 {
+        return Ok(());
+    }
+    let me = id_to_hex(identity.member_id);
+    let timeout = format!("{patience:?}");
+    tracing::info!(
+        "local-member-id" = me,
+        timeout,
+        "starting initial corruption check"
+    );
+    let own = view
+        .hash_kv(0)
+        .map_err(|why| format!("{me} failed to fetch hash ({why})"))?;
+    let reported = ask_all(view, identity, asker, own.hash_revision, patience).await;
+    let differing = corruption::differing(&own, &reported);
+    let mut same = 0;
+    for (peer, hash) in &reported {
+        let Some(hash) = hash else { continue };
+        if hash.hash == own.hash {
+            same += 1;
+            continue;
+        }
+        let what = if differing.contains(peer) {
+            "hash"
+        } else {
+            "compact revision"
+        };
+        tracing::warn!(
+            "local-member-id" = me,
+            "local-member-revision" = own.hash_revision,
+            "local-member-compact-revision" = own.compact_revision,
+            "local-member-hash" = own.hash,
+            "remote-peer-id" = id_to_hex(peer.0),
+            "remote-peer-revision" = hash.current_revision,
+            "remote-peer-compact-revision" = hash.compact_revision,
+            "remote-peer-hash" = hash.hash,
+            "found different {what} values from remote peer"
+        );
+    }
+    if differing.is_empty() {
+        tracing::info!(
+            "local-member-id" = me,
+            "initial corruption checking passed; no corruption"
+        );
+        return Ok(());
+    }
+    Err(format!(
+        "{me} found data inconsistency with peers: up to revision {} its data is not that of {}; {same} other members have the same. Who \
+         differs from most is damaged: remove that member (member remove), add it again (member add), and start it with an empty data \
+         directory and --initial-cluster-state=existing. If it is not this one, start this one without the feature gate InitialCorruptCheck",
+        own.hash_revision,
+        show(&differing)
+    ))
+}
+
+/// Compares at the configured intervals, for as long as the member runs.
+pub async fn run(member: Arc<Member>, checks: Checks) {
+    let own = async {
+        if checks.initial_corrupt == InitialCheck::After {
+            check_own(&member).await;
+        }
+    };
+    let newest = async {
+        let Some(period) = checks.corrupt else { return };
+        tracing::info!(
+            "local-member-id" = id_to_hex(member.member_id),
+            interval = format!("{period:?}"),
+            "enabled corruption checking"
+        );
+        loop {
+            until_leading(&member, period).await;
+            if let Err(why) = check_newest(&member).await {
+                tracing::warn!(error = %why.message, "failed to check hash KV");
+            }
+        }
+    };
+    let compactions = async {
+        let Some(period) = checks.compact_hash else {
+            return;
+        };
+        let mut checked = 0;
+        loop {
+            until_leading(&member, period).await;
+            if checks.compact_hash_with_etcd || member.links.are_all_quorate() == Some(true) {
+                check_compactions(&member, &mut checked).await;
+            }
+        }
+    };
+    let others = super::digests::run(&member, &checks);
+    tokio::join!(own, newest, compactions, others);
+}
+
+/// Compares this member's data with that of the others, once after its start. If a majority has
+/// other data, this member takes itself out of service.
+async fn check_own(member: &Arc<Member>) {
+    for _ in 0..OWN_CHECKS_MAX {
+        tokio::time::sleep(OWN_CHECK_PAUSE).await;
+        let view = member.view.load_full();
+        // Releases of etcd before 3.5.16 compute other hashes from the same data.
+        let is_comparable = match member.links.are_all_quorate() {
+            Some(false) => return,
+            is_known => is_known.is_some(),
+        };
+        if view.members().members.len() < 2 {
+            return;
+        }
+        if !is_comparable || view.key_count() == 0 || !member.raft.has_leader() {
+            continue;
+        }
+        let Ok(own) = hash_of(member, 0).await else {
+            continue;
+        };
+        let me = MemberId(member.member_id);
+        let reported = peer_hashes(member, own.hash_revision).await;
+        match corruption::compare_compaction(me, &own, &reported) {
+            Compared::Same => return,
+            Compared::Incomplete => {}
+            Compared::Different(members) => {
+                if members.contains(&me) {
+                    blame(member, me).await;
+                }
+                return;
+            }
+        }
+    }
+}
+
+/// Waits for the next interval at whose end this member is the leader and has keys.
+async fn until_leading(member: &Member, period: Duration) {
+    loop {
+        tokio::time::sleep(period).await;
+        if member.raft.get().is_leader && member.view.load().key_count() > 0 {
+            return;
+        }
+    }
+}
+
+async fn check_newest(member: &Arc<Member>) -> Result<(), Status> {
+    let me = MemberId(member.member_id);
+    let before = hash_of(member, 0).await?;
+    let reported = peer_hashes(member, before.hash_revision).await;
+    member.ask(Request::ReadBarrier).await?;
+    let after = hash_of(member, 0).await?;
+    let suspects = corruption::suspects(me, &before, &after, &reported);
+    for suspect in &suspects {
+        let of = |(_, hash): &Reported| *hash;
+        let found = reported.iter().find(|(peer, _)| *peer == suspect.member);
+        let found = found.and_then(of).unwrap_or(after);
+        tracing::warn!(
+            "leader-revision" = after.current_revision,
+            "leader-compact-revision" = after.compact_revision,
+            "leader-hash" = before.hash,
+            "follower-revision" = found.current_revision,
+            "follower-compact-revision" = found.compact_revision,
+            "follower-hash" = found.hash,
+            "follower-peer-id" = id_to_hex(suspect.member.0),
+            "{}",
+            suspect.why
+        );
+    }
+    if let Some(first) = suspects.first() {
+        match corruption::compare_compaction(me, &before, &reported) {
+            Compared::Different(members) if members[..] != [ANY_MEMBER] => {
+                for different in members {
+                    blame(member, different).await;
+                }
+            }
+            _ => blame(member, first.member).await,
+        }
+    }
+    let checked = reported.iter().filter(|(_, hash)| hash.is_some()).count();
+    tracing::info!(
+        "number-of-peers-checked" = checked,
+        "finished peer corruption check"
+    );
+    Ok(())
+}
+
+/// Compares the hash of the newest compaction that all members have, unless `checked` is as new.
+/// Sets `checked` to its revision if all hashes are equal.
+async fn check_compactions(member: &Arc<Member>, checked: &mut i64) {
+    let me = MemberId(member.member_id);
+    tracing::info!(
+        "local-member-id" = id_to_hex(me.0),
+        "starting compact hash check"
+    );
+    let hashes = member.view.load().compaction_hashes();
+    let mut count = 0;
+    for own in hashes {
+        if own.hash_revision <= *checked {
+            break;
+        }
+        count += 1;
+        let reported = peer_hashes(member, own.hash_revision).await;
+        let (revision, compacted) = (own.hash_revision, own.compact_revision);
+        let found = corruption::compare_compaction(me, &own, &reported);
+        match &found {
+            Compared::Same => {
+                *checked = revision;
+                tracing::info!(
+                    "number-of-peers-checked" = reported.len(),
+                    revision,
+                    "compact-revision" = compacted,
+                    "successfully checked hash on whole cluster"
+                );
+            }
+            Compared::Incomplete => tracing::warn!(
+                "number-of-peers" = reported.len(),
+                revision,
+                "compact-revision" = compacted,
+                "skipped revision in compaction hash check; was not able to check all peers"
+            ),
+            Compared::Different(members) if are_quarantined(member, members) => *checked = revision,
+            Compared::Different(members) => {
+                tracing::error!(
+                    "leader-id" = id_to_hex(me.0),
+                    "leader-revision" = revision,
+                    "leader-compact-revision" = compacted,
+                    "leader-hash" = own.hash,
+                    "peer-ids" = show(members),
+                    "quorum-exist" = members[..] != [ANY_MEMBER],
+                    "Detected compaction hash mismatch"
+                );
+                for different in members {
+                    blame(member, *different).await;
+                }
+            }
+        }
+        if found != Compared::Incomplete {
+            break;
+        }
+    }
+    tracing::info!(
+        "number-of-hashes-checked" = count,
+        "finished compaction hash check"
+    );
+}
+
+fn are_quarantined(member: &Member, members: &[MemberId]) -> bool {
+    let view = member.view.load();
+    let mut ids = members.iter();
+    ids.all(|id| view.alarms().is_quarantined(id.0))
+}
+
+/// Takes a member out of service until it is replaced or an operator disarms its alarm. If the
+/// member does not know about that, or if it is unknown whose data is wrong, raises the alarm
+/// CORRUPT, after which the whole cluster rejects writes.
+pub(super) async fn blame(member: &Member, corrupt: MemberId) {
+    if are_quarantined(member, &[corrupt]) {
+        return;
+    }
+    let is_known = corrupt.0 == member.member_id || member.links.is_quorate(corrupt.0);
+    // Members of etcd before 3.5 do not ignore the entry; see `state::alarm`.
+    let may_quarantine = is_known && member.view.load().cluster_version().is_at_least(3, 5);
+    let kind = if may_quarantine {
+        AlarmType::None
+    } else {
+        AlarmType::Corrupt
+    };
+    let request = InternalRaftRequest {
+        alarm: Some(AlarmRequest {
+            action: AlarmAction::Activate as i32,
+            member_id: corrupt.0,
+            alarm: kind as i32,
+        }),
+        ..Default::default()
+    };
+    if let Err(why) = member.propose(request).await {
+        tracing::warn!(error = why.text, "the CORRUPT alarm could not be raised");
+    }
+}
+
+async fn peer_hashes(member: &Member, revision: i64) -> Vec<Reported> {
+    let identity = Identity {
+        cluster_id: member.cluster_id,
+        member_id: member.member_id,
+    };
+    let (view, patience) = (member.view.load_full(), member.settings().request_timeout);
+    ask_all(&view, identity, &member.asker, revision, patience).await
+}
+
+/// Hashes of all other members up to a revision, by ascending id.
+async fn ask_all(
+    view: &ReadView,
+    me: Identity,
+    asker: &Asker,
+    revision: i64,
+    patience: Duration,
+) -> Vec<Reported> {
+    let members = view.members().members.values();
+    let others = members.filter(|other| other.id != me.member_id);
+    let asked = others.map(async |other| {
+        let answer = asker
+            .hash_kv(other.peer_urls(), me.cluster_id, revision, patience)
+            .await;
+        let hash = answer.inspect_err(|why| {
+            tracing::warn!(
+                "local-member-id" = id_to_hex(me.member_id),
+                "requested-revision" = revision,
+                "remote-peer-id" = id_to_hex(other.id),
+                error = %why,
+                "failed hash kv request"
+            );
+        });
+        (MemberId(other.id), hash.ok())
+    });
+    futures_util::future::join_all(asked).await
+}
+
+pub(super) fn show(members: &[MemberId]) -> String {
+    let ids: Vec<String> = members.iter().map(|member| id_to_hex(member.0)).collect();
+    ids.join(", ")
+}

@@ -1,0 +1,31 @@
+//! What one member does: its threads, its links to the other members, and the state it publishes.
+//!
+//! It makes no decision that the cluster must agree on, knows no format on disk, and knows no
+//! protocol of clients. It carries out what `replica` decides.
+//!
+//! Start with [`Member`] for what the connection threads see, and with [`threads`] for the work of
+//! each thread.
+
+pub mod audit;
+pub mod auth;
+pub mod backend_file;
+pub mod calls;
+pub mod cluster;
+pub mod defragment;
+pub mod events;
+pub mod links;
+pub mod marks;
+mod member;
+pub mod memory;
+pub mod metrics;
+pub mod peer;
+pub mod programs;
+pub mod reads;
+pub mod reserves;
+pub mod stages;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+pub mod threads;
+pub mod traces;
+
+pub use member::{Core, Limits, Member, Parts, RaftStatus, Settings, V2Outlet};

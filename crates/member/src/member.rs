@@ -1,0 +1,726 @@
+//! Gives the connection threads access to the running member: a way for requests, and published
+//! state to read.
+
+use std::fmt::Display;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant, SystemTime};
+
+use arc_swap::ArcSwap;
+use config::{FeatureGates, VERSION_ETCD};
+use prost::Message;
+use proto::error::{self, RpcError};
+use proto::etcdserverpb::{
+    InternalRaftRequest, Request as V2Request, RequestHeader, ResponseHeader, V2RenumberRequest,
+};
+use replica::ids::RequestIds;
+use replica::{Input, Request, Status, v2_watch};
+use state::auth::Caller;
+use state::version::Version;
+use state::{ReadView, v2};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
+use transport::counters::Counter;
+use transport::tls::TlsIdentities;
+
+use crate::audit::AuditLog;
+use crate::auth::{self, Credentials};
+use crate::calls::Answer;
+use crate::calls::internal_calls::InternalCalls;
+use crate::calls::long_calls::LongCalls;
+use crate::calls::shares::Shares;
+use crate::links::queues::PeerQueues;
+use crate::links::requests::Asker;
+use crate::marks::Marks;
+use crate::memory::Memory;
+use crate::metrics::{Metrics, RequestType};
+use crate::programs::Programs;
+use crate::stages::Stages;
+use crate::traces::Traces;
+
+/// Limits for clients.
+#[derive(Clone, Debug)]
+pub struct Limits {
+    /// Largest proposal in bytes.
+    pub request_bytes_max: usize,
+    pub txn_ops_max: usize,
+    /// `None`: no quota.
+    pub quota_bytes: Option<u64>,
+}
+
+impl Limits {
+    /// Largest message that a client may send. Source: upstream `grpcOverheadBytes`.
+    pub fn message_bytes_max(&self) -> usize {
+        self.request_bytes_max + (512 << 10)
+    }
+
+    /// Memory for all bodies of HTTP requests that have not ended yet. A single client gets a third.
+    fn bodies_bytes_max(&self, memory: &Memory) -> usize {
+        let share = usize::try_from(memory.share(8, 256 << 20)).unwrap_or(usize::MAX);
+        share.max(self.message_bytes_max().saturating_mul(16))
+    }
+}
+
+/// Configured values that requests of clients show or depend on.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// Memory that this program may use.
+    pub memory: Arc<Memory>,
+    /// Quota shown by `Status` and the metrics: the configured one, or the default.
+    pub quota_shown: u64,
+    /// Streams that require a leader end after three election timeouts without one.
+    pub election_timeout: Duration,
+    /// Time limit for requests that need other members.
+    pub request_timeout: Duration,
+    /// Whether to refuse membership changes that could cost the quorum.
+    pub strict_reconfig: bool,
+    /// Number of learners up to which this member adds more.
+    pub learners_max: usize,
+    /// Shortest TTL in seconds. Shorter ones are raised to this when this member grants a lease.
+    pub lease_ttl_min_s: i64,
+    /// Version advertised to peers. `None`: our own, or the cluster's if that is lower.
+    pub version_for_peers: Option<Version>,
+    /// Whether the v2 API is served.
+    pub enable_v2: bool,
+    /// Whether the v3 API is served as JSON.
+    pub grpc_gateway: bool,
+    /// Host names that plain HTTP/1 requests may use. Empty, or with `*`: any.
+    pub host_whitelist: Vec<String>,
+    /// Origins of web pages that may read responses. Empty, or with `*`: any.
+    pub cors: Vec<String>,
+    /// Whether profiles are served, and the level of the log may be changed.
+    pub pprof: bool,
+    /// Whether the duration of calls is recorded for each method.
+    pub extensive: bool,
+    /// Batches and ranges that take longer than this are logged.
+    pub warning_apply: Duration,
+    /// Unary calls that take longer than this are logged.
+    pub warning_unary_request: Duration,
+    /// Whether the alarm NOSPACE ends by itself.
+    pub nospace_heals: bool,
+    /// Enabled features.
+    pub feature_gates: FeatureGates,
+    /// Passwords and tokens.
+    pub auth: auth::Options,
+    /// Directory of this member's data, for the log.
+    pub member_dir: PathBuf,
+    /// The whole configuration, for `/debug/vars`.
+    pub command_line: Vec<String>,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Settings {
+            memory: Arc::default(),
+            quota_shown: config::QUOTA_BYTES_DEFAULT,
+            election_timeout: Duration::from_secs(1),
+            request_timeout: Duration::from_secs(7),
+            strict_reconfig: true,
+            learners_max: 1,
+            lease_ttl_min_s: state::lease::TTL_MIN_S,
+            version_for_peers: None,
+            enable_v2: true,
+            grpc_gateway: true,
+            host_whitelist: Vec::new(),
+            cors: Vec::new(),
+            pprof: false,
+            extensive: false,
+            warning_apply: Duration::from_millis(100),
+            warning_unary_request: Duration::from_millis(300),
+            nospace_heals: true,
+            feature_gates: FeatureGates::default(),
+            auth: auth::Options::default(),
+            member_dir: PathBuf::new(),
+            command_line: Vec::new(),
+        }
+    }
+}
+
+/// Passes inputs to the replica and apply threads. [`crate::threads`] implements it. No method
+/// blocks.
+pub trait Core: Send + Sync {
+    /// Queues a client's request for the replica. It may wait for the next [`Core::flush`].
+    ///
+    /// # Errors
+    /// Too many inputs wait, or the member has stopped.
+    fn gather(&self, input: Input) -> Result<(), &'static RpcError>;
+
+    /// Lets the replica handle the gathered requests.
+    fn flush(&self);
+
+    /// Passes messages of a peer to the replica, in order. Returns how many were dropped because
+    /// too many inputs wait.
+    fn deliver(&self, messages: Vec<Input>) -> usize;
+
+    /// Passes a report to the replica that it has asked for. Never refused.
+    fn report(&self, input: Input);
+
+    /// Starts to free disk space. The receiver gets a message when that is done. If the member
+    /// stops first, the sender is dropped.
+    fn defragment(&self) -> oneshot::Receiver<()>;
+}
+
+/// Everything that is needed to make a [`Member`].
+pub struct Parts {
+    pub cluster_id: u64,
+    pub member_id: u64,
+    pub ids: Arc<RequestIds>,
+    pub limits: Limits,
+    pub settings: Settings,
+    pub view: ReadView,
+    pub core: Arc<dyn Core>,
+    pub asker: Asker,
+    pub tls: Arc<TlsIdentities>,
+    pub audit: Option<&'static AuditLog>,
+    pub traces: Option<Traces>,
+}
+
+/// Sends events to a watcher of v2 keys. Make the channel for [`v2_watch::BUFFERED_MAX`] events. If
+/// a client falls further behind, its channel is closed.
+pub struct V2Outlet(pub mpsc::Sender<Arc<v2::Event>>);
+
+impl v2_watch::Outlet for V2Outlet {
+    fn send(&mut self, event: Arc<v2::Event>) -> bool {
+        self.0.try_send(event).is_ok()
+    }
+}
+
+/// The running member, shared by all threads that serve clients.
+pub struct Member {
+    pub cluster_id: u64,
+    pub member_id: u64,
+    /// When this process began to be the member.
+    pub started: SystemTime,
+    pub ids: Arc<RequestIds>,
+    pub limits: Limits,
+    /// The newest state that may be read.
+    pub view: ArcSwap<ReadView>,
+    /// Watchers of v2 keys. Locked for microseconds: to start and end a watcher, and by the apply
+    /// thread to pass on changes.
+    v2_watchers: Mutex<v2_watch::Hub<V2Outlet>>,
+    v2_watches_end: AtomicBool,
+    /// Becomes true when the member stops.
+    closing: watch::Sender<bool>,
+    pub raft: RaftStatus,
+    pub metrics: Metrics,
+    pub long_calls: LongCalls,
+    /// Passwords and tokens of users.
+    pub credentials: Credentials,
+    /// Memory for bodies of HTTP requests that have not ended yet, in bytes.
+    pub bodies: Arc<Shares>,
+    /// Memory for large answers that are not sent yet, and for the calls that wait for it.
+    pub answers: Arc<Shares>,
+    pub waiting_answers: Arc<Shares>,
+    /// Queues for messages to the other members.
+    pub links: Arc<PeerQueues>,
+    pub programs: Programs,
+    pub marks: Marks,
+    /// Sends requests to other members.
+    pub asker: Asker,
+    /// Requests to the replica that do not come from a connection thread.
+    pub internal_calls: InternalCalls,
+    /// Notified when this member learns that it was removed from its cluster.
+    pub removed: Notify,
+    /// TLS files, for the metrics.
+    pub tls: Arc<TlsIdentities>,
+    /// Notified when the replica needs to know whether the other members remember this one. The
+    /// answer is [`Input::Past`].
+    pub past_wanted: Notify,
+    /// Log of the clients' calls. `None`: none is wanted.
+    pub audit: Option<&'static AuditLog>,
+    /// Spans of the clients' calls. `None`: none are wanted.
+    pub traces: Option<Traces>,
+    /// Times of the newest log entries, which explain slow requests.
+    pub stages: Stages,
+    settings: Settings,
+    core: Arc<dyn Core>,
+    /// Whether a downgrade of the cluster was cancelled since this member started.
+    pub downgrade_cancelled: AtomicBool,
+}
+
+impl Member {
+    pub fn new(parts: Parts) -> Arc<Self> {
+        Arc::new(Member {
+            cluster_id: parts.cluster_id,
+            member_id: parts.member_id,
+            started: SystemTime::now(),
+            ids: parts.ids,
+            answers: Shares::new(parts.settings.memory.share(4, u32::MAX.into()) as usize),
+            waiting_answers: Shares::new(parts.settings.memory.share(8, 64 << 20) as usize),
+            bodies: Shares::new(parts.limits.bodies_bytes_max(&parts.settings.memory)),
+            limits: parts.limits,
+            v2_watchers: Mutex::new(v2_watch::Hub::new(parts.view.v2().clone())),
+            v2_watches_end: AtomicBool::new(false),
+            closing: watch::Sender::new(false),
+            view: ArcSwap::from_pointee(parts.view),
+            raft: RaftStatus::default(),
+            metrics: Metrics::default(),
+            long_calls: LongCalls::default(),
+            credentials: Credentials::new(&parts.settings.auth),
+            links: Arc::new(PeerQueues::new(parts.member_id)),
+            programs: Programs::load(parts.settings.member_dir.clone()),
+            marks: Marks::default(),
+            asker: parts.asker,
+            internal_calls: InternalCalls::default(),
+            removed: Notify::new(),
+            tls: parts.tls,
+            past_wanted: Notify::new(),
+            audit: parts.audit,
+            traces: parts.traces,
+            stages: Stages::default(),
+            settings: parts.settings,
+            core: parts.core,
+            downgrade_cancelled: AtomicBool::new(false),
+        })
+    }
+
+    /// Locks the watchers of v2 keys. Don't wait for anything while holding the lock.
+    pub fn v2_watchers(&self) -> MutexGuard<'_, v2_watch::Hub<V2Outlet>> {
+        let hub = self.v2_watchers.lock();
+        hub.expect("no thread panics while it holds the watchers of v2 keys")
+    }
+
+    /// Ends all watches, and those that are still to come: the member stops, and they would hold it up.
+    pub fn end_watches(&self) {
+        self.closing.send_replace(true);
+        self.v2_watches_end.store(true, Ordering::Relaxed);
+        let view = self.view.load_full();
+        // Watchers end with their hub.
+        *self.v2_watchers() = v2_watch::Hub::new(view.v2().clone());
+    }
+
+    /// Waits until the member stops.
+    pub async fn is_closing(&self) {
+        // Fails only if the sender is dropped, and the member holds it.
+        let _ = self
+            .closing
+            .subscribe()
+            .wait_for(|is_closing| *is_closing)
+            .await;
+    }
+
+    /// Whether a watch of v2 keys must end at once. Ask after it was started.
+    pub fn v2_watches_end(&self) -> bool {
+        self.v2_watches_end.load(Ordering::Relaxed)
+    }
+
+    /// Ids of the other members. One may connect before this member has applied its addition.
+    pub fn peers(&self) -> Vec<u64> {
+        let mut peers = self.links.ids();
+        for id in self.view.load().members().members.keys() {
+            if *id != self.member_id && !peers.contains(id) {
+                peers.push(*id);
+            }
+        }
+        peers
+    }
+
+    /// Checks that keys of the v2 API may be written. A write would stop a member of etcd 3.6 for
+    /// good, and newer members would not store it.
+    ///
+    /// # Errors
+    /// A member runs etcd 3.6 or newer. The text for the client names it.
+    pub fn may_write_v2(&self) -> Result<(), v2::Error> {
+        let view = self.view.load();
+        let cluster = view.cluster_version().version.map(Version::minor_only);
+        let mut peers = self.peers().into_iter();
+        let Some(cause) = peers.find_map(|id| self.programs.objection(id, cluster)) else {
+            return Ok(());
+        };
+        let index = view.v2().index();
+        Err(v2::Error::new(v2::error::RAFT_INTERNAL, cause, index))
+    }
+
+    /// Checks that all members would apply this v2 request alike.
+    ///
+    /// # Errors
+    /// It updates a directory, and a member runs etcd 3.5.
+    pub fn check_v2_update(&self, request: &V2Request) -> Result<(), v2::Error> {
+        let view = self.view.load();
+        let is_etcd = |id| self.programs.is_etcd_with_v2(id);
+        if view.v2().updates_dir(request)
+            && view.cluster_version().is_at_least(3, 5)
+            && self.peers().into_iter().any(is_etcd)
+        {
+            let cause = "a member runs etcd 3.5, which cannot update a directory";
+            return Err(v2::Error::new(
+                v2::error::RAFT_INTERNAL,
+                cause,
+                view.v2().index(),
+            ));
+        }
+        Ok(())
+    }
+
+    /// Whether no member is known to skip an entry that renumbers the v2 store.
+    pub fn may_renumber_v2(&self) -> bool {
+        let mut peers = self.peers().into_iter();
+        peers.all(|id| self.programs.renumbers(id))
+    }
+
+    /// The request that settles the v2 index, if that is due and possible.
+    pub fn v2_settlement(&self) -> Option<V2RenumberRequest> {
+        let view = self.view.load();
+        let request = view.v2().settlement(view.applied().0);
+        request.filter(|_| self.may_renumber_v2())
+    }
+
+    /// Completes the audit log and the traces. Takes at most two seconds.
+    pub fn close_records(&self) {
+        self.audit.inspect(|audit| audit.close());
+        if let Some(traces) = &self.traces {
+            traces.close();
+        }
+    }
+
+    /// Configured values.
+    pub fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    /// Passes a client's request to the replica. Fails if too many inputs wait.
+    pub fn send(&self, input: Input) -> Result<(), &'static RpcError> {
+        self.gather(input).inspect(|()| self.flush())
+    }
+
+    /// Like [`Member::send`], for a caller that may have more. It must then call [`Member::flush`].
+    pub fn gather(&self, input: Input) -> Result<(), &'static RpcError> {
+        self.core.gather(input)
+    }
+
+    /// Lets the replica handle the gathered requests, in one step.
+    pub fn flush(&self) {
+        self.core.flush();
+    }
+
+    /// Passes messages of a peer to the replica, in order. Returns how many were dropped because
+    /// too many inputs wait.
+    pub fn deliver(&self, messages: Vec<Input>) -> usize {
+        self.core.deliver(messages)
+    }
+
+    /// Passes a report to the replica. Never refused, since the replica has asked for each one.
+    pub fn report(&self, input: Input) {
+        self.core.report(input);
+    }
+
+    /// Starts to free disk space; see [`Core::defragment`].
+    pub fn defragment(&self) -> oneshot::Receiver<()> {
+        self.core.defragment()
+    }
+
+    /// Sends a request to the replica and waits for the answer. Works on every thread.
+    pub async fn ask(&self, request: Request) -> Answer {
+        let question = self.internal_calls.open()?;
+        self.send(Input::Client(question.ticket(), request))?;
+        question.answer().await
+    }
+
+    /// Puts a request of the member itself into the log, and waits until it is applied.
+    pub async fn propose(&self, request: InternalRaftRequest) -> Answer {
+        let calls = &self.metrics.own_calls;
+        let counted = calls.proposal(RequestType::of(&request), self.raft.has_leader());
+        let (id, data) = self.proposal(request, Caller::NOBODY);
+        let answer = self.ask(Request::Propose { id, data }).await;
+        counted.end(answer.as_ref().err().copied());
+        answer
+    }
+
+    /// Gives a request its header and encodes it for the log. All proposals of the server get their
+    /// header here. All members check the caller's permissions when they apply the entry.
+    pub fn proposal(&self, mut request: InternalRaftRequest, caller: Caller<'_>) -> (u64, Vec<u8>) {
+        let id = self.ids.next();
+        request.header = Some(RequestHeader {
+            id,
+            username: caller.user.to_owned(),
+            auth_revision: caller.revision,
+        });
+        (id, request.encode_to_vec())
+    }
+
+    /// Time since which another member has been connected without a break. `None` if it is not
+    /// connected.
+    pub fn connected_for(&self, id: u64) -> Option<Duration> {
+        self.links.active_since(id).map(|since| since.elapsed())
+    }
+
+    /// Finds the likely reason why a request that began at `begun` has timed out. Returns other
+    /// errors unchanged.
+    ///
+    /// Source: upstream `server/etcdserver/v3_server.go`, `parseProposeCtxErr`.
+    pub fn why_late(&self, why: &'static RpcError, begun: Instant) -> &'static RpcError {
+        if *why != error::TIMEOUT && *why != error::TIMEOUT_DUE_TO_LEADER_FAIL {
+            return why;
+        }
+        let election = self.settings().election_timeout;
+        if let Some(led_since) = self.raft.led_since()
+            && begun < led_since
+            && begun + 2 * election > led_since
+        {
+            return &error::TIMEOUT_DUE_TO_LEADER_FAIL;
+        }
+        // The request was never proposed, since there was no leader. etcd then reports Go's own
+        // text.
+        if self.raft.is_leaderless_since(begun) {
+            return &error::CONTEXT_DEADLINE_EXCEEDED;
+        }
+        let (leader, age) = (self.raft.get().leader, begun.elapsed());
+        let is_connected = |id| self.connected_for(id).is_some_and(|time| time >= age);
+        let lost = if leader == 0 {
+            false
+        } else if leader == self.member_id {
+            let view = self.view.load();
+            let all = &view.members().members;
+            let others = all.keys().filter(|id| **id != self.member_id);
+            let connected = 1 + others.filter(|id| is_connected(**id)).count();
+            connected < all.len() / 2 + 1
+        } else {
+            !is_connected(leader)
+        };
+        if lost {
+            &error::TIMEOUT_DUE_TO_CONNECTION_LOST
+        } else {
+            &error::TIMEOUT
+        }
+    }
+
+    /// Version advertised to peers.
+    ///
+    /// The leader raises the cluster's version to the lowest version advertised. After that, the
+    /// cluster never accepts an older member again. So a member advertises the cluster's version if
+    /// that is older than its own: the cluster's version rises only when the operator asks for it.
+    ///
+    /// A downgrade is the exception. While it is announced, the leader must see that this program
+    /// is newer. Otherwise it considers the downgrade complete. After a cancelled downgrade, the
+    /// cluster's version must rise again.
+    pub fn version_for_peers(&self) -> Version {
+        let view = self.view.load();
+        let cluster = view.cluster_version();
+        let shows_own =
+            cluster.downgrade_target.is_some() || self.downgrade_cancelled.load(Ordering::Relaxed);
+        let agreed = cluster.version.filter(|_| !shows_own);
+        advertised_version(self.settings().version_for_peers, agreed)
+    }
+
+    /// The answer to `/version`, on which `server` stands for this member's version.
+    pub fn versions(&self, server: impl Display) -> String {
+        let decided = self.view.load().cluster_version().version;
+        let cluster = decided.map_or("not_decided".to_owned(), |version| version.to_string());
+        let storage = decided.map_or("unknown".to_owned(), |version| {
+            version.minor_only().to_string()
+        });
+        // By hand, because etcd's order of fields is not the alphabet's.
+        format!(r#"{{"etcdserver":"{server}","etcdcluster":"{cluster}","storage":"{storage}"}}"#)
+    }
+
+    /// Records that this member was removed from its cluster, which makes it stop.
+    pub fn was_removed(&self) {
+        self.removed.notify_one();
+    }
+
+    /// Makes the header of a response.
+    pub fn header(&self, revision: i64) -> Option<ResponseHeader> {
+        Some(ResponseHeader {
+            cluster_id: self.cluster_id,
+            member_id: self.member_id,
+            revision,
+            raft_term: self.raft.get().term,
+        })
+    }
+
+    /// Completes the header of an applied response. A revision of 0 becomes the current one.
+    pub fn complete(&self, header: &mut Option<ResponseHeader>) {
+        let revision = header.as_ref().map_or(0, |h| h.revision);
+        let revision = if revision == 0 {
+            self.view.load().revision()
+        } else {
+            revision
+        };
+        *header = self.header(revision);
+    }
+
+    /// Whether the quota has room for a request of this cost.
+    pub fn has_room(&self, cost: u64) -> bool {
+        self.limits
+            .quota_bytes
+            .is_none_or(|quota| self.view.load().file_bytes() + cost < quota)
+    }
+}
+
+fn advertised_version(fixed: Option<Version>, agreed: Option<Version>) -> Version {
+    let own = Version::parse(VERSION_ETCD).expect("our own version is one");
+    // Ignore 3.0.0: a leader sets it until it knows the versions of all members.
+    let is_old = |agreed: &Version| *agreed < own.minor_only() && agreed.minor > 0;
+    fixed.or(agreed.filter(is_old)).unwrap_or(own)
+}
+
+/// The replica's status, readable without a lock. Its fields may come from two consecutive updates,
+/// so don't rely on their combination.
+#[derive(Default)]
+pub struct RaftStatus {
+    term: AtomicU64,
+    leader: AtomicU64,
+    is_leader: AtomicBool,
+    is_candidate: AtomicBool,
+    is_learner: AtomicBool,
+    committed: AtomicU64,
+    applied: AtomicU64,
+    slow_read_indexes: AtomicU64,
+    read_indexes_failed: AtomicU64,
+    leases_expired: AtomicU64,
+    reads_are_local: AtomicBool,
+    is_quarantined: AtomicBool,
+    /// The same, for tasks that wait for a change.
+    quarantine: watch::Sender<bool>,
+    leaders_seen: Counter,
+    /// Time at which this member last became leader. Locked only to read or write it.
+    led_since: Mutex<Option<Instant>>,
+    /// The last leader, and since when this member knows it. Held only to read or write it.
+    last_leader: Mutex<(u64, Option<SystemTime>)>,
+    /// Time at which the last leader was lost. `None` if there is a leader, or never was one.
+    /// Locked only to read or write it.
+    leaderless_since: Mutex<Option<Instant>>,
+    /// Term and leader, for tasks that wait for a change.
+    leaders: watch::Sender<(u64, u64)>,
+}
+
+impl RaftStatus {
+    pub fn set(&self, status: Status) {
+        let leader_before = self.leader.load(Ordering::Relaxed);
+        let before = (self.term.load(Ordering::Relaxed), leader_before);
+        let now = (status.term, status.leader);
+        if status.leader != 0 && status.leader != leader_before {
+            self.leaders_seen.inc();
+            let mut last = self.last_leader();
+            if last.0 != status.leader {
+                *last = (status.leader, Some(SystemTime::now()));
+            }
+        }
+        if status.is_leader && !self.is_leader.load(Ordering::Relaxed) {
+            *lock(&self.led_since) = Some(Instant::now());
+        }
+        match (leader_before, status.leader) {
+            (before, 0) if before != 0 => *lock(&self.leaderless_since) = Some(Instant::now()),
+            (0, leader) if leader != 0 => *lock(&self.leaderless_since) = None,
+            _ => {}
+        }
+        self.term.store(status.term, Ordering::Relaxed);
+        self.leader.store(status.leader, Ordering::Relaxed);
+        self.is_leader.store(status.is_leader, Ordering::Relaxed);
+        self.is_candidate
+            .store(status.is_candidate, Ordering::Relaxed);
+        self.is_learner.store(status.is_learner, Ordering::Relaxed);
+        self.committed.store(status.committed, Ordering::Relaxed);
+        self.applied.store(status.applied, Ordering::Relaxed);
+        self.slow_read_indexes
+            .store(status.slow_read_indexes, Ordering::Relaxed);
+        self.read_indexes_failed
+            .store(status.read_indexes_failed, Ordering::Relaxed);
+        self.leases_expired
+            .store(status.leases_expired, Ordering::Relaxed);
+        self.reads_are_local
+            .store(status.reads_are_local, Ordering::Release);
+        if status.is_quarantined != self.is_quarantined() {
+            let now = status.is_quarantined;
+            self.is_quarantined.store(now, Ordering::Relaxed);
+            self.quarantine.send_replace(now);
+        }
+        // Most updates change only an index, and no task waits for those.
+        if before != now {
+            self.leaders.send_replace(now);
+        }
+    }
+
+    pub fn get(&self) -> Status {
+        Status {
+            term: self.term.load(Ordering::Relaxed),
+            leader: self.leader.load(Ordering::Relaxed),
+            is_leader: self.is_leader.load(Ordering::Relaxed),
+            is_candidate: self.is_candidate.load(Ordering::Relaxed),
+            is_learner: self.is_learner.load(Ordering::Relaxed),
+            committed: self.committed.load(Ordering::Relaxed),
+            applied: self.applied.load(Ordering::Relaxed),
+            slow_read_indexes: self.slow_read_indexes.load(Ordering::Relaxed),
+            read_indexes_failed: self.read_indexes_failed.load(Ordering::Relaxed),
+            leases_expired: self.leases_expired.load(Ordering::Relaxed),
+            reads_are_local: self.reads_are_local.load(Ordering::Acquire),
+            is_quarantined: self.is_quarantined(),
+        }
+    }
+
+    /// Whether this member must not serve clients, because its data differs from that of a majority.
+    pub fn is_quarantined(&self) -> bool {
+        self.is_quarantined.load(Ordering::Relaxed)
+    }
+
+    /// Notifies the receiver when this member goes out of service or comes back.
+    pub fn quarantine(&self) -> watch::Receiver<bool> {
+        self.quarantine.subscribe()
+    }
+
+    /// Notifies the receiver of each change of term or leader.
+    pub fn leaders(&self) -> watch::Receiver<(u64, u64)> {
+        self.leaders.subscribe()
+    }
+
+    /// Time at which this member last became leader.
+    pub fn led_since(&self) -> Option<Instant> {
+        *lock(&self.led_since)
+    }
+
+    /// The last known leader (0: none yet), and since when it has been that.
+    pub fn leader_since(&self) -> (u64, Option<SystemTime>) {
+        *self.last_leader()
+    }
+
+    fn last_leader(&self) -> std::sync::MutexGuard<'_, (u64, Option<SystemTime>)> {
+        let last = self.last_leader.lock();
+        last.expect("no thread panics while it holds the last leader")
+    }
+
+    /// Whether there has been no leader since `then`.
+    pub fn is_leaderless_since(&self, then: Instant) -> bool {
+        !self.has_leader() && lock(&self.leaderless_since).is_none_or(|since| since <= then)
+    }
+
+    /// Number of changes to another leader.
+    pub fn leaders_seen(&self) -> u64 {
+        self.leaders_seen.get()
+    }
+
+    /// Whether this member is a learner, which has no vote.
+    pub fn is_learner(&self) -> bool {
+        self.is_learner.load(Ordering::Relaxed)
+    }
+
+    /// Whether there is a leader.
+    pub fn has_leader(&self) -> bool {
+        self.leader.load(Ordering::Relaxed) != 0
+    }
+
+    /// Whether the published view is linearizable now; see [`Status::reads_are_local`].
+    pub fn reads_are_local(&self) -> bool {
+        self.reads_are_local.load(Ordering::Acquire)
+    }
+}
+
+fn lock(time: &Mutex<Option<Instant>>) -> std::sync::MutexGuard<'_, Option<Instant>> {
+    time.lock().expect("no thread panics while it holds a time")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_older_cluster_is_told_its_own_version_and_a_new_one_ours() {
+        let own = Version::parse(VERSION_ETCD).expect("a version");
+        let version = |minor| Some(Version::new(3, minor, 0));
+        assert_eq!(advertised_version(None, None), own);
+        assert_eq!(advertised_version(None, version(0)), own);
+        assert_eq!(advertised_version(None, version(5)), Version::new(3, 5, 0));
+        assert_eq!(advertised_version(None, version(7)), own);
+        assert_eq!(advertised_version(Some(own), version(5)), own);
+        assert_eq!(advertised_version(version(6), None), Version::new(3, 6, 0));
+    }
+}

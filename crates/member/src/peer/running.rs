@@ -1,0 +1,163 @@
+//! The state of one peer, and the tasks that exchange messages with it.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use http::HeaderMap;
+use state::membership::id_to_hex;
+use tokio::sync::Notify;
+use tokio::task::{JoinHandle, spawn_local};
+use transport::dial::Dialer;
+use transport::url::Url;
+
+use super::client::{Connection, Failure, Picker, Timeouts, Urls};
+use super::headers::Own;
+use super::{pipeline, probe, report, snapshot_out, stream_in};
+use crate::Member;
+use crate::links::codec::Kind;
+use crate::links::metrics::PeerMetrics;
+use crate::links::queues::PeerQueues;
+use crate::threads::snapshots::SnapshotDoor;
+
+/// State shared by all peers.
+pub struct Context {
+    pub member: Arc<Member>,
+    /// Stores snapshots that other members send.
+    pub snapshots: Arc<SnapshotDoor>,
+    pub own: Own,
+    pub dialer: Dialer,
+    pub timeouts: Timeouts,
+    /// Unknown members that have sent a request, with their peer URLs.
+    pub strangers: RefCell<Vec<(u64, Vec<Url>)>>,
+}
+
+impl Context {
+    /// Adds the headers that identify this member.
+    pub fn introduce(&self, headers: &mut HeaderMap) {
+        self.own.introduce(headers, self.member.version_for_peers());
+    }
+
+    /// Stops this member: a peer answered that it was removed from the cluster.
+    pub fn report_removed(&self) {
+        self.member.was_removed();
+    }
+}
+
+/// One peer.
+pub struct Peer {
+    pub id: u64,
+    pub context: Rc<Context>,
+    pub urls: Picker,
+    pub metrics: Arc<PeerMetrics>,
+    /// Whether the peer accepts snapshots as [`super::rows`].
+    pub takes_rows: Cell<bool>,
+    came: [Notify; 2],
+}
+
+impl Peer {
+    /// Ids of this member and the peer, as log lines show them.
+    pub fn ids(&self) -> (String, String) {
+        (id_to_hex(self.context.own.member_id), id_to_hex(self.id))
+    }
+
+    pub fn links(&self) -> &PeerQueues {
+        &self.context.member.links
+    }
+
+    pub fn activate(&self) {
+        self.links().activate(self.id);
+    }
+
+    pub fn deactivate(&self, source: &str, action: &str, why: &str) {
+        self.links().deactivate(self.id, source, action, why);
+    }
+
+    pub fn request_failed(&self, source: &str, action: &str, why: &str) {
+        self.links().request_failed(self.id, source, action, why);
+    }
+
+    /// Whether `url` is still the one in use.
+    pub fn is_current(&self, url: &Url) -> bool {
+        self.urls.borrow().pick().as_ref() == Some(url)
+    }
+
+    /// Connects to the peer, for one request after the other.
+    ///
+    /// # Errors
+    /// The peer cannot be reached. The next call tries its next URL.
+    pub async fn connect(&self) -> Result<Connection, Failure> {
+        let url = self.urls.borrow().pick().ok_or(Failure::NoUrl)?;
+        let opened = Connection::open(
+            url.clone(),
+            &self.context.dialer,
+            self.context.timeouts,
+            None,
+        )
+        .await;
+        if opened.is_err() {
+            self.urls.borrow_mut().failed(&url);
+        }
+        opened
+    }
+
+    /// Wakes the stream readers to dial at once: the peer has connected to us, so it is up.
+    pub fn has_come(&self) {
+        self.came.iter().for_each(Notify::notify_one);
+    }
+
+    /// Waits until the peer connects to this member.
+    pub async fn came_by_itself(&self, kind: Kind) {
+        self.came[usize::from(kind == Kind::Message)]
+            .notified()
+            .await;
+    }
+}
+
+/// A peer and its tasks. Dropping it stops them.
+pub struct Running {
+    pub peer: Rc<Peer>,
+    /// Whether the peer is in the membership, or only an unknown member that sent a request.
+    pub is_member: bool,
+    tasks: Vec<JoinHandle<()>>,
+}
+
+impl Running {
+    /// Starts the tasks of a peer. An unknown member gets only a pipeline for answers.
+    pub fn start(context: &Rc<Context>, id: u64, urls: Vec<Url>, is_member: bool) -> Running {
+        context.member.links.open(id);
+        let peer = Rc::new(Peer {
+            id,
+            context: context.clone(),
+            urls: Rc::new(RefCell::new(Urls::new(urls))),
+            metrics: context.member.links.metrics(id),
+            takes_rows: Cell::new(false),
+            came: Default::default(),
+        });
+        let mut tasks = Vec::new();
+        for _ in 0..pipeline::WORKERS {
+            tasks.push(spawn_local(pipeline::post_for_ever(peer.clone())));
+        }
+        if is_member {
+            for kind in Kind::ALL {
+                tasks.push(spawn_local(stream_in::read_for_ever(peer.clone(), kind)));
+            }
+            tasks.push(spawn_local(probe::probe_for_ever(peer.clone())));
+            tasks.push(spawn_local(snapshot_out::send_for_ever(peer.clone())));
+        }
+        Running {
+            peer,
+            is_member,
+            tasks,
+        }
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.tasks.iter().for_each(JoinHandle::abort);
+        if !self.peer.links().close(self.peer.id) {
+            report::snapshot_sent(&self.peer.context.member, self.peer.id, false);
+        }
+    }
+}

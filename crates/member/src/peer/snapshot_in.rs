@@ -1,0 +1,282 @@
+//! Receives snapshots: the raft message, then [`rows`](super::rows) or a backend file.
+//!
+//! ```text
+//!   connection --pieces--> thread --rows--------------> segments beside the live ones --> replica
+//!                                 --file, until whole--> its rows, the same way
+//! ```
+//! One snapshot is received at a time. At most [`PIECES_AHEAD`] pieces wait for the disk, so a slow
+//! disk slows the sender down. An incomplete snapshot leaves nothing behind. Source: upstream
+//! `server/etcdserver/api/rafthttp/http.go`, `snapshotHandler`.
+
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use bytes::{Buf, Bytes, BytesMut};
+use http::{Request, StatusCode, header};
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+use prost::Message as _;
+use proto::raftpb::{Message, MessageType};
+use state::membership::id_to_hex;
+use storage::bolt::Entry;
+use storage::fault::{Fault, FaultKind};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, timeout};
+
+use super::headers::{program, text_of};
+use super::rows::{self, Rows};
+use super::running::Context;
+use crate::links::codec::{self, Malformed};
+use crate::programs::Program;
+use crate::threads::snapshots::SnapshotDoor;
+
+/// Pieces that may wait for the disk. One read from the connection makes one piece.
+const PIECES_AHEAD: usize = 16;
+
+/// Status and text that reject a snapshot.
+pub type Refusal = (StatusCode, String);
+
+/// Receives the snapshot in a request. The caller has checked the sender. `room` reserves memory for
+/// the message at its beginning, if there is some.
+///
+/// # Errors
+/// The answer to the sender, in etcd's words where etcd has some.
+pub async fn receive(
+    context: &Context,
+    request: Request<Incoming>,
+    room: impl FnMut(usize) -> bool,
+    admit: impl FnOnce(&Message) -> Result<(), Refusal>,
+) -> Result<(), Refusal> {
+    let began = Instant::now();
+    let is_rows = text_of(request.headers(), &header::CONTENT_TYPE) == rows::ROWS;
+    let has_v2 = program(request.headers()) != Program::EtcdWithoutV2;
+    let mut body = Pieces {
+        body: request.into_body(),
+        rest: Bytes::new(),
+        patience: context.timeouts.read,
+    };
+    let message = body.message(room).await.map_err(|why| {
+        tracing::warn!(
+            "local-member-id" = id_to_hex(context.own.member_id),
+            error = why,
+            "failed to decode Raft message"
+        );
+        let text = format!("failed to decode raft message ({why})");
+        (StatusCode::BAD_REQUEST, text)
+    })?;
+    let from = message.from();
+    let metrics = context.member.links.metrics(from);
+    metrics.received_bytes.add(message.encoded_len() as u64);
+    if codec::kind_of(&message) != MessageType::MsgSnap {
+        metrics.snapshots_received.failed.inc();
+        let text = "wrong raft message type".to_owned();
+        return Err((StatusCode::BAD_REQUEST, text));
+    }
+    admit(&message)?;
+    let _under_way = metrics.snapshots_received.begin();
+    let index = index_of(&message);
+    let log = |text: &'static str, bytes: u64| {
+        tracing::info!(
+            "local-member-id" = id_to_hex(context.own.member_id),
+            "remote-snapshot-sender-id" = id_to_hex(from),
+            "incoming-snapshot-index" = index,
+            "incoming-snapshot-size-bytes" = bytes,
+            took = format!("{:?}", began.elapsed()),
+            "{text}"
+        );
+    };
+    log("receiving database snapshot", 0);
+    match save(context, body, message, is_rows, has_v2).await {
+        Ok(bytes) => {
+            log("received and saved database snapshot", bytes);
+            metrics.received_bytes.add(bytes);
+            metrics.snapshots_received.succeeded.inc();
+            metrics.snapshots_received.took.observe(began.elapsed());
+            Ok(())
+        }
+        Err(why) => {
+            tracing::warn!(
+                "local-member-id" = id_to_hex(context.own.member_id),
+                "remote-snapshot-sender-id" = id_to_hex(from),
+                "incoming-snapshot-index" = index,
+                error = why,
+                "failed to save incoming database snapshot"
+            );
+            metrics.snapshots_received.failed.inc();
+            let text = format!("failed to save KV snapshot ({why})");
+            Err((StatusCode::INTERNAL_SERVER_ERROR, text))
+        }
+    }
+}
+
+/// Index of the last entry that the snapshot includes.
+pub fn index_of(message: &Message) -> u64 {
+    let metadata = message.snapshot.as_ref().and_then(|s| s.metadata.as_ref());
+    metadata.map_or(0, |metadata| metadata.index())
+}
+
+/// Body of a request, read piece by piece.
+struct Pieces {
+    body: Incoming,
+    rest: Bytes,
+    patience: Duration,
+}
+
+impl Pieces {
+    /// The next piece; `None` at the end.
+    async fn next(&mut self) -> Result<Option<Bytes>, String> {
+        if !self.rest.is_empty() {
+            return Ok(Some(std::mem::take(&mut self.rest)));
+        }
+        loop {
+            let frame = timeout(self.patience, self.body.frame()).await;
+            let frame = frame.map_err(|_| "the sender has stopped".to_owned())?;
+            let Some(frame) = frame else {
+                return Ok(None);
+            };
+            let frame = frame.map_err(|why| format!("the connection broke: {why}"))?;
+            if let Ok(data) = frame.into_data()
+                && !data.is_empty()
+            {
+                return Ok(Some(data));
+            }
+        }
+    }
+
+    /// Reads `size` bytes. The next read begins behind them.
+    async fn exactly(
+        &mut self,
+        size: usize,
+        room: &mut impl FnMut(usize) -> bool,
+    ) -> Result<Bytes, String> {
+        let mut whole = BytesMut::new();
+        while whole.len() < size {
+            let ended = if whole.is_empty() {
+                "EOF"
+            } else {
+                "unexpected EOF"
+            };
+            let mut piece = self.next().await?.ok_or(ended)?;
+            let taken = piece.split_to(piece.len().min(size - whole.len()));
+            if !room(taken.len()) {
+                return Err("too much arrives from peers".to_owned());
+            }
+            whole.extend_from_slice(&taken);
+            self.rest = piece;
+        }
+        Ok(whole.freeze())
+    }
+
+    async fn message(&mut self, mut room: impl FnMut(usize) -> bool) -> Result<Message, String> {
+        let mut head = self.exactly(8, &mut room).await?;
+        let size = codec::message_size(head.get_u64());
+        let size = size.map_err(|why: Malformed| why.to_string())?;
+        let message = self.exactly(size, &mut room).await?;
+        Message::decode(message).map_err(|why| why.to_string())
+    }
+}
+
+/// Passes the body to a thread that stores it. Returns its size in bytes.
+async fn save(
+    context: &Context,
+    mut body: Pieces,
+    message: Message,
+    is_rows: bool,
+    has_v2: bool,
+) -> Result<u64, String> {
+    let door = context.snapshots.clone();
+    let (pieces, inbox) = mpsc::channel(PIECES_AHEAD);
+    let (done, outcome) = oneshot::channel();
+    let mut arriving = Arriving { inbox, bytes: 0 };
+    let take = move || {
+        let taken = if is_rows {
+            take_rows(&door, &mut arriving, message)
+        } else {
+            take_file(&door, &mut arriving, message, has_v2)
+        };
+        // Fails only if the request was dropped meanwhile.
+        let _ = done.send(taken.map(|()| arriving.bytes));
+    };
+    std::thread::Builder::new()
+        .name("snapshot-in".into())
+        .spawn(take)
+        .map_err(|why| format!("no thread for the snapshot: {why}"))?;
+    loop {
+        let piece = body.next().await?;
+        let is_end = piece.is_none();
+        // Sending fails if the thread has given up; `outcome` has the reason.
+        if pieces.send(piece).await.is_err() || is_end {
+            break;
+        }
+    }
+    outcome
+        .await
+        .unwrap_or_else(|_| Err("the member stops".to_owned()))
+}
+
+/// The body as the thread receives it. `None` marks the end. If the channel closes without
+/// it, the sender broke off.
+struct Arriving {
+    inbox: mpsc::Receiver<Option<Bytes>>,
+    bytes: u64,
+}
+
+impl Arriving {
+    fn next(&mut self) -> Result<Option<Bytes>, &'static str> {
+        let piece = self.inbox.blocking_recv().ok_or("the sender broke off")?;
+        self.bytes += piece.as_ref().map_or(0, Bytes::len) as u64;
+        Ok(piece)
+    }
+}
+
+/// Stores rows as they arrive.
+fn take_rows(door: &SnapshotDoor, arriving: &mut Arriving, message: Message) -> Result<(), String> {
+    let taken = door.take(message, true, |take| {
+        let broken = |why: &dyn std::fmt::Display| {
+            Fault::new(
+                FaultKind::Corrupted,
+                format!("a snapshot from a peer: {why}"),
+            )
+        };
+        let mut rows = Rows::default();
+        let mut flow = ControlFlow::Continue(());
+        while let Some(piece) = arriving.next().map_err(|why| broken(&why))? {
+            let fed = rows.feed(piece, |bucket, key, value| {
+                flow = take(bucket, key, value);
+                flow
+            });
+            fed.map_err(|why| broken(&why))?;
+            if flow.is_break() {
+                return Ok(());
+            }
+        }
+        rows.finish().map_err(|why| broken(&why))
+    });
+    taken.map_err(|why| why.to_string())
+}
+
+/// Collects a backend file, then stores its rows.
+fn take_file(
+    door: &SnapshotDoor,
+    arriving: &mut Arriving,
+    message: Message,
+    has_v2: bool,
+) -> Result<(), String> {
+    let mut file = door.arrival().map_err(|fault| fault.to_string())?;
+    while let Some(piece) = arriving.next()? {
+        file.append(&piece).map_err(|fault| fault.to_string())?;
+    }
+    let reader = file.reader().map_err(|fault| fault.to_string())?;
+    let taken = door.take(message, has_v2, |take| {
+        reader.for_each(|entry| match entry {
+            // Ignore a bucket whose name is not UTF-8: etcd has none, and unknown
+            // buckets are ignored anyway.
+            Entry::Row { bucket, key, value } => match std::str::from_utf8(bucket) {
+                Ok(bucket) => take(bucket, key, Bytes::copy_from_slice(value)),
+                Err(_) => ControlFlow::Continue(()),
+            },
+            _ => ControlFlow::Continue(()),
+        })
+    });
+    taken.map_err(|why| why.to_string())
+}

@@ -1,0 +1,661 @@
+//! Runs the threads of a member. Each owns its data, and queues connect them.
+//!
+//! ```text
+//!  clients --Input--> replica --LogJob--> log --------Persisted----+
+//!     ^                  |  ^                                      |
+//!     |                  |  +--------------------------------------+
+//!     |                  +--ApplyJob--> apply --Applied--> replica
+//!     +----answers----------------------/  |  \--Published--> watch hubs --> clients
+//!                                          +--StoreJob--> store --StoreDone--> apply
+//!                                          +--HashJob---> hash ---HashDone---> apply
+//! ```
+//!
+//! A thread takes all waiting inputs, handles them, and passes on the results: this makes batches
+//! without a timer. If nothing waits, the thread that brings an input runs the replica's step
+//! itself, and applies a cheap batch itself. So a lone put wakes two threads instead of five
+//! ([`ReplicaHandle`], [`ApplyHandle`]).
+//!
+//! | queue | bound | when full |
+//! |---|---|---|
+//! | clients to replica | [`INBOX_MAX`] | reject with "too many requests" |
+//! | peers to replica | [`INBOX_MAX`] and 64 MiB | drop and count; raft sends again |
+//! | completed jobs to replica | jobs in flight | (can't be) |
+//! | replica to log, to apply | requests that the replica admits | (can't be) |
+//! | apply to store, to hash | one job | (can't be) |
+//! | to a peer, per stream | 4096 messages, 64 MiB | drop; raft probes ([`crate::links::queues`]) |
+//! | apply to a hub | [`HUB_QUEUE_MAX`] | skip; the hub reads the events from a later view |
+//! | watch streams to a hub | the same; credit and ends pass | the request waits in its stream |
+
+mod apply;
+mod compaction_log;
+mod handle;
+pub mod metered;
+pub mod snapshots;
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant, SystemTime};
+
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, unbounded};
+use replica::housekeeping::{self, SWEEP_VERSIONS, Scheduler};
+use replica::watch::{self, Hub};
+use replica::workers::{
+    ApplyWorker, LogJob, LogWorker, StoreDone, StoreError, StoreJob, StoreWorker,
+};
+use replica::{Input, MemberId, Now, Replica};
+use state::{HashJob, ReadView};
+use storage::datadir::Layout;
+use storage::disk::Disk;
+use storage::fault::Fault;
+use storage::wal::{Spare, SpareJob};
+use tokio::sync::oneshot;
+
+use crate::calls::Mailbox;
+use crate::calls::inbox::Inbox;
+use crate::calls::watching;
+use crate::metrics::Heartbeats;
+use crate::stages::Stage;
+use crate::{Core, Member};
+use metered::Spent;
+use proto::error::RpcError;
+
+use apply::{Applier, ApplyHandle, ApplyInput, Outlets};
+use handle::ReplicaDriver;
+pub use handle::ReplicaHandle;
+use snapshots::SnapshotDoor;
+
+/// Inputs that may wait for the replica.
+pub const INBOX_MAX: usize = 32_768;
+/// Batches that may wait for a hub.
+const HUB_QUEUE_MAX: usize = 1_024;
+/// Time for which batches gather at a hub without streams. It only has to free them, and waking it
+/// for each one would delay the answers.
+const HUB_DOZE: Duration = Duration::from_millis(5);
+/// Most inputs taken at once. Bounds the wait of the first one for the end of the step.
+const DRAIN_MAX: usize = 4_096;
+/// Pause before a retry after the disk was full.
+pub const NO_SPACE_RETRY: Duration = Duration::from_millis(500);
+
+/// Give up the last checkpoint if the disk finishes no write or sync for this long.
+const DISK_PATIENCE: Duration = Duration::from_millis(1_400);
+/// Time limit for the threads to end after the last checkpoint.
+const END_PATIENCE: Duration = Duration::from_millis(500);
+/// Time until the log says that the last checkpoint is still being written,
+/// and until each repetition.
+const REPORT_FIRST: Duration = Duration::from_secs(1);
+const REPORT_EVERY: Duration = Duration::from_secs(5);
+
+/// Input of a watch hub.
+pub type HubInput = watch::Input<ReadView>;
+/// Input of the log thread.
+enum LogInput {
+    Job(LogJob),
+    Spare(Result<Spare, Fault>),
+    Stop,
+}
+
+/// Inboxes of the threads. They exist first, because the member needs them
+/// before the threads start.
+pub struct Inboxes {
+    replica: Arc<ReplicaHandle>,
+    apply: Arc<ApplyHandle>,
+    hubs: Vec<Arc<Inbox<HubInput>>>,
+}
+
+impl Inboxes {
+    pub fn new(hubs: usize) -> Self {
+        let hubs = (0..hubs.max(1))
+            .map(|_| Arc::new(Inbox::new(HUB_QUEUE_MAX)))
+            .collect();
+        Inboxes {
+            replica: Arc::default(),
+            apply: Arc::default(),
+            hubs,
+        }
+    }
+
+    /// Handle with which the member reaches the threads, also before they run.
+    pub fn core(&self) -> Arc<dyn Core> {
+        Arc::new(CoreHandle {
+            replica: self.replica.clone(),
+            apply: self.apply.clone(),
+        })
+    }
+
+    pub fn hubs(&self) -> Vec<Arc<Inbox<HubInput>>> {
+        self.hubs.clone()
+    }
+}
+
+/// Parts of a member that get a thread each.
+pub struct Workers {
+    pub replica: Replica,
+    pub log: LogWorker,
+    pub apply: ApplyWorker,
+    pub store: StoreWorker,
+}
+
+/// State and settings that the threads share with the rest of the server.
+pub struct ThreadContext {
+    pub member: Arc<Member>,
+    /// One for each connection thread.
+    pub mailboxes: Vec<Arc<Mailbox>>,
+    pub watch_sink: watching::Sink,
+    pub watch_limits: watch::Limits,
+    pub tick: Duration,
+}
+
+/// The running threads.
+pub struct Threads {
+    apply: Arc<ApplyHandle>,
+    replica: Arc<ReplicaHandle>,
+    alarm: Alarm,
+    log: Arc<Inbox<LogInput>>,
+    hubs: Vec<Arc<Inbox<HubInput>>>,
+    faults: Receiver<Fault>,
+    handles: Vec<JoinHandle<()>>,
+}
+
+/// Reports a fault from any thread, which stops the member.
+#[derive(Clone)]
+struct Alarm {
+    faults: Sender<Fault>,
+    stopping: Arc<AtomicBool>,
+    ending: Arc<Ending>,
+}
+
+/// State that the threads share while the member stops.
+#[derive(Default)]
+struct Ending {
+    /// The last checkpoint is being written. From now on, don't wait for space on the disk.
+    has_begun: AtomicBool,
+    /// The log waits for space on the disk.
+    is_disk_full: AtomicBool,
+    /// The reason why no checkpoint can be written any more.
+    no_checkpoint: OnceLock<String>,
+}
+
+impl Alarm {
+    fn raise(&self, fault: Fault) {
+        self.stopping.store(true, Ordering::Release);
+        let _ = self.ending.no_checkpoint.set(fault.to_string());
+        // The channel has room for the first fault. Later ones are not reported.
+        let _ = self.faults.try_send(fault);
+    }
+
+    fn is_stopping(&self) -> bool {
+        self.stopping.load(Ordering::Acquire)
+    }
+}
+
+impl Threads {
+    /// Starts the threads of a member.
+    ///
+    /// # Errors
+    /// The operating system refused a thread.
+    pub fn start(
+        workers: Workers,
+        inboxes: Inboxes,
+        around: ThreadContext,
+    ) -> std::io::Result<Self> {
+        let Workers {
+            replica: core,
+            log,
+            apply: worker,
+            store,
+        } = workers;
+        let (faults, fault_receiver) = bounded(1);
+        let alarm = Alarm {
+            faults,
+            stopping: Arc::default(),
+            ending: Arc::default(),
+        };
+        let log_inbox = Arc::new(Inbox::new(1));
+        let (store_sender, store_inbox) = unbounded();
+        let (hash_sender, hash_inbox) = unbounded();
+        let (spare_sender, spare_inbox) = unbounded();
+        let replica = inboxes.replica;
+        let apply = inboxes.apply;
+        let view = worker.published().view;
+        let clock = Instant::now();
+        let mut threads = Threads {
+            apply: apply.clone(),
+            replica: replica.clone(),
+            alarm: alarm.clone(),
+            log: log_inbox.clone(),
+            hubs: inboxes.hubs.clone(),
+            faults: fault_receiver,
+            handles: Vec::new(),
+        };
+
+        let hubs = inboxes.hubs.clone();
+        for (number, inbox) in inboxes.hubs.into_iter().enumerate() {
+            let hub = Hub::new(around.watch_limits.clone(), view.clone());
+            let sink = around.watch_sink.clone();
+            let (alarm, member) = (alarm.clone(), around.member.clone());
+            threads.spawn("watch", move || {
+                let report = |stats| member.metrics.set_watch_stats(number, stats);
+                run_hub(hub, &inbox, &sink, &alarm, clock, report);
+                inbox.close();
+            })?;
+        }
+        let scheduler = Scheduler::new(worker, hubs.len(), SWEEP_VERSIONS);
+        let outlets = Outlets {
+            replica: replica.clone(),
+            store: store_sender,
+            hash: hash_sender,
+            hubs,
+            member: around.member.clone(),
+            mailboxes: around.mailboxes.clone(),
+        };
+        apply.install(Applier::new(scheduler, outlets, alarm.clone()));
+        let applying = apply.clone();
+        threads.spawn("apply", move || applying.run())?;
+        let (stored, store_alarm) = (apply.clone(), alarm.clone());
+        let reports = replica.clone();
+        let member = around.member.clone();
+        threads.spawn("store", move || {
+            let report = |took| member.metrics.backend_commit.observe(took);
+            let waits = || reports.report(Input::CheckpointWaits);
+            run_store(store, &store_inbox, &stored, &store_alarm, report, waits)
+        })?;
+        let (hashed, hash_alarm) = (apply.clone(), alarm.clone());
+        threads.spawn("hash", move || {
+            run_hashes(&hash_inbox, &hashed, &hash_alarm)
+        })?;
+        let log = LogThread {
+            log,
+            inbox: log_inbox.clone(),
+            spares: spare_sender,
+            replica: replica.clone(),
+            member: around.member.clone(),
+            alarm: alarm.clone(),
+        };
+        threads.spawn("log", move || log.run())?;
+        let installer = log_inbox.clone();
+        threads.spawn("log-spare", move || {
+            prepare_spares(&spare_inbox, &installer)
+        })?;
+        replica.install(ReplicaDriver {
+            replica: core,
+            log: log_inbox,
+            apply,
+            member: around.member,
+            mailboxes: around.mailboxes,
+            alarm: alarm.clone(),
+            clock,
+            effects: Vec::new(),
+            last_peer: 0,
+            heartbeats: Heartbeats::new(around.tick),
+        });
+        threads.spawn("replica", move || replica.run(around.tick, &alarm))?;
+        Ok(threads)
+    }
+
+    fn spawn(
+        &mut self,
+        name: &'static str,
+        body: impl FnOnce() + Send + 'static,
+    ) -> std::io::Result<()> {
+        let handle = std::thread::Builder::new().name(name.into()).spawn(body)?;
+        self.handles.push(handle);
+        Ok(())
+    }
+
+    /// Receives the fault that stops the member, should there be one.
+    pub fn faults(&self) -> Receiver<Fault> {
+        self.faults.clone()
+    }
+
+    /// Receives snapshots from other members. Stores incomplete ones in the member's directory.
+    pub fn snapshot_door(&self, disk: Arc<dyn Disk>, layout: Layout) -> SnapshotDoor {
+        let inside = (self.apply.clone(), self.replica.clone(), self.alarm.clone());
+        SnapshotDoor::new(inside, (disk, layout))
+    }
+
+    /// True while the log waits for room on the disk.
+    pub fn is_disk_full(&self) -> bool {
+        self.alarm.ending.is_disk_full.load(Ordering::Acquire)
+    }
+
+    /// Writes a last checkpoint, so that the next start has little to replay, and ends the threads.
+    /// Everything that was acknowledged is durable already, so the checkpoint is left out if it
+    /// can't be written or takes longer than `patience`.
+    pub fn stop(self, patience: Duration) -> Stopped {
+        let (done, written) = bounded(1);
+        self.alarm.ending.has_begun.store(true, Ordering::Release);
+        self.apply.send(ApplyInput::Stop(done));
+        let left_out = self.wait_for_checkpoint(&written, patience).err();
+        self.alarm.stopping.store(true, Ordering::Release);
+        self.apply.send(ApplyInput::Wake);
+        self.log.push(LogInput::Stop);
+        self.hubs.iter().for_each(|hub| hub.close());
+        let deadline = Instant::now() + END_PATIENCE;
+        while self.handles.iter().any(|handle| !handle.is_finished()) && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_millis(2));
+        }
+        Stopped {
+            left_out,
+            has_threads_left: self.handles.iter().any(|handle| !handle.is_finished()),
+        }
+    }
+
+    /// Waits for the last checkpoint while the disk makes progress, at most `patience`. The error
+    /// is the reason for leaving the checkpoint out.
+    fn wait_for_checkpoint(
+        &self,
+        written: &Receiver<()>,
+        patience: Duration,
+    ) -> Result<(), String> {
+        let begun = Instant::now();
+        let (mut finished, mut moved) = (metered::finished(), begun);
+        let mut report = begun + REPORT_FIRST;
+        loop {
+            match written.recv_timeout(Duration::from_millis(20)) {
+                Ok(()) => return Ok(()),
+                Err(RecvTimeoutError::Timeout)
+                    if self.alarm.ending.no_checkpoint.get().is_none() => {}
+                Err(_) => {
+                    let why = self.alarm.ending.no_checkpoint.get();
+                    return Err(
+                        why.map_or_else(|| "the apply thread has ended".into(), String::clone)
+                    );
+                }
+            }
+            let now = Instant::now();
+            if finished != metered::finished() {
+                (finished, moved) = (metered::finished(), now);
+            }
+            if now - moved > DISK_PATIENCE {
+                return Err(format!(
+                    "the disk has finished no write for {DISK_PATIENCE:?}"
+                ));
+            }
+            if now - begun > patience {
+                return Err(format!("it was not finished after {patience:?}"));
+            }
+            if now > report {
+                tracing::info!(
+                    "writing the last checkpoint; a second signal ends the member at once, and nothing is lost by it"
+                );
+                report = now + REPORT_EVERY;
+            }
+        }
+    }
+}
+
+/// Result of [`Threads::stop`].
+#[derive(Debug, PartialEq)]
+pub struct Stopped {
+    /// The reason why the last checkpoint was not written.
+    pub left_out: Option<String>,
+    /// Some threads hang, most likely in a call to the disk.
+    pub has_threads_left: bool,
+}
+
+/// Inboxes of the replica and the apply thread.
+struct CoreHandle {
+    replica: Arc<ReplicaHandle>,
+    apply: Arc<ApplyHandle>,
+}
+
+impl Core for CoreHandle {
+    fn gather(&self, input: Input) -> Result<(), &'static RpcError> {
+        self.replica.gather(input)
+    }
+
+    fn flush(&self) {
+        self.replica.flush();
+    }
+
+    fn deliver(&self, messages: Vec<Input>) -> usize {
+        self.replica.deliver(messages)
+    }
+
+    fn report(&self, input: Input) {
+        self.replica.leave(input);
+    }
+
+    fn defragment(&self) -> oneshot::Receiver<()> {
+        let (done, wait) = oneshot::channel();
+        // If the apply thread has ended, `done` is dropped, and the receiver notices.
+        self.apply.send(ApplyInput::Defragment(done));
+        wait
+    }
+}
+
+/// Makes all waiting jobs durable with one sync.
+struct LogThread {
+    log: LogWorker,
+    inbox: Arc<Inbox<LogInput>>,
+    spares: Sender<SpareJob>,
+    replica: Arc<ReplicaHandle>,
+    member: Arc<Member>,
+    alarm: Alarm,
+}
+
+impl LogThread {
+    fn run(mut self) {
+        if let Err(fault) = self.serve() {
+            self.alarm.raise(fault);
+        }
+        self.inbox.close();
+    }
+
+    fn serve(&mut self) -> Result<(), Fault> {
+        let mut is_reported = false;
+        let (mut spare_again, mut lacks_spare) = (Instant::now(), false);
+        // Last entry of the jobs, those included that wait for room on the disk.
+        let mut last = 0;
+        loop {
+            let again = self.log.is_held().then(|| Instant::now() + NO_SPACE_RETRY);
+            self.inbox.wait(again);
+            let (mut inputs, mut jobs) = (Vec::new(), Vec::new());
+            self.inbox.take(usize::MAX, &mut inputs);
+            for input in inputs {
+                match input {
+                    LogInput::Job(job) => {
+                        last = job.entries.last().map_or(last, |entry| entry.index());
+                        jobs.push(job);
+                    }
+                    LogInput::Spare(spare) => {
+                        let fault = self.log.install_spare(spare)?;
+                        if let Some(fault) = &fault {
+                            spare_again = Instant::now() + NO_SPACE_RETRY;
+                            if !lacks_spare {
+                                tracing::warn!(error = %fault, "no room for a spare log segment");
+                            }
+                        }
+                        lacks_spare = fault.is_some();
+                    }
+                    LogInput::Stop => return Ok(()),
+                }
+            }
+            let began = Instant::now();
+            metered::take_spent();
+            let outcome = self.log.run(jobs)?;
+            let is_disk_full = &self.alarm.ending.is_disk_full;
+            is_disk_full.store(outcome.is_none(), Ordering::Release);
+            self.count(metered::take_spent());
+            match outcome {
+                None if !is_reported => {
+                    tracing::error!(
+                        "the disk is full: writes wait until there is room; reads go on"
+                    );
+                    is_reported = true;
+                }
+                None => {}
+                Some(done) => {
+                    is_reported = false;
+                    warn_if_slow(began);
+                    if last > 0 {
+                        self.member.stages.pass(Stage::Durable, last, 0);
+                        last = 0;
+                    }
+                    // Report to the replica before sending the messages that waited for this write.
+                    let persisted = Input::Persisted {
+                        number: done.number,
+                    };
+                    match done.number {
+                        0 => {}
+                        // Write the next jobs first. The replica's own thread runs the step.
+                        _ if !self.inbox.is_empty() => self.replica.leave(persisted),
+                        _ => self.replica.report(persisted),
+                    }
+                    if !done.messages.is_empty() {
+                        for peer in self.member.links.send(done.messages) {
+                            self.replica.leave(Input::PeerUnreachable(MemberId(peer)));
+                        }
+                    }
+                }
+            }
+            if Instant::now() >= spare_again
+                && let Some(job) = self.log.spare_job()
+            {
+                // The receiving thread lives as long as this one.
+                let _ = self.spares.send(job);
+            }
+        }
+    }
+
+    fn count(&self, spent: Spent) {
+        let metrics = &self.member.metrics;
+        if spent.writes > 0 {
+            metrics.wal_write.observe(spent.writing);
+            metrics.wal_write_bytes.add(spent.written_bytes);
+        }
+        if spent.syncs > 0 {
+            metrics.wal_fsync.observe(spent.syncing);
+        }
+    }
+}
+
+/// Source of the threshold and the text: upstream `wal.warnSyncDuration`.
+fn warn_if_slow(began: Instant) {
+    let took = began.elapsed();
+    if took > Duration::from_secs(1) {
+        tracing::warn!(
+            took = format!("{took:?}"),
+            "expected-duration" = "1s",
+            "slow fdatasync"
+        );
+    }
+}
+
+fn prepare_spares(jobs: &Receiver<SpareJob>, log: &Inbox<LogInput>) {
+    for job in jobs {
+        log.push(LogInput::Spare(job.run()));
+    }
+}
+
+/// Writes checkpoints and segments for the apply thread, one job at a time. Calls `waits` if the disk
+/// has no room for one.
+fn run_store(
+    mut store: StoreWorker,
+    jobs: &Receiver<StoreJob>,
+    apply: &ApplyHandle,
+    alarm: &Alarm,
+    committed: impl Fn(Duration),
+    waits: impl Fn(),
+) {
+    for mut job in jobs {
+        let began = Instant::now();
+        let mut is_reported = false;
+        let done = loop {
+            match store.run(job) {
+                Ok(done) => break done,
+                Err(StoreError::Fault(fault)) => return alarm.raise(fault),
+                Err(StoreError::NoSpace(again, fault)) => {
+                    if !is_reported {
+                        tracing::error!(error = %fault, "the disk is full: the checkpoint waits until there is room");
+                        is_reported = true;
+                        waits();
+                    }
+                    if alarm.is_stopping() || alarm.ending.has_begun.load(Ordering::Acquire) {
+                        let _ = alarm.ending.no_checkpoint.set(fault.to_string());
+                        return;
+                    }
+                    std::thread::sleep(NO_SPACE_RETRY);
+                    job = *again;
+                }
+            }
+        };
+        match &done {
+            StoreDone::Checkpoint(_) | StoreDone::Replaced(..) => committed(began.elapsed()),
+            StoreDone::Rewrite(_) => {}
+            StoreDone::RewriteAbandoned(fault) => {
+                tracing::warn!(error = %fault, "no room to rewrite a segment; it stays as it is");
+            }
+        }
+        apply.send(ApplyInput::Work(housekeeping::Input::Stored(done)));
+    }
+}
+
+/// Computes the hashes of compactions, one at a time. Each reads all data, so no other work
+/// may wait for this thread.
+fn run_hashes(jobs: &Receiver<HashJob>, apply: &ApplyHandle, alarm: &Alarm) {
+    for job in jobs {
+        match job.run() {
+            Ok(done) => apply.send(ApplyInput::Work(housekeeping::Input::Hashed(done))),
+            Err(fault) => return alarm.raise(fault),
+        }
+    }
+}
+
+/// Runs a watch hub: handles all waiting inputs, then a slice of catching up, and repeats.
+fn run_hub(
+    mut hub: Hub<ReadView>,
+    inbox: &Inbox<HubInput>,
+    sink: &watching::Sink,
+    alarm: &Alarm,
+    clock: Instant,
+    report: impl Fn(watch::Stats),
+) {
+    let mut effects = Vec::new();
+    let (mut wants_turn, mut was_fed) = (false, false);
+    loop {
+        if !wants_turn {
+            let stats = hub.stats();
+            report(stats);
+            if was_fed && stats.streams == 0 {
+                inbox.doze(Instant::now() + HUB_DOZE);
+            } else {
+                let deadline = hub.next_deadline();
+                inbox.wait(deadline.map(|at| clock + Duration::from_micros(at.monotonic_us)));
+            }
+        }
+        let mut inputs = Vec::new();
+        inbox.take(DRAIN_MAX, &mut inputs);
+        was_fed = !inputs.is_empty();
+        if inputs.is_empty() {
+            inputs.push(watch::Input::Tick);
+        }
+        for input in inputs {
+            if let Err(fault) = hub.step(now_since(clock), input, &mut effects) {
+                return alarm.raise(fault);
+            }
+        }
+        wants_turn = effects
+            .iter()
+            .any(|effect| matches!(effect, watch::Effect::WantsTurn));
+        if !effects.is_empty() {
+            sink(std::mem::take(&mut effects));
+        }
+        if alarm.is_stopping() {
+            return;
+        }
+    }
+}
+
+fn now_since(clock: Instant) -> Now {
+    let since_1970 = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
+    let unix_ns = since_1970.map_or(0, |time| time.as_nanos());
+    Now {
+        monotonic_us: u64::try_from(clock.elapsed().as_micros()).unwrap_or(u64::MAX),
+        unix_ns: i64::try_from(unix_ns).unwrap_or(i64::MAX),
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -1,0 +1,431 @@
+//! Passes inputs to the replica, and runs its steps on the thread where this is cheapest.
+//!
+//! The replica has its own thread, which runs a step whenever inputs wait. But waking a
+//! sleeping thread can cost as much as a sync of the log, and a lone put would pay for it at
+//! each thread on its way. So if no input waits, the caller of a [`ReplicaHandle`] runs the
+//! step itself. The log thread does so after its sync: if a quorum now has the entry, that step
+//! commits it, applies it and answers the client. A connection thread first gathers the requests of
+//! all its connections in the inbox, and then runs one step for them if the replica's thread sleeps.
+//!
+//! This keeps the order: inputs leave the inbox only under the lock, and an input skips the inbox
+//! only if that is empty. So no input overtakes another. Effects are carried out under the lock,
+//! too, in the order of their steps.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
+use std::time::{Duration, Instant};
+
+use proto::error::{self, RpcError};
+use proto::raftpb::{Entry, Message, MessageType};
+use replica::duties::LeaseCheckpoints;
+use replica::{Effect, Input, MemberId, Replica, Reply, Ticket, housekeeping};
+use state::membership::id_to_hex;
+
+use super::apply::{ApplyHandle, ApplyInput};
+use super::{Alarm, DRAIN_MAX, INBOX_MAX, LogInput, now_since};
+use crate::Member;
+use crate::calls::inbox::{Inbox, Refused};
+use crate::calls::internal_calls::{self, InternalCalls};
+use crate::calls::{self, Mailbox, shard_of};
+use crate::events;
+use crate::links::codec;
+use crate::metrics::Heartbeats;
+use crate::reserves::{self, Burst};
+use crate::stages::Stage;
+
+/// Most bytes of peers' messages that may wait. More are dropped, and raft sends them again.
+const PEER_BYTES_MAX: usize = 64 << 20;
+
+/// Passes inputs to the replica.
+pub struct ReplicaHandle {
+    inbox: Inbox<Input>,
+    /// Bytes of peers' messages that are in the inbox, or about to be added.
+    peer_bytes: AtomicUsize,
+    /// `None` before the threads start and after they have ended. Held while a step runs and
+    /// its effects are carried out. Effects use queues that never block, and the apply
+    /// worker only if it is free.
+    driver: Mutex<Option<ReplicaDriver>>,
+}
+
+impl Default for ReplicaHandle {
+    fn default() -> Self {
+        ReplicaHandle {
+            inbox: Inbox::new(INBOX_MAX),
+            peer_bytes: AtomicUsize::new(0),
+            driver: Mutex::new(None),
+        }
+    }
+}
+
+impl ReplicaHandle {
+    /// Queues a client's request. It waits for [`ReplicaHandle::flush`], at most for a tick.
+    ///
+    /// # Errors
+    /// Too many inputs wait, or the member has stopped.
+    pub fn gather(&self, input: Input) -> Result<(), &'static RpcError> {
+        self.inbox.offer_quietly(input).map_err(|why| match why {
+            Refused::Full => &error::TOO_MANY_REQUESTS,
+            Refused::Closed => &error::STOPPED,
+        })
+    }
+
+    /// Runs a step for the gathered requests. Leaves it to the replica's thread if another step
+    /// runs, or if that thread is awake: its ticks must not queue for the lock behind many callers.
+    pub fn flush(&self) {
+        if self.inbox.has_unnoticed()
+            && let Some(mut driver) = self.try_lock()
+            && let Some(driver) = driver.as_mut().filter(|driver| !driver.alarm.is_stopping())
+        {
+            self.drain(driver, &mut Vec::new());
+        }
+        self.inbox.wake();
+    }
+
+    /// Passes on the completion of a job. Runs the step here if nothing waits. Never rejects it,
+    /// because the number of jobs is bounded.
+    pub(super) fn report(&self, input: Input) {
+        if let Some([input]) = self.run_here([input]) {
+            self.inbox.push(input);
+        }
+    }
+
+    /// The same, but always leaves the step to the replica's thread.
+    pub fn leave(&self, input: Input) {
+        self.inbox.push(input);
+    }
+
+    /// Passes on messages from a peer. Runs the step here if nothing waits. Returns how many
+    /// messages were dropped because too many inputs wait.
+    pub fn deliver(&self, inputs: Vec<Input>) -> usize {
+        let Some(inputs) = self.run_here(inputs) else {
+            return 0;
+        };
+        let mut dropped = 0;
+        for input in inputs {
+            let weight = weight_of(&input);
+            let waiting = self.peer_bytes.fetch_add(weight, Ordering::Relaxed);
+            if waiting > PEER_BYTES_MAX || self.inbox.offer(input).is_err() {
+                self.peer_bytes.fetch_sub(weight, Ordering::Relaxed);
+                dropped += 1;
+            }
+        }
+        dropped
+    }
+
+    /// Runs a step on this thread. Returns the inputs without using them if others wait, or if
+    /// another thread runs a step.
+    fn run_here<I: IntoIterator<Item = Input>>(&self, inputs: I) -> Option<I> {
+        let Some(mut driver) = self.try_lock() else {
+            return Some(inputs);
+        };
+        match driver.as_mut() {
+            Some(driver) if self.inbox.is_empty() && !driver.alarm.is_stopping() => {
+                driver.turn(inputs);
+                None
+            }
+            _ => Some(inputs),
+        }
+    }
+
+    /// Installs the replica when its threads start.
+    pub(super) fn install(&self, driver: ReplicaDriver) {
+        *self.lock() = Some(driver);
+    }
+
+    /// Runs steps for waiting inputs and ticks, until the member stops.
+    pub(super) fn run(&self, tick: Duration, alarm: &Alarm) {
+        let mut next_tick = Instant::now() + tick;
+        let mut inputs = Vec::new();
+        let mut lease_checkpoints = LeaseCheckpoints::Keep;
+        let (mut allows_v2, mut burst) = (true, Burst::default());
+        // In its first step, the only member of a cluster elects itself without waiting.
+        let mut wake = self.turn(&mut inputs);
+        while !alarm.is_stopping() {
+            // Only wait here. Inputs taken without the lock could be overtaken. A step on another
+            // thread may bring the time forward, but only for leases that have more than a tick
+            // left.
+            let until = wake.map_or(next_tick, |wake| wake.min(next_tick));
+            self.inbox.doze(until);
+            if Instant::now() >= next_tick {
+                let wanted = self.lease_checkpoints();
+                if wanted != std::mem::replace(&mut lease_checkpoints, wanted) {
+                    inputs.push(Input::LeaseCheckpoints(wanted));
+                }
+                inputs.extend(self.look_at_v2(&mut allows_v2));
+                inputs.push(Input::Tick);
+                self.look_at_data(alarm);
+                self.look_at_memory(&mut burst);
+                // After a pause of the process, don't make up for missed ticks.
+                next_tick = Instant::now() + tick;
+            }
+            wake = self.turn(&mut inputs);
+        }
+        // Drop the driver: it holds an `Arc<Member>`, which holds this handle.
+        // Otherwise neither is freed.
+        *self.lock() = None;
+        self.inbox.close();
+    }
+
+    /// Stops the member if a read has found damaged data. Threads that read can't do that.
+    fn look_at_data(&self, alarm: &Alarm) {
+        let driver = self.lock();
+        let view = driver.as_ref().map(|driver| driver.member.view.load_full());
+        drop(driver);
+        if let Some(fault) = view.as_ref().and_then(|view| view.fault()) {
+            alarm.raise(fault.clone());
+        }
+    }
+
+    fn look_at_memory(&self, burst: &mut Burst) {
+        let driver = self.lock();
+        let parts = driver.as_ref().map(|driver| {
+            (
+                driver.member.settings().memory.clone(),
+                driver.apply.clone(),
+            )
+        });
+        drop(driver);
+        let Some((memory, apply)) = parts else { return };
+        let used = memory.look();
+        if used.is_some_and(|used| burst.is_over(used, Instant::now())) || memory.is_short() {
+            reserves::ask();
+            // It may have nothing else to do.
+            apply.send(ApplyInput::Wake);
+        }
+    }
+
+    /// The input for the replica if v2 keys may no longer be written, or may again. The entries that
+    /// expire them are writes, too.
+    fn look_at_v2(&self, were_allowed: &mut bool) -> Option<Input> {
+        let member = self.lock().as_ref()?.member.clone();
+        let refusal = member.may_write_v2().err();
+        let are_allowed = refusal.is_none();
+        if are_allowed == std::mem::replace(were_allowed, are_allowed) {
+            return None;
+        }
+        if let Some(refusal) = refusal
+            && member.view.load().v2().expiring() > 0
+        {
+            let reason = String::from_utf8_lossy(&refusal.cause);
+            tracing::warn!(%reason, "keys of the v2 API do not expire for the time being");
+        }
+        Some(Input::V2Entries { are_allowed })
+    }
+
+    /// Whether the log may have the remaining times of leases: if the feature gate wants them, or by
+    /// default while all members are Quorate.
+    fn lease_checkpoints(&self) -> LeaseCheckpoints {
+        let driver = self.lock();
+        let Some(member) = driver.as_ref().map(|driver| &driver.member) else {
+            return LeaseCheckpoints::Keep;
+        };
+        let gate = member.settings().feature_gates.given("LeaseCheckpoint");
+        match (gate, member.links.are_all_quorate()) {
+            (Some(true), _) | (None, Some(true)) => LeaseCheckpoints::Write,
+            (Some(false), _) | (None, None) => LeaseCheckpoints::Keep,
+            (None, Some(false)) => LeaseCheckpoints::Remove,
+        }
+    }
+
+    /// Runs a step with all waiting inputs. Returns the time at which the next one is due without
+    /// an input.
+    fn turn(&self, inputs: &mut Vec<Input>) -> Option<Instant> {
+        let mut driver = self.lock();
+        let driver = driver.as_mut()?;
+        self.drain(driver, inputs);
+        let wakes_at_us = driver.replica.wakes_at_us()?;
+        driver.clock.checked_add(Duration::from_micros(wakes_at_us))
+    }
+
+    /// Runs a step with `inputs` and those that wait.
+    fn drain(&self, driver: &mut ReplicaDriver, inputs: &mut Vec<Input>) {
+        self.inbox.take(DRAIN_MAX, inputs);
+        let taken = inputs.iter().map(weight_of).sum();
+        self.peer_bytes.fetch_sub(taken, Ordering::Relaxed);
+        driver.turn(inputs.drain(..));
+    }
+
+    fn try_lock(&self) -> Option<MutexGuard<'_, Option<ReplicaDriver>>> {
+        match self.driver.try_lock() {
+            Ok(driver) => Some(driver),
+            Err(TryLockError::WouldBlock) => None,
+            Err(TryLockError::Poisoned(_)) => panic!("a thread panicked in the middle of a step"),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<ReplicaDriver>> {
+        self.driver
+            .lock()
+            .expect("no thread panics in the middle of a step")
+    }
+}
+
+/// Bytes of an input that count for [`PEER_BYTES_MAX`].
+fn weight_of(input: &Input) -> usize {
+    match input {
+        Input::Peer(message) => codec::weight(message),
+        _ => 0,
+    }
+}
+
+/// The replica, and the receivers of its effects.
+pub(super) struct ReplicaDriver {
+    pub replica: Replica,
+    pub log: Arc<Inbox<LogInput>>,
+    pub apply: Arc<ApplyHandle>,
+    pub member: Arc<Member>,
+    pub mailboxes: Vec<Arc<Mailbox>>,
+    pub alarm: Alarm,
+    pub clock: Instant,
+    pub effects: Vec<Effect>,
+    /// The member that has acknowledged entries last, or 0.
+    pub last_peer: u64,
+    pub heartbeats: Heartbeats,
+}
+
+impl ReplicaDriver {
+    /// Runs a step and carries out its effects. If these lead to new inputs
+    /// at once, runs another step.
+    fn turn(&mut self, inputs: impl IntoIterator<Item = Input>) {
+        let last_peer = &mut self.last_peer;
+        let inputs = inputs.into_iter().inspect(|input| {
+            if let Input::Peer(message) = input
+                && message.r#type() == MessageType::MsgAppResp
+            {
+                *last_peer = message.from();
+            }
+        });
+        self.replica
+            .step(now_since(self.clock), inputs, &mut self.effects);
+        let mut next_inputs = self.perform_all();
+        while !next_inputs.is_empty() {
+            self.replica
+                .step(now_since(self.clock), next_inputs, &mut self.effects);
+            next_inputs = self.perform_all();
+        }
+    }
+
+    /// Carries out the effects. Returns the inputs that they led to at once.
+    fn perform_all(&mut self) -> Vec<Input> {
+        let mut answers = Answers::new(self.mailboxes.len());
+        let (mut next_inputs, mut messages) = (Vec::new(), Vec::new());
+        let links = &self.member.links;
+        let pass = |stage, entry: Option<&Entry>, peer| {
+            if let Some(entry) = entry {
+                self.member.stages.pass(stage, entry.index(), peer);
+            }
+        };
+        for effect in self.effects.drain(..) {
+            match effect {
+                // The log thread ends only with the member. A job is dropped then.
+                Effect::Persist(job) => {
+                    pass(Stage::Proposed, job.entries.last(), 0);
+                    self.log.push(LogInput::Job(job));
+                }
+                Effect::Apply(job) => {
+                    let last = job.entries.last().map(|(entry, _)| entry);
+                    pass(Stage::Committed, last, self.last_peer);
+                    self.apply.give(job, &mut next_inputs);
+                }
+                Effect::Checkpoint => {
+                    self.apply
+                        .send(ApplyInput::Work(housekeeping::Input::Checkpoint));
+                }
+                Effect::Reply(ticket, answer) => {
+                    if let Ok(Reply::LeaseRenewed { ttl_s: Some(_) }) = answer {
+                        self.member.metrics.leases_renewed.inc();
+                    }
+                    answers.add(ticket, answer);
+                }
+                Effect::Status(status) => {
+                    events::log_role_change(&self.member, &status);
+                    self.member.raft.set(status);
+                }
+                // Only for the log: raft has already begun the transfer.
+                Effect::HandsOver(successor) => tracing::warn!(
+                    "transferee-member-id" = id_to_hex(successor.0),
+                    "the disk has completed no write while the other members commit: handing over the leadership"
+                ),
+                Effect::Send(_, message) => {
+                    if message.r#type() == MessageType::MsgHeartbeat {
+                        warn_if_late(&self.member, &mut self.heartbeats, &message);
+                    }
+                    messages.push(*message);
+                }
+                Effect::SendSnapshot(to, message) => {
+                    if !links.send_snapshot(to.0, message) {
+                        next_inputs.push(Input::SnapshotSent { to, is_sent: false });
+                    }
+                }
+                Effect::InstallSnapshot => {
+                    self.apply
+                        .send(ApplyInput::Work(housekeeping::Input::Install));
+                }
+                Effect::DropSnapshot => {
+                    self.apply
+                        .send(ApplyInput::Work(housekeeping::Input::DropReceived));
+                }
+                Effect::MembersChanged => links.members_changed(),
+                // Ask the other members whether this one has started before.
+                Effect::AskPast => self.member.past_wanted.notify_one(),
+                Effect::Removed => self.member.was_removed(),
+                Effect::Stop(fault) => self.alarm.raise(fault),
+            }
+        }
+        if !messages.is_empty() {
+            let unreachable = links.send(messages).into_iter().map(MemberId);
+            next_inputs.extend(unreachable.map(Input::PeerUnreachable));
+        }
+        answers.post(&self.mailboxes, &self.member.internal_calls);
+        next_inputs
+    }
+}
+
+/// Source of the text and the names: upstream `server/etcdserver/raft.go`.
+fn warn_if_late(member: &Member, heartbeats: &mut Heartbeats, heartbeat: &Message) {
+    let Some(exceeded) = heartbeats.sent(heartbeat.to(), heartbeat.term(), Instant::now()) else {
+        return;
+    };
+    member.metrics.heartbeat_send_failures.inc();
+    tracing::warn!(
+        to = id_to_hex(heartbeat.to()),
+        "heartbeat-interval" = format!("{:?}", heartbeats.interval),
+        "expected-duration" = format!("{:?}", 2 * heartbeats.interval),
+        "exceeded-duration" = format!("{exceeded:?}"),
+        "leader failed to send out heartbeat on time; took too long, leader is overloaded likely from slow disk"
+    );
+}
+
+/// Answers, sorted by the thread that sends them, so that each thread is woken once.
+pub(super) struct Answers {
+    /// One list for each connection thread. `others` is for internal calls.
+    shards: Vec<Vec<(Ticket, calls::Answer)>>,
+    others: Vec<(Ticket, calls::Answer)>,
+}
+
+impl Answers {
+    pub fn new(shards: usize) -> Self {
+        Answers {
+            shards: (0..shards).map(|_| Vec::new()).collect(),
+            others: Vec::new(),
+        }
+    }
+
+    pub fn add(&mut self, ticket: Ticket, answer: calls::Answer) {
+        match shard_of(ticket) {
+            internal_calls::SHARD => self.others.push((ticket, answer)),
+            shard => self.shards[shard].push((ticket, answer)),
+        }
+    }
+
+    pub fn post(self, mailboxes: &[Arc<Mailbox>], internal_calls: &InternalCalls) {
+        for (answers, mailbox) in self.shards.into_iter().zip(mailboxes) {
+            if !answers.is_empty() {
+                mailbox.post(answers);
+            }
+        }
+        for (ticket, answer) in self.others {
+            internal_calls.deliver(ticket, answer);
+        }
+    }
+}

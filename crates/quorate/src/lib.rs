@@ -1,0 +1,6 @@
+//! Runs a member.
+
+#[doc(hidden)]
+pub mod run;
+#[doc(hidden)]
+pub mod signals;

@@ -1,0 +1,77 @@
+//! Loads the TLS files of a start. A message names the line of the option whose file is at fault.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use config::{Config, Finding};
+use logging::Note;
+use transport::tls::{Options, Role, Setup, TlsIdentities};
+
+/// [`TlsIdentities::load`], with the line of the option in its error.
+pub(super) fn load(
+    config: &Config,
+    clients: &Setup,
+    members: &Setup,
+) -> Result<(Arc<TlsIdentities>, Vec<Note>), String> {
+    TlsIdentities::load(clients, members).map_err(|why| {
+        let found = at_fault(Role::Clients, clients).or_else(|| at_fault(Role::Members, members));
+        found.map_or(why, |finding| config.explain(&finding))
+    })
+}
+
+/// Loads each file or pair by itself, to find the one that fails.
+fn at_fault(role: Role, setup: &Setup) -> Option<Finding> {
+    let all = setup.options.clone();
+    let (side, crl) = match role {
+        Role::Clients => ("", "client-crl-file"),
+        Role::Members => ("peer-", "peer-crl-file"),
+    };
+    // Of a pair, name the key only if it is the file that can't be read.
+    let of_pair = |prefix: &str, certificate: &Option<PathBuf>, key: &Option<PathBuf>| {
+        let is_readable =
+            |path: &Option<PathBuf>| path.iter().all(|p| std::fs::File::open(p).is_ok());
+        let is_key = is_readable(certificate) && !is_readable(key);
+        format!("{side}{prefix}{}-file", if is_key { "key" } else { "cert" })
+    };
+    let parts = [
+        (
+            of_pair("", &all.cert_file, &all.key_file),
+            Options {
+                cert_file: all.cert_file,
+                key_file: all.key_file,
+                ..Options::default()
+            },
+        ),
+        (
+            of_pair("client-", &all.client_cert_file, &all.client_key_file),
+            Options {
+                client_cert_file: all.client_cert_file,
+                client_key_file: all.client_key_file,
+                ..Options::default()
+            },
+        ),
+        (
+            format!("{side}trusted-ca-file"),
+            Options {
+                trusted_ca_file: all.trusted_ca_file,
+                ..Options::default()
+            },
+        ),
+        (
+            crl.to_owned(),
+            Options {
+                crl_file: all.crl_file,
+                ..Options::default()
+            },
+        ),
+    ];
+    parts.into_iter().find_map(|(option, options)| {
+        let alone = Setup {
+            options,
+            is_used: setup.is_used,
+            ..Setup::default()
+        };
+        let why = TlsIdentities::load(&alone, &Setup::default()).err()?;
+        Some(Finding::new(&option, why).or(&format!("{side}ca-file")))
+    })
+}

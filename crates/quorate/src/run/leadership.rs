@@ -1,0 +1,145 @@
+//! Leadership and membership around the start and the stop: an early election, publishing the member, and
+//! the hand-over before the end.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use member::Member;
+use replica::{Input, MemberId, Request};
+use state::membership::id_to_hex;
+
+/// Time that a member stays after it handed over the leadership. Until the others know the new
+/// leader, they send it requests, which it passes on.
+pub(super) const HANDED_OVER: Duration = Duration::from_millis(100);
+
+/// Time in which a starting member must reach another one to begin its first election early.
+/// Source: upstream `rafthttp.ConnReadTimeout`.
+pub(super) const PEERS_PATIENCE: Duration = Duration::from_secs(5);
+
+/// Transfers the leadership to the voter that has been connected for the longest time, if
+/// this member is the leader. Gives up when that voter ends, too: otherwise a cluster whose members
+/// are all stopped at once would need seconds.
+///
+/// Source: upstream `server/etcdserver/server.go`, `TryTransferLeadershipOnShutdown`.
+pub(super) async fn hand_over(member: &Arc<Member>) {
+    let status = member.raft.get();
+    let me = id_to_hex(member.member_id);
+    let view = member.view.load_full();
+    let others = view.members().members.values();
+    let voters: Vec<u64> = others
+        .filter(|other| !other.is_learner && other.id != member.member_id)
+        .map(|other| other.id)
+        .collect();
+    if !status.is_leader || voters.is_empty() {
+        let leader = id_to_hex(status.leader);
+        let why = if status.is_leader {
+            "skipped leadership transfer for single voting member cluster"
+        } else {
+            "skipped leadership transfer; local server is not leader"
+        };
+        tracing::info!(
+            "local-member-id" = me,
+            "current-leader-member-id" = leader,
+            "{why}"
+        );
+        return;
+    }
+    let reached = voters
+        .iter()
+        .filter_map(|id| Some((member.connected_for(*id)?, *id)));
+    let Some((_, target)) = reached.max() else {
+        let error = proto::error::UNHEALTHY.text;
+        tracing::warn!("local-member-id" = me, error, "leadership transfer failed");
+        return;
+    };
+    let to = id_to_hex(target);
+    tracing::info!(
+        "local-member-id" = me,
+        "transferee-member-id" = to,
+        "leadership transfer starting"
+    );
+    let begun = Instant::now();
+    let request = Request::MoveLeader {
+        target: MemberId(target),
+    };
+    let answer = tokio::select! {
+        answer = member.ask(request) => answer.map(drop).map_err(|why| why.text),
+        () = until_disconnected(member, target) => Err("the transferee has closed its connections"),
+    };
+    match answer {
+        Ok(()) => {
+            tracing::info!(
+                "local-member-id" = me,
+                "new-leader-member-id" = to,
+                took = format!("{:?}", begun.elapsed()),
+                "leadership transfer finished"
+            );
+            tokio::time::sleep(HANDED_OVER).await;
+        }
+        Err(error) => {
+            tracing::warn!("local-member-id" = me, error, "leadership transfer failed")
+        }
+    }
+}
+
+async fn until_disconnected(member: &Member, peer: u64) {
+    while member.connected_for(peer).is_some() {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// Shortens the wait for the first election once another member is reached. An existing leader
+/// would have been noticed by then.
+///
+/// Source: upstream `server/etcdserver/server.go`, `adjustTicks`.
+pub(super) async fn elect_early(member: Arc<Member>, ticks: u64) {
+    let deadline = Instant::now() + PEERS_PATIENCE;
+    while ticks > 0 && Instant::now() < deadline && !member.raft.has_leader() {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        let view = member.view.load_full();
+        let mut others = view
+            .members()
+            .members
+            .keys()
+            .filter(|id| **id != member.member_id);
+        if others.any(|id| member.connected_for(*id).is_some()) {
+            tracing::info!(
+                "local-member-id" = id_to_hex(member.member_id),
+                "forward-ticks" = ticks,
+                "initialized peer connections; fast-forwarding election ticks"
+            );
+            for _ in 0..ticks {
+                // If the queue is full, this tick is not needed.
+                let _ = member.send(Input::Tick);
+            }
+            return;
+        }
+    }
+}
+
+/// Waits until the membership has this member's name and client URLs. etcd
+/// logs that it is ready then.
+pub(super) async fn until_published(member: &Member, name: &str, client_urls: &[String]) {
+    let mut pause = Duration::from_millis(1);
+    loop {
+        let view = member.view.load();
+        let known = view.members().get(member.member_id);
+        if known.is_some_and(|known| known.name == name && known.client_urls == client_urls)
+            && member.raft.has_leader()
+        {
+            break;
+        }
+        drop(view);
+        tokio::time::sleep(pause).await;
+        // A single member is ready within milliseconds. In a new cluster the others may
+        // start much later, so back off.
+        pause = (pause * 5 / 4).min(Duration::from_millis(50));
+    }
+    tracing::info!(
+        "local-member-id" = id_to_hex(member.member_id),
+        "local-member-attributes" =
+            format!("{{Name:{name} ClientURLs:[{}]}}", client_urls.join(" ")),
+        "cluster-id" = id_to_hex(member.cluster_id),
+        "published local member to cluster through raft"
+    );
+}

@@ -1,0 +1,121 @@
+//! Log lines of the start, and the notice to the service manager.
+
+use config::{Config, InitialCheck};
+use logging::{Level, Note};
+use state::membership::id_to_hex;
+use storage::wal::Identity;
+use transport::Protocols;
+use transport::durations::show_duration;
+use transport::service_manager;
+use transport::url::Url;
+
+use super::listeners::Listening;
+
+/// Logs etcd's line about the start, with the same field names. Fields without a
+/// meaning here are left out.
+pub(super) fn log_start(config: &Config) {
+    let urls = |urls: &[Url]| urls.iter().map(ToString::to_string).collect::<Vec<_>>();
+    let milliseconds = |ms: u64| show_duration(ms as i64 * 1_000_000);
+    let member_dir = config.data_dir.join("member");
+    let note = Note::new(Level::Info, "starting an etcd server")
+        .with("etcd-version", config::VERSION_ETCD)
+        .with("quorate-version", env!("CARGO_PKG_VERSION"))
+        .with("member-initialized", member_dir.exists())
+        .with("name", config.name.as_str())
+        .with("data-dir", config.data_dir.display().to_string())
+        .with("member-dir", member_dir.display().to_string())
+        .with("force-new-cluster", config.force_new_cluster)
+        .with("heartbeat-interval", milliseconds(config.raft.heartbeat_ms))
+        .with("election-timeout", milliseconds(config.raft.election_ms))
+        .with("snapshot-count", config.raft.snapshot_count)
+        .with(
+            "snapshot-catchup-entries",
+            config.raft.snapshot_catchup_entries,
+        )
+        .with(
+            "initial-advertise-peer-urls",
+            urls(&config.urls.advertise_peer),
+        )
+        .with("listen-peer-urls", urls(&config.urls.listen_peer))
+        .with("advertise-client-urls", urls(&config.urls.advertise_client))
+        .with("listen-client-urls", urls(&config.urls.listen_client))
+        .with("listen-metrics-urls", urls(&config.urls.listen_metrics))
+        .with("cors", config.cors.clone())
+        .with("host-whitelist", config.host_whitelist.clone())
+        .with("initial-cluster-token", config.bootstrap.token.as_str())
+        .with("quota-backend-bytes", config.quota_bytes.unwrap_or(0))
+        .with("max-request-bytes", config.limits.request_bytes_max)
+        .with(
+            "max-concurrent-streams",
+            config.limits.concurrent_streams_max,
+        )
+        .with("pre-vote", config.raft.pre_vote)
+        .with(
+            "initial-corrupt-check",
+            config.checks.initial_corrupt != InitialCheck::Off,
+        )
+        .with("max-learners", config.raft.learners_max)
+        // etcd 3.7 enforces this stage, whatever the option says.
+        .with("v2-deprecation", "write-only");
+    logging::note(&note);
+}
+
+pub(super) fn log_identity(config: &Config, identity: Identity, is_new: bool) {
+    tracing::info!(
+        "local-member-id" = id_to_hex(identity.member_id),
+        "cluster-id" = id_to_hex(identity.cluster_id),
+        name = config.name,
+        "data-dir" = %config.data_dir.display(),
+        "etcd-version" = config::VERSION_ETCD,
+        "quorate-version" = env!("CARGO_PKG_VERSION"),
+        "{}",
+        if is_new { "starting local member" } else { "restarting local member" }
+    );
+}
+
+pub(super) fn log_ready<'a>(listeners: impl Iterator<Item = &'a Listening>) {
+    tracing::info!("ready to serve client requests");
+    for listening in listeners {
+        let address = listening.listener.address();
+        let traffic = match listening.protocols {
+            Protocols::Grpc => "grpc",
+            Protocols::Http => "http",
+            Protocols::Both | Protocols::Metrics => "grpc+http",
+        };
+        for url in &listening.urls {
+            match (listening.protocols, url.is_tls()) {
+                // etcd logs the URL here.
+                (Protocols::Metrics, _) => tracing::info!(address = %url, "serving metrics"),
+                (_, false) => tracing::info!(
+                    traffic,
+                    address,
+                    "serving client traffic insecurely; this is strongly discouraged!"
+                ),
+                (_, true) => tracing::info!(traffic, address, "serving client traffic securely"),
+            }
+        }
+    }
+    service_manager::tell_ready();
+}
+
+/// Lines for a new user, shown once the member serves.
+pub(super) fn greeting(config: &Config) -> Vec<(&'static str, String)> {
+    let urls = &config.urls.advertise_client;
+    let shown: Vec<_> = urls.iter().map(ToString::to_string).collect();
+    let mut command = "etcdctl".to_owned();
+    if let Some(url) = urls.first() {
+        if shown != ["http://localhost:2379"] {
+            command += &format!(" --endpoints={url}");
+        }
+        if url.is_tls() {
+            command += " --cacert=CA-FILE";
+        }
+    }
+    let data_dir = std::path::absolute(&config.data_dir);
+    let data_dir = data_dir.as_deref().unwrap_or(&config.data_dir);
+    vec![
+        ("Clients connect to", shown.join(", ")),
+        ("Data is kept in", data_dir.display().to_string()),
+        ("Try it", format!("{command} put hello world")),
+    ]
+}

@@ -1,0 +1,231 @@
+//! Takes the steps of a start short of serving, for `check-config`.
+//!
+//! It changes nothing on disk and connects to no member. It may run beside the member whose
+//! configuration it checks. Start with [`rehearse`].
+
+use std::io;
+use std::os::unix::fs::FileTypeExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use config::{Config, Finding, Report};
+use logging::{Level, Output};
+use member::auth::TokenKind;
+use member::traces::Traces;
+use storage::datadir::{DataDir, Layout, Permissions, State};
+use transport::go_errors;
+use transport::listen::{Listener, SocketOptions};
+use transport::tls::{Acceptor, Address, Role, Setup};
+use transport::url::Url;
+
+use super::untouched::Untouched;
+use super::{certificates, settings};
+
+/// Adds to `report` what the start of a member, or of a v2 proxy, would meet on this machine.
+/// The service manager makes `directories` before the start.
+pub fn rehearse(config: &Config, is_proxy: bool, directories: &[PathBuf], report: &mut Report) {
+    let mut rehearsal = Rehearsal {
+        config,
+        disk: Untouched::new(directories),
+        report,
+    };
+    for output in &config.log.outputs {
+        rehearsal.log_file("log-outputs", output);
+    }
+    rehearsal.certificates();
+    let urls = &config.urls;
+    if is_proxy {
+        // A proxy holds no lock by which to know that it runs.
+        return rehearsal.listen("listen-client-urls", &urls.listen_client, true);
+    }
+    if let Err(why) = settings::file_limit() {
+        rehearsal.report.stop(why);
+    }
+    if let Err(why) = TokenKind::read(&config.auth.token, config.auth.token_ttl_s) {
+        rehearsal.stop(Finding::new("auth-token", why));
+    }
+    if let Some(output) = &config.audit_log {
+        rehearsal.log_file("audit-log", output);
+    }
+    if let Err(why) = Traces::start(&config.tracing) {
+        rehearsal.stop(Finding::new("distributed-tracing-address", why));
+    }
+    let disk = Arc::new(Untouched::new(directories));
+    if let Some(state) = rehearsal.data_dir(&disk) {
+        rehearsal.founding(state);
+    }
+    let runs = disk.is_in_use();
+    rehearsal.listen("listen-peer-urls", &urls.listen_peer, runs);
+    rehearsal.listen("listen-client-urls", &urls.listen_client, runs);
+    rehearsal.listen("listen-client-http-urls", &urls.listen_client_http, runs);
+    rehearsal.listen("listen-metrics-urls", &urls.listen_metrics, runs);
+}
+
+struct Rehearsal<'a> {
+    config: &'a Config,
+    /// The disk before the data directory is made. A start opens logs and sockets then.
+    disk: Untouched,
+    report: &'a mut Report,
+}
+
+impl Rehearsal<'_> {
+    fn stop(&mut self, finding: Finding) {
+        self.report.stop(self.config.explain(&finding));
+    }
+
+    fn log_file(&mut self, option: &str, output: &Output) {
+        let Output::File(path) = output else { return };
+        let opened = match path.is_dir() {
+            true => Err(io::ErrorKind::IsADirectory.into()),
+            false => self.disk.may_write(path),
+        };
+        if let Err(why) = opened {
+            let text = format!("cannot open the log file {}: {why}", path.display());
+            self.stop(Finding::new(option, text).at(path.display()));
+        }
+    }
+
+    fn certificates(&mut self) {
+        let config = self.config;
+        // A start would write the generated certificates.
+        let [clients, members] = [Role::Clients, Role::Members].map(|role| {
+            let mut setup = config.tls(role);
+            setup.options.auto_tls = false;
+            setup
+        });
+        let (tls, notes) = match certificates::load(config, &clients, &members) {
+            Ok(loaded) => loaded,
+            Err(why) => return self.report.stop(why),
+        };
+        for note in notes.into_iter().filter(|note| note.level != Level::Info) {
+            self.report.warn(note.message);
+        }
+        let secured = config.urls.listen_peer.iter().find(|url| url.is_tls());
+        if let Some(url) = secured.filter(|_| !config.peer_tls.auto_tls)
+            && let Err(why) = Acceptor::new(tls.members.clone(), Address::Checked, 1)
+        {
+            let text = format!("cannot listen on TLS for {}: {why}", url.host_port());
+            self.stop(Finding::new("listen-peer-urls", text).at(url));
+        }
+        let as_with_https = Setup {
+            is_used: true,
+            ..clients
+        };
+        if let Err(why) = certificates::load(config, &as_with_https, &Setup::default()) {
+            self.report
+                .warn(format!("with an https URL for clients: {why}"));
+        }
+    }
+
+    fn data_dir(&mut self, disk: &Arc<Untouched>) -> Option<State> {
+        let config = self.config;
+        let acquire = |wal_dir| {
+            let layout = Layout::new(&config.data_dir, wal_dir);
+            DataDir::acquire(disk.clone(), layout, Permissions::Warn)
+        };
+        match acquire(config.wal_dir.clone()) {
+            Ok(data_dir) => {
+                for warning in data_dir.warnings() {
+                    self.report.warn(warning.clone());
+                }
+                let layout = data_dir.layout();
+                let is_fresh = data_dir.state() == State::Fresh;
+                let written = match is_fresh {
+                    true => config.wal_dir.iter().map(|dir| dir.join("wal")).collect(),
+                    false => vec![layout.wal_dir(), layout.store_dir()],
+                };
+                for dir in written {
+                    if let Err(why) = disk.may_write(&dir) {
+                        let text =
+                            format!("cannot access data directory: {}: {why}", dir.display());
+                        self.stop(Finding::new("wal-dir", text).or("data-dir"));
+                    }
+                }
+                Some(data_dir.state())
+            }
+            Err(fault) => {
+                let option = if acquire(None).is_ok() {
+                    "wal-dir"
+                } else {
+                    "data-dir"
+                };
+                self.stop(Finding::new(option, fault.to_string()));
+                None
+            }
+        }
+    }
+
+    /// Checks the options that count only without data.
+    fn founding(&mut self, state: State) {
+        let config = self.config;
+        if state == State::Fresh && config.force_new_cluster {
+            let text = format!(
+                "--force-new-cluster needs the data of a member, and there is none in {}",
+                config.data_dir.display()
+            );
+            self.stop(Finding::new("force-new-cluster", text));
+        }
+        if config.bootstrap.discovery.is_some() {
+            return;
+        }
+        let mut mistakes = config.check_bootstrap(&config::resolve);
+        if config.bootstrap.existing && config.bootstrap.initial_cluster.len() == 1 {
+            let text = "cannot fetch cluster info from peer urls";
+            let finding = Finding::new("initial-cluster-state", text);
+            let cause = "--initial-cluster names no other member to join";
+            mistakes.push(config.explain(&finding.because(cause)));
+        }
+        for mistake in mistakes {
+            match state {
+                State::Fresh => self.report.stop(mistake),
+                State::Member => self.report.warn(format!("without its data: {mistake}")),
+            }
+        }
+    }
+
+    /// Binds each address for a moment. If the member `runs`, an address in use is taken as its own.
+    fn listen(&mut self, option: &str, urls: &[Url], runs: bool) {
+        for url in urls {
+            let bound = match url.socket_path() {
+                Some(path) => may_bind_file(&self.disk, Path::new(&path))
+                    .map_err(|why| format!("listen unix {path}: bind: {}", go_errors::of_io(&why))),
+                None => bind(url),
+            };
+            let Err(why) = bound else { continue };
+            if (runs || self.config.socket.reuse_port) && !url.is_socket() && is_in_use(url) {
+                self.report
+                    .warn(format!("{url} is taken, presumably by the running member"));
+            } else {
+                self.stop(Finding::new(option, why).at(url));
+            }
+        }
+    }
+}
+
+/// Never shares the port, which would take connections from the running member.
+fn bind(url: &Url) -> Result<(), String> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    let runtime = runtime.map_err(|why| format!("no event loop: {why}"))?;
+    runtime.block_on(async {
+        Listener::bind(url, SocketOptions::default())
+            .await
+            .map(drop)
+    })
+}
+
+fn is_in_use(url: &Url) -> bool {
+    let bound = std::net::TcpListener::bind(url.host_port());
+    bound.is_err_and(|why| why.kind() == io::ErrorKind::AddrInUse)
+}
+
+/// Fails as it would to bind a Unix socket. One that exists is replaced, or is the running member's.
+fn may_bind_file(disk: &Untouched, path: &Path) -> io::Result<()> {
+    std::os::unix::net::SocketAddr::from_pathname(path)?;
+    match std::fs::symlink_metadata(path) {
+        Ok(found) if found.file_type().is_socket() => Ok(()),
+        Ok(_) => Err(io::ErrorKind::AddrInUse.into()),
+        Err(_) => disk.may_write(path),
+    }
+}

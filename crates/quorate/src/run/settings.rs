@@ -1,0 +1,220 @@
+//! Settings of the member's parts, made from the configuration.
+
+use std::hash::{BuildHasher as _, Hasher as _, RandomState};
+use std::sync::Arc;
+use std::time::Duration;
+
+use config::Config;
+use member::Settings;
+use member::auth::{self, TokenKind};
+use member::cluster::bootstrap::Beginning;
+use member::memory::Memory;
+use replica::boot;
+use replica::duties::{self, AutoCompaction};
+use replica::{LogLimits, MemberId, watch};
+use state::quota;
+use storage::datadir::{Layout, Permissions};
+use storage::segments::SegmentsOptions;
+
+/// Files reserved for other uses than client connections. Source: upstream `reservedInternalFDNum`.
+pub(super) const FILES_RESERVED: u64 = 150;
+
+/// First version of a cluster with a single member. In larger clusters the leader asks the others.
+pub(super) const CLUSTER_VERSION: &str = "3.7.0";
+
+pub(super) fn boot_params(config: &Config, beginning: &Beginning, memory: &Memory) -> boot::Params {
+    let identity = beginning.identity;
+    let member = MemberId(identity.member_id);
+    let tick_us = config.raft.heartbeat_ms * 1_000;
+    let request_timeout_us =
+        u64::try_from(config.raft.request_timeout().as_micros()).unwrap_or(u64::MAX);
+    let drawn = draw();
+    let usual = replica::Config::new(member);
+    let segments = SegmentsOptions::default();
+    let layout = Layout::new(&config.data_dir, config.wal_dir.clone());
+    boot::Params {
+        permissions: Permissions::Warn,
+        past: beginning.past,
+        initial_members: beginning.founders.clone(),
+        force_new_cluster: config.force_new_cluster,
+        config: replica::Config {
+            election_ticks: config.raft.election_ticks() as u64,
+            tick_us,
+            pre_vote: config.raft.pre_vote,
+            request_timeout_us,
+            log_keep_entries: config.raft.snapshot_catchup_entries,
+            log_limits: LogLimits {
+                spare: memory.share(48, usual.log_limits.spare),
+                lacked: memory.share(8, usual.log_limits.lacked),
+                recovering: memory.share(4, usual.log_limits.recovering),
+            },
+            checkpoint_bytes: memory.share(24, usual.checkpoint_bytes),
+            checkpoint_lag_bytes: memory.share(8, usual.checkpoint_lag_bytes),
+            held_bytes_max: memory.share(8, usual.held_bytes_max),
+            duties: duties::Config {
+                member,
+                name: config.name.clone(),
+                client_urls: config
+                    .urls
+                    .advertise_client
+                    .iter()
+                    .map(ToString::to_string)
+                    .collect(),
+                cluster_version: (beginning.founders.len() == 1
+                    && config.version_for_peers.is_none())
+                .then(|| CLUSTER_VERSION.to_owned()),
+                election_us: config.raft.election_ms * 1_000,
+                auto_compaction: auto_compaction(config),
+                quota_heals_at_bytes: config.nospace_heals.then(|| {
+                    let healed = config.quota_bytes.map(quota::healed_bytes);
+                    healed.unwrap_or(u64::MAX)
+                }),
+                ..duties::Config::new(member)
+            },
+            // Members, and starts of a member, need different election timeouts.
+            // Nothing else uses the seed.
+            seed: drawn,
+            ..usual
+        },
+        state: state::Params {
+            quota_bytes: config.quota_bytes,
+            ..state::Params::default()
+        },
+        segments: SegmentsOptions {
+            salt: identity.member_id as u32,
+            hot_bytes: memory.share(48, segments.hot_bytes),
+            cache_bytes: memory.share(8, segments.cache_bytes),
+            ..segments
+        },
+        ..boot::Params::new(layout, identity, drawn)
+    }
+}
+
+/// A random number from the operating system, by way of the keys of a hash map.
+pub(super) fn draw() -> u64 {
+    RandomState::new().build_hasher().finish()
+}
+
+/// One and a half election timeouts, in whole seconds, rounded up. Source: upstream `minTTL`.
+pub(super) fn lease_ttl_min_s(config: &Config) -> i64 {
+    let ms = 3 * config.raft.election_ticks() as u64 * config.raft.heartbeat_ms / 2;
+    i64::try_from(ms.div_ceil(1_000)).unwrap_or(i64::MAX)
+}
+
+pub(super) fn auto_compaction(config: &Config) -> AutoCompaction {
+    match config.auto_compaction {
+        None => AutoCompaction::Off,
+        Some(config::AutoCompaction::Periodic(retention)) => AutoCompaction::Periodic {
+            retention_us: u64::try_from(retention.as_micros()).unwrap_or(u64::MAX),
+        },
+        Some(config::AutoCompaction::Revision(retention)) => AutoCompaction::Revision { retention },
+    }
+}
+
+pub(super) fn settings(config: &Config, tokens: TokenKind, memory: Arc<Memory>) -> Settings {
+    Settings {
+        memory,
+        quota_shown: config.quota_bytes.unwrap_or(0),
+        election_timeout: Duration::from_millis(config.raft.election_ms),
+        request_timeout: config.raft.request_timeout(),
+        strict_reconfig: config.raft.strict_reconfig_check,
+        learners_max: usize::try_from(config.raft.learners_max).unwrap_or(0),
+        lease_ttl_min_s: lease_ttl_min_s(config),
+        version_for_peers: config.version_for_peers,
+        enable_v2: config.enable_v2,
+        grpc_gateway: config.grpc_gateway,
+        host_whitelist: config.host_whitelist.clone(),
+        cors: config.cors.clone(),
+        pprof: config.monitoring.pprof,
+        extensive: config.monitoring.extensive,
+        warning_apply: config.monitoring.warning_apply,
+        warning_unary_request: config.monitoring.warning_unary_request,
+        nospace_heals: config.nospace_heals,
+        feature_gates: config.feature_gates.clone(),
+        auth: auth::Options {
+            tokens,
+            bcrypt_cost: config.auth.bcrypt_cost,
+            client_cert_auth: config.client_tls.client_cert_auth,
+        },
+        member_dir: config.data_dir.join("member"),
+        command_line: std::env::args().collect(),
+    }
+}
+
+/// Size at which a watch response is split, if the client allows fragments. gRPC clients reject
+/// messages above 4 MiB by default, even where `--max-request-bytes` is larger.
+pub(super) const FRAGMENT_BYTES_MAX: usize = 2 << 20;
+
+pub(super) fn watch_limits(config: &Config, memory: &Memory) -> watch::Limits {
+    let usual = watch::Limits::default();
+    watch::Limits {
+        total_bytes: usize::try_from(memory.share(8, usual.total_bytes as u64))
+            .unwrap_or(usual.total_bytes),
+        message_bytes: (config.limits.request_bytes_max + (512 << 10)).min(FRAGMENT_BYTES_MAX),
+        progress_interval_us: u64::try_from(config.monitoring.watch_progress.as_micros())
+            .unwrap_or(0),
+        ..usual
+    }
+}
+
+/// Memory of a call that waits.
+const STREAM_BYTES: u64 = 2 << 10;
+
+pub(super) fn transport_options(
+    config: &Config,
+    threads: usize,
+    files: u64,
+    memory: &Memory,
+) -> transport::Options {
+    // The size up to which etcd's grows.
+    let receive_window = memory.share(64, 16 << 20).max(64 << 10);
+    let streams_max = memory.share(8, u64::MAX) / STREAM_BYTES;
+    let streams_max = u32::try_from(streams_max).unwrap_or(u32::MAX);
+    transport::Options {
+        receive_window: u32::try_from(receive_window).unwrap_or(u32::MAX),
+        threads,
+        connections_max: connections_max(files),
+        streams_max: config.limits.concurrent_streams_max.min(streams_max),
+        keepalive_interval: config.keepalive.ping.map(|(interval, _)| interval),
+        keepalive_timeout: config
+            .keepalive
+            .ping
+            .map_or(Duration::from_secs(20), |(_, timeout)| timeout),
+        // The default of grpc-go.
+        ping_gap_min: config
+            .keepalive
+            .client_gap_min
+            .unwrap_or(Duration::from_secs(5 * 60)),
+        header_timeout: Duration::from_secs(300),
+    }
+}
+
+/// Most client connections. Source: upstream `configureClientListeners`.
+pub(super) fn connections_max(files: u64) -> usize {
+    usize::try_from(files - FILES_RESERVED).unwrap_or(usize::MAX)
+}
+
+/// Number of files that this process may have open.
+pub(super) fn file_limit() -> Result<u64, String> {
+    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile)
+        .current
+        .unwrap_or(u64::MAX);
+    if limit <= FILES_RESERVED {
+        return Err(format!(
+            "file descriptor limit of etcd process is too low, limit: {limit}, expected: more than {FILES_RESERVED}"
+        ));
+    }
+    Ok(limit)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Otherwise, an answer to a request of the last process could be
+    /// taken for one to this process.
+    #[test]
+    fn no_start_draws_what_another_one_has_drawn() {
+        assert_ne!(draw(), draw());
+    }
+}
