@@ -51,7 +51,7 @@ pub fn admit(call: &Call) -> Result<(), Status> {
     }
     let version = call.metadata.client_version();
     let version = version.map_err(|_| Status::from(&error::INVALID_CLIENT_API_VERSION))?;
-    call.session.metrics.clients.count(method.kind, version);
+    call.shard.metrics.clients.count(method.kind, version);
     if call.metadata.wants_leader && !member.raft.has_leader() {
         return Err(Status::from(&error::NO_LEADER));
     }
@@ -81,7 +81,7 @@ pub async fn authorize(call: &Call) -> Result<(), Status> {
     };
     if is_behind {
         // Another member has issued the token, and this one has not applied the login yet.
-        call.session.view(false).await?;
+        call.shard.view(false).await?;
     }
     if call.method == Method::Watch {
         // Checked for each watcher: clients expect the refusal as the answer to its creation.
@@ -101,7 +101,7 @@ pub async fn need_root(call: &Call) -> Result<(), Status> {
         return Ok(());
     };
     // This member may not know yet that the user has got the role.
-    if call.session.view(false).await.is_err() {
+    if call.shard.view(false).await.is_err() {
         return Err(Status::from(why));
     }
     check().map_err(Status::from)

@@ -25,11 +25,11 @@ use transport::grpc::frame::{self, Messages};
 use transport::grpc::metadata::Metadata;
 use transport::grpc::status::Status;
 
-use crate::admission::room::Room;
-use crate::admission::turns::{self, Turn, Turns};
+use crate::admission::fair_queue::{self, FairQueue, Turn};
+use crate::admission::response_budget::ResponseBudget;
 use crate::observe::audit;
 use crate::observe::spans::Trace;
-use crate::session::Session;
+use crate::shard::Shard;
 
 /// Time after which the call of a client that is behind asks for a turn again.
 const BEHIND_PAUSE: Duration = Duration::from_millis(10);
@@ -37,7 +37,7 @@ const BEHIND_PAUSE: Duration = Duration::from_millis(10);
 /// Context of a call. Handlers get it together with the decoded request.
 pub struct Call {
     /// The connection thread's access to the member.
-    pub session: Rc<Session>,
+    pub shard: Rc<Shard>,
     /// The client's address and certificate. All calls of a connection share them.
     pub caller: Rc<Caller>,
     pub method: Method,
@@ -55,7 +55,7 @@ pub struct Call {
     /// The call's span, if its trace is sampled.
     pub trace: Option<Box<Trace>>,
     /// Memory for a large answer.
-    pub room: Room,
+    pub response_budget: ResponseBudget,
 }
 
 /// The work of a call, as far as it explains its duration.
@@ -75,16 +75,11 @@ pub enum Work {
 }
 
 impl Call {
-    pub fn new(
-        session: Rc<Session>,
-        caller: Rc<Caller>,
-        method: Method,
-        metadata: Metadata,
-    ) -> Self {
+    pub fn new(shard: Rc<Shard>, caller: Rc<Caller>, method: Method, metadata: Metadata) -> Self {
         let now = tokio::time::Instant::now;
         let deadline = metadata.timeout.and_then(|time| now().checked_add(time));
         Call {
-            session,
+            shard,
             caller,
             method,
             metadata,
@@ -94,7 +89,7 @@ impl Call {
             user: None,
             audit_line: RefCell::new(None),
             trace: None,
-            room: Room::default(),
+            response_budget: ResponseBudget::default(),
         }
     }
 
@@ -105,18 +100,18 @@ impl Call {
     }
 
     pub fn member(&self) -> &Arc<Member> {
-        &self.session.member
+        &self.shard.member
     }
 
     /// Counters of the call's method.
     pub fn metrics(&self) -> &MethodMetrics {
-        &self.session.metrics.methods[self.method as usize]
+        &self.shard.metrics.methods[self.method as usize]
     }
 
     /// Counts a message of the client.
     pub fn received(&self, message: &[u8]) {
         self.metrics().received.inc();
-        let received_bytes = &self.session.metrics.received_bytes;
+        let received_bytes = &self.shard.metrics.received_bytes;
         received_bytes.add(message.len() as u64);
     }
 
@@ -130,7 +125,7 @@ impl Call {
     pub async fn only<M: Message + Default>(&self, messages: &mut Messages) -> Result<M, Status> {
         let message = messages.only().await?;
         self.received(&message);
-        self.room.keeps(message.len());
+        self.response_budget.keeps(message.len());
         audit::begin(self, Some(&message));
         if let Some(trace) = &self.trace {
             trace.request(&message);
@@ -157,7 +152,7 @@ impl Call {
     ///
     /// # Errors
     /// Too many calls of this client wait already.
-    pub async fn turn(&self, turns: &Rc<Turns>, cost: usize) -> Result<Turn, Status> {
+    pub async fn turn(&self, turns: &Rc<FairQueue>, cost: usize) -> Result<Turn, Status> {
         loop {
             let taking = pin!(turns.take(cost, || self.client()));
             let turn = self.caller.unpaused(taking).await?;
@@ -171,10 +166,10 @@ impl Call {
     }
 
     /// The queue in which the call waits for its turn.
-    pub fn client(&self) -> turns::Client {
+    pub fn client(&self) -> fair_queue::Client {
         let view = self.member().view.load();
         let user = self.user(&view).ok().flatten();
-        turns::Client {
+        fair_queue::Client {
             user: user.map(|user| user.at(view.auth()).user.to_owned()),
             connection: Rc::as_ptr(&self.caller) as usize,
         }
@@ -197,7 +192,7 @@ impl Call {
         if self.user.is_some() {
             return Ok(self.user.clone());
         }
-        let (token, users) = (self.token(), &self.session.users);
+        let (token, users) = (self.token(), &self.shard.users);
         if let Some(user) = token.and_then(|token| users.find(token, view.auth())) {
             return Ok(Some(user));
         }
@@ -258,7 +253,7 @@ impl Call {
         let caller = user
             .as_ref()
             .map_or(User::NOBODY, |user| user.at(view.auth()));
-        let applied = self.session.propose_for(caller, request);
+        let applied = self.shard.propose_for(caller, request);
         Either::Right(applied.map(|applied| {
             if let Ok(applied) = &applied {
                 self.work.set(Work::Write {
@@ -298,7 +293,7 @@ pub mod tests {
         let hubs = Arc::new(Hubs {
             inboxes: parts.inboxes.hubs(),
         });
-        let session = Session::new(parts.member, 1, Calls::new(0), Streams::new(0, hubs));
+        let shard = Shard::new(parts.member, 1, Calls::new(0), Streams::new(0, hubs));
         let caller = Caller::new(Protocols::Both, Default::default());
         let header = |(name, value): &(&'static str, &str)| {
             let value = HeaderValue::from_bytes(value.as_bytes()).expect("a value");
@@ -306,7 +301,7 @@ pub mod tests {
         };
         let headers: HeaderMap = headers.iter().map(header).collect();
         let metadata = Metadata::read(&headers).expect("good headers");
-        Call::new(Rc::new(session), Rc::new(caller), method, metadata)
+        Call::new(Rc::new(shard), Rc::new(caller), method, metadata)
     }
 
     #[tokio::test]

@@ -22,8 +22,8 @@ use transport::grpc::status::Status;
 use crate::access;
 use crate::call::Call;
 use crate::leadership::LeaderRequired;
-use crate::observe::account::Account;
 use crate::observe::audit;
+use crate::observe::recorder::CallRecorder;
 use crate::route;
 use crate::services::lock;
 
@@ -66,9 +66,9 @@ pub async fn unary(call: &Call, message: Bytes) -> Result<Bytes, Status> {
 
 /// Answers a unary method.
 pub async fn answer(call: &Call, message: Bytes) -> Result<Answer, Status> {
-    let account = Account::begin(call);
-    account.received(&message);
-    call.room.keeps(message.len());
+    let recorder = CallRecorder::begin(call);
+    recorder.received(&message);
+    call.response_budget.keeps(message.len());
     audit::begin(call, Some(&message));
     let outcome = match access::admit(call) {
         Ok(()) if !access::is_authorized(call) => {
@@ -84,12 +84,12 @@ pub async fn answer(call: &Call, message: Bytes) -> Result<Answer, Status> {
         Err(status) => Err(status),
     };
     if let Ok(response) = &outcome {
-        account.sent(1, response.len());
+        recorder.sent(1, response.len());
     }
     let result = outcome.as_ref().map(|_| ());
-    audit::end(call, result, account.end(result));
+    audit::end(call, result, recorder.end(result));
     match outcome {
-        Ok(Answer::Large(length, pieces)) => Ok(Answer::Large(length, account.sending(pieces))),
+        Ok(Answer::Large(length, pieces)) => Ok(Answer::Large(length, recorder.sending(pieces))),
         outcome => outcome,
     }
 }
@@ -97,7 +97,7 @@ pub async fn answer(call: &Call, message: Bytes) -> Result<Answer, Status> {
 /// Opens a streaming method.
 pub async fn stream(call: Call, messages: Messages) -> Result<Pieces, Status> {
     let call = Rc::new(call);
-    let account = Account::begin(call.clone());
+    let recorder = CallRecorder::begin(call.clone());
     let opened = match access::admit(&call) {
         Ok(()) => {
             let open = async {
@@ -118,7 +118,7 @@ pub async fn stream(call: Call, messages: Messages) -> Result<Pieces, Status> {
     let pieces = match opened {
         Ok(pieces) => pieces,
         Err(status) => {
-            account.end(Err(&status));
+            recorder.end(Err(&status));
             return Err(status);
         }
     };
@@ -126,10 +126,10 @@ pub async fn stream(call: Call, messages: Messages) -> Result<Pieces, Status> {
     let wants_leader = call.metadata.wants_leader;
     Ok(Box::pin(Open {
         pieces,
-        account,
+        recorder,
         deadline: deadline.map(Box::pin),
         closing: waits_for_the_client(call.method).then(|| closing(call.member().clone())),
-        leader_required: wants_leader.then(|| call.session.leadership.require()),
+        leader_required: wants_leader.then(|| call.shard.leadership.require()),
     }))
 }
 
@@ -151,7 +151,7 @@ fn closing(member: Arc<Member>) -> Pin<Box<dyn Future<Output = ()>>> {
 struct Open {
     pieces: Pieces,
     /// Counts and logs the call.
-    account: Account<Rc<Call>>,
+    recorder: CallRecorder<Rc<Call>>,
     deadline: Option<Pin<Box<Sleep>>>,
     /// Ready when the member stops, if the stream would hold that up.
     closing: Option<Pin<Box<dyn Future<Output = ()>>>>,
@@ -196,9 +196,9 @@ impl Stream for Open {
             Poll::Pending => return Poll::Pending,
         };
         match &next {
-            Some(Ok(piece)) => self.account.sent(piece.messages, piece.data.len()),
-            Some(Err(status)) => _ = self.account.end(Err(status)),
-            None => _ = self.account.end(Ok(())),
+            Some(Ok(piece)) => self.recorder.sent(piece.messages, piece.data.len()),
+            Some(Err(status)) => _ = self.recorder.end(Err(status)),
+            None => _ = self.recorder.end(Ok(())),
         }
         Poll::Ready(next)
     }

@@ -12,7 +12,7 @@ use transport::grpc::body::Pieces;
 use transport::grpc::frame::{self, Messages};
 use transport::grpc::status::Status;
 
-use crate::admission::room;
+use crate::admission::response_budget;
 use crate::call::Call;
 use crate::grpc::{health, reflection};
 use crate::invoke::Answer;
@@ -116,7 +116,7 @@ where
             call.method,
             Method::Leader | Method::LeaseTimeToLive | Method::LeaseLeases
         ) {
-            room::need(call, answer.len())?;
+            response_budget::need(call, answer.len())?;
         }
         Ok(Answer::Whole(answer))
     })

@@ -11,18 +11,18 @@ use transport::{Answering, Caller, Handler, Incoming, Protocols};
 
 use crate::grpc::serve;
 use crate::http;
-use crate::session::Session;
+use crate::shard::Shard;
 
 /// Handles all requests on the connections of one thread.
 pub struct Service {
-    session: Rc<Session>,
+    shard: Rc<Shard>,
     passwords: Arc<Passwords>,
 }
 
 impl Service {
-    pub fn new(session: Session, passwords: Arc<Passwords>) -> Rc<Self> {
-        let session = Rc::new(session);
-        Rc::new(Service { session, passwords })
+    pub fn new(shard: Shard, passwords: Arc<Passwords>) -> Rc<Self> {
+        let shard = Rc::new(shard);
+        Rc::new(Service { shard, passwords })
     }
 }
 
@@ -30,13 +30,13 @@ impl Handler for Service {
     fn handle(self: Rc<Self>, head: Rc<Parts>, body: Incoming, caller: Rc<Caller>) -> Answering {
         match (caller.protocols, serve::is_grpc(&head)) {
             (Protocols::Both | Protocols::Grpc, true) => {
-                let session = self.session.clone();
-                Box::pin(serve::serve(session, caller, head, body))
+                let shard = self.shard.clone();
+                Box::pin(serve::serve(shard, caller, head, body))
             }
             (Protocols::Grpc, false) => Box::pin(std::future::ready(http::only_grpc())),
             _ => Box::pin(async move {
                 let request = Request::from_parts(Rc::unwrap_or_clone(head), body);
-                http::answer(&self.session, &self.passwords, request, &caller).await
+                http::answer(&self.shard, &self.passwords, request, &caller).await
             }),
         }
     }
@@ -46,10 +46,10 @@ impl Handler for Service {
         request: SmallRequest<'_>,
         caller: &Rc<Caller>,
     ) -> Option<SmallAnswer> {
-        http::v2::small::answer(&self.session, caller, request)
+        http::v2::small::answer(&self.shard, caller, request)
     }
 
     fn is_short_of_memory(&self) -> bool {
-        self.session.member.settings().memory.is_short()
+        self.shard.member.settings().memory.is_short()
     }
 }

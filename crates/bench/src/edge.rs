@@ -29,7 +29,7 @@ const LARGE_BYTES: usize = 20_000;
 /// after this time, which is many times what the puts need.
 const LIMITED_TIME: Duration = Duration::from_secs(120);
 /// Time limit of a request outside of the loads. A compaction of etcd takes many seconds.
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Memory of a connection whose client has read one key and then rests.
 pub fn connections(run: &mut Run<'_>, side: usize) -> Result<()> {
@@ -74,7 +74,7 @@ fn watch(clients: &mut [Client], numbers: Range<usize>) -> Result<()> {
 /// Connections that have each carried one request.
 fn connect(server: &Server, count: usize) -> Result<Vec<Client>> {
     let connect = |_| -> Result<Client> {
-        let mut client = Client::connect(&server.endpoint(), None, PATIENCE)?;
+        let mut client = Client::connect(&server.endpoint(), None, TIMEOUT)?;
         client.call(Method::Range, |o| messages::range(o, b"x", &[], false))?;
         Ok(client)
     };
@@ -127,7 +127,7 @@ pub fn rewritten(run: &mut Run<'_>, side: usize) -> Result<()> {
             ..options.clone()
         })?;
     }
-    let mut client = Client::connect(&server.endpoint(), None, PATIENCE)?;
+    let mut client = Client::connect(&server.endpoint(), None, TIMEOUT)?;
     compact(&mut client)?;
     std::thread::sleep(sizes.settle);
     memory(run, &REWRITTEN[0], side, &server)?;

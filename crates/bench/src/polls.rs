@@ -12,7 +12,7 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 /// Time limit for all polls to arrive at the member, and for each answer.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 const KEY: &[u8] = b"/v2/keys/bench-polled";
 
@@ -34,13 +34,13 @@ impl Polls {
             sockets: sockets?,
             member: member.to_owned(),
         };
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while watchers(member)? < count {
             ensure!(
                 Instant::now() < deadline,
                 "only {} of {count} long polls reached the member within {} s",
                 watchers(member)?,
-                PATIENCE.as_secs()
+                TIMEOUT.as_secs()
             );
             std::thread::sleep(Duration::from_millis(20));
         }
@@ -81,7 +81,7 @@ pub fn watchers(endpoint: &str) -> Result<usize> {
 /// Sends one request on a new connection.
 fn send(endpoint: &str, request: impl FnOnce(&mut Conn)) -> Result<TcpStream> {
     let mut socket = connect(endpoint)?;
-    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
     let mut conn = Conn::new(endpoint, None);
     request(&mut conn);
     socket.write_all(conn.out())?;

@@ -442,7 +442,7 @@ impl Channel {
 async fn open(
     connections: Connections,
     endpoint: Endpoint,
-    (every, patience): (Duration, Duration),
+    (every, timeout): (Duration, Duration),
 ) -> Result<Connected, String> {
     let stream = connections.connect(&endpoint).await;
     let stream = stream.map_err(|why| transport::go_errors::of_io(&why))?;
@@ -450,10 +450,10 @@ async fn open(
     settings
         .timer(TokioTimer::new())
         .keep_alive_interval((!every.is_zero()).then(|| every.max(PING_EVERY_MIN)))
-        .keep_alive_timeout(if patience.is_zero() {
+        .keep_alive_timeout(if timeout.is_zero() {
             PING_TIMEOUT
         } else {
-            patience
+            timeout
         })
         .initial_stream_window_size(4 << 20)
         .initial_connection_window_size(16 << 20);

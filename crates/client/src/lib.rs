@@ -11,13 +11,13 @@
 mod address;
 mod body;
 mod channel;
+pub mod concurrency;
 mod endpoint;
 mod error;
 mod greeting;
 pub mod http1;
 pub mod lease;
 mod stream;
-pub mod turns;
 pub mod watch;
 
 pub use channel::{Channel, Credentials, Options};

@@ -6,7 +6,7 @@
 //!
 //! Start with [`EnvFile::find`].
 
-use super::finding::{Place, Source};
+use super::finding::{Position, Source};
 use super::slips::{self, Slip};
 use super::systemd::{self, Statement};
 use super::{Env, causes, hints, table};
@@ -35,7 +35,7 @@ pub(super) struct EnvFile {
 pub(super) struct Variable {
     pub source: Source,
     /// Position of the name.
-    pub place: Place,
+    pub place: Position,
     /// Whether the value took the lines of other variables.
     pub takes_lines: bool,
 }
@@ -104,7 +104,7 @@ struct Text<'a> {
     path: &'a str,
     bytes: &'a [u8],
     /// Has one more entry than `bytes`, for the end.
-    places: Vec<Place>,
+    places: Vec<Position>,
 }
 
 impl<'a> Text<'a> {
@@ -114,7 +114,7 @@ impl<'a> Text<'a> {
         for (at, byte) in bytes.iter().chain(b"\n").enumerate() {
             let continues_character = byte & 0xc0 == 0x80 && character > 0;
             character += usize::from(!continues_character);
-            places.push(Place { line, character });
+            places.push(Position { line, character });
             if *byte == b'\n' || (*byte == b'\r' && bytes.get(at + 1) != Some(&b'\n')) {
                 (line, character) = (line + 1, 0);
             }

@@ -7,12 +7,12 @@ use super::{Level, Note};
 
 /// Position in a file. Both numbers count from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Place {
+pub(super) struct Position {
     pub line: usize,
     pub character: usize,
 }
 
-impl Place {
+impl Position {
     /// `line 3 of FILE, character 7`.
     pub fn in_file(self, path: &str) -> String {
         format!("line {} of {path}, character {}", self.line, self.character)
@@ -27,11 +27,11 @@ pub(super) struct Source {
     pub name: String,
     pub text: String,
     /// Position of the value, also of an empty one.
-    pub start: Place,
+    pub start: Position,
     /// Position of each byte of `text`.
-    pub places: Vec<Place>,
+    pub places: Vec<Position>,
     /// A mistake of the file's syntax that made another value than the one meant.
-    pub slip: Option<(Place, String)>,
+    pub slip: Option<(Position, String)>,
 }
 
 /// The part of a value that a finding is about.

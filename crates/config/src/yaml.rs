@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 use transport::go_errors::quote;
 use transport::url::Url;
 
-use super::finding::{Place, Report};
+use super::finding::{Position, Report};
 use super::given::{Given, Origin};
 use super::table::{self, Row};
 use super::{Level, Note, causes, doors, slips};
@@ -105,14 +105,14 @@ fn not_yaml(path: &str, text: &str, invalid: &Invalid) -> String {
 }
 
 /// Finds a character before a line's remark that YAML does not take for what it looks like.
-fn strange_in_line(text: &str, line: usize) -> Option<(Place, String)> {
+fn strange_in_line(text: &str, line: usize) -> Option<(Position, String)> {
     let letters = text.lines().nth(line - 1)?.split('#').next()?;
     let indent = &letters[..letters.len() - letters.trim_start().len()];
     let tab = indent.find('\t');
     let tab = tab.map(|at| (at, "indent with spaces, not with tabs".to_owned()));
     let (at, cause) = tab.or_else(|| causes::strange_character(letters))?;
     let character = letters[..at].chars().count() + 1;
-    Some((Place { line, character }, cause))
+    Some((Position { line, character }, cause))
 }
 
 /// Why a key has no effect.
@@ -137,7 +137,7 @@ struct Reader<'a> {
     path: &'a str,
     given: Given,
     idle: Vec<Idle>,
-    mistakes: Vec<(Place, String)>,
+    mistakes: Vec<(Position, String)>,
 }
 
 impl Reader<'_> {

@@ -23,7 +23,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// Time limit for a member to serve or to end, and for a cluster to accept a change of membership.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause between two checks.
 const LOOK: Duration = Duration::from_millis(10);
 /// Ports in a namespace, where every member has its own address.
@@ -180,7 +180,7 @@ impl Cluster {
 
     /// Waits until a member has ended by itself. Returns the exit status as a shell shows it.
     pub fn wait_end(&mut self, member: usize) -> Result<i32, String> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         let member = &mut self.members[member];
         while Instant::now() < until {
             let child = member.child.as_mut().ok_or("it is not running")?;
@@ -191,7 +191,7 @@ impl Cluster {
             std::thread::sleep(LOOK);
         }
         Err(format!(
-            "{} still runs after {PATIENCE:?}:\n{}",
+            "{} still runs after {TIMEOUT:?}:\n{}",
             member.name,
             member.log_tail()
         ))
@@ -233,7 +233,7 @@ impl Cluster {
 
     /// Waits until `/health` answers 200. Then there is a leader, and reads work.
     pub fn wait_ready(&mut self, member: usize) -> Result<(), String> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         let member = &mut self.members[member];
         while Instant::now() < until {
             if http_get(member.client, "/health").is_ok_and(|reply| reply.status == 200) {
@@ -249,7 +249,7 @@ impl Cluster {
             std::thread::sleep(LOOK);
         }
         Err(format!(
-            "{} did not serve within {PATIENCE:?}:\n{}",
+            "{} did not serve within {TIMEOUT:?}:\n{}",
             member.name,
             member.log_tail()
         ))
@@ -265,7 +265,7 @@ impl Cluster {
     ) -> Result<usize, String> {
         let mut member = self.new_member(program)?;
         let url = member.peer_url();
-        admin::persist(PATIENCE, || {
+        admin::persist(TIMEOUT, || {
             admin::member_add(self.address(through), &url, learner)
         })
         .map_err(|failure| format!("adding {url}: {failure}"))?;
@@ -280,10 +280,8 @@ impl Cluster {
     /// serves.
     pub fn promote(&mut self, member: usize, through: usize) -> Result<(), String> {
         let id = self.id(member)?;
-        admin::persist(PATIENCE, || {
-            admin::member_promote(self.address(through), id)
-        })
-        .map_err(|failure| format!("promoting {}: {failure}", self.members[member].name))?;
+        admin::persist(TIMEOUT, || admin::member_promote(self.address(through), id))
+            .map_err(|failure| format!("promoting {}: {failure}", self.members[member].name))?;
         self.wait_ready(member)
     }
 
@@ -291,7 +289,7 @@ impl Cluster {
     /// itself.
     pub fn remove(&mut self, member: usize, through: usize) -> Result<(), String> {
         let id = self.id_by(member, through)?;
-        admin::persist(PATIENCE, || admin::member_remove(self.address(through), id))
+        admin::persist(TIMEOUT, || admin::member_remove(self.address(through), id))
             .map_err(|failure| format!("removing {}: {failure}", self.members[member].name))?;
         self.members[member].removed = true;
         Ok(())
@@ -299,7 +297,7 @@ impl Cluster {
 
     /// The id that a running member has.
     pub fn id(&self, member: usize) -> Result<u64, String> {
-        let status = admin::persist(PATIENCE, || admin::status(self.address(member)))
+        let status = admin::persist(TIMEOUT, || admin::status(self.address(member)))
             .map_err(|failure| format!("status of {}: {failure}", self.members[member].name))?;
         Ok(status.header.map_or(0, |header| header.member_id))
     }
@@ -307,7 +305,7 @@ impl Cluster {
     /// The id of a member, as listed by another one.
     pub fn id_by(&self, member: usize, through: usize) -> Result<u64, String> {
         let url = self.members[member].peer_url();
-        let list = admin::persist(PATIENCE, || admin::member_list(self.address(through)))
+        let list = admin::persist(TIMEOUT, || admin::member_list(self.address(through)))
             .map_err(|failure| format!("member list: {failure}"))?;
         let found = list.iter().find(|known| known.peer_ur_ls.contains(&url));
         found
@@ -317,7 +315,7 @@ impl Cluster {
 
     /// Waits until all running members agree on a leader, and returns it.
     pub fn leader(&self) -> Result<usize, String> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         let running = self.running();
         loop {
             let views: Vec<_> = running
@@ -343,7 +341,7 @@ impl Cluster {
 
     /// Transfers the leadership to a member and waits until all agree.
     pub fn lead(&self, member: usize) -> Result<(), String> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         let id = self.id(member)?;
         loop {
             let leader = self.leader()?;
@@ -362,18 +360,18 @@ impl Cluster {
     /// until all have reached it. No compaction may run meanwhile. Learners reject this request.
     pub fn compare_hashes(&self, members: &[usize]) -> Result<(i64, u32), String> {
         let through = *members.first().ok_or("nobody to compare")?;
-        let revision = admin::persist(PATIENCE, || admin::revision(self.address(through)))
+        let revision = admin::persist(TIMEOUT, || admin::revision(self.address(through)))
             .map_err(|failure| format!("reading the revision: {failure}"))?;
         let mut hashes = Vec::new();
         for member in members.iter().copied() {
             // A member that has not reached this revision calls it a future revision.
-            let hash = admin::persist(PATIENCE, || admin::hash_kv(self.address(member), revision))
+            let hash = admin::persist(TIMEOUT, || admin::hash_kv(self.address(member), revision))
                 .map_err(|failure| {
-                    format!(
-                        "HashKV of {} at {revision}: {failure}",
-                        self.members[member].name
-                    )
-                })?;
+                format!(
+                    "HashKV of {} at {revision}: {failure}",
+                    self.members[member].name
+                )
+            })?;
             hashes.push((member, hash));
         }
         let first = hashes.first().map_or((0, 0), |(_, hash)| *hash);
@@ -425,9 +423,9 @@ impl Cluster {
     /// Waits until `member` has applied everything that `with` has applied now. Works for learners
     /// too.
     pub fn wait_in_step(&self, member: usize, with: usize) -> Result<(), String> {
-        let ask = |index: usize| admin::persist(PATIENCE, || admin::status(self.address(index)));
+        let ask = |index: usize| admin::persist(TIMEOUT, || admin::status(self.address(index)));
         let goal = ask(with).map_err(|failure| format!("status: {failure}"))?;
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         loop {
             let reached = admin::status(self.address(member));
             if reached
@@ -450,10 +448,10 @@ impl Cluster {
     /// Compares the keys of two members; `member` must have caught up. Works for learners too,
     /// which reject requests for hashes. No compaction may run meanwhile.
     pub fn compare_keys(&self, member: usize, with: usize) -> Result<(), String> {
-        let revision = admin::persist(PATIENCE, || admin::revision(self.address(with)))
+        let revision = admin::persist(TIMEOUT, || admin::revision(self.address(with)))
             .map_err(|failure| format!("reading the revision: {failure}"))?;
         let keys = |index: usize| {
-            admin::persist(PATIENCE, || admin::keys_at(self.address(index), revision))
+            admin::persist(TIMEOUT, || admin::keys_at(self.address(index), revision))
                 .map_err(|failure| format!("keys at {revision}: {failure}"))
         };
         if keys(member)? == keys(with)? {

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 /// Time limit for a command that ends by itself. After it the command is killed, and its exit code
 /// is -1.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// One `etcdctl` and the endpoint it talks to.
 pub struct Ctl {
@@ -94,7 +94,7 @@ impl Ctl {
         let (ended, watchdog) = channel::<()>();
         std::thread::spawn(move || {
             // The code below has not reaped the process yet, so the id is still its own.
-            if watchdog.recv_timeout(PATIENCE) == Err(RecvTimeoutError::Timeout) {
+            if watchdog.recv_timeout(TIMEOUT) == Err(RecvTimeoutError::Timeout) {
                 let _ = kill_process(pid, Signal::KILL);
             }
         });
@@ -151,9 +151,9 @@ impl Follow {
         Pid::from_child(&self.child)
     }
 
-    /// The next line, waiting up to `patience`.
-    pub fn line(&self, patience: Duration) -> Option<String> {
-        self.lines.recv_timeout(patience).ok()
+    /// The next line, waiting up to `timeout`.
+    pub fn line(&self, timeout: Duration) -> Option<String> {
+        self.lines.recv_timeout(timeout).ok()
     }
 
     /// The next `count` lines; fewer if no more come within 15 s.

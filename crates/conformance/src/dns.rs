@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
 /// Time limit for the server to answer.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A running server. Dropping it ends it.
 pub struct Dns {
@@ -57,7 +57,7 @@ impl Dns {
             .spawn()
             .map_err(|why| format!("unshare: {why}"))?;
         let mut dns = Dns { child, scratch };
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         while TcpStream::connect(SocketAddr::new(IpAddr::V4(address), 53)).is_err() {
             if let Ok(Some(status)) = dns.child.try_wait() {
                 return Err(format!("the DNS server ended: {status}"));

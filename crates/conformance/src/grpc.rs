@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 
 /// Time limit of one call.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Paths of the services.
 pub const PUT: &str = "/etcdserverpb.KV/Put";
 pub const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -171,11 +171,11 @@ impl Grpc {
                 Some(_) => Err(Failure::Transport(format!("{path}: two messages"))),
             }
         };
-        tokio::time::timeout(PATIENCE, one)
+        tokio::time::timeout(TIMEOUT, one)
             .await
             .unwrap_or_else(|_| {
                 Err(Failure::Transport(format!(
-                    "{path}: no answer in {PATIENCE:?}"
+                    "{path}: no answer in {TIMEOUT:?}"
                 )))
             })
     }
@@ -254,9 +254,9 @@ impl Call {
 
     /// The next message; `None` at the end with status OK.
     pub async fn next<R: Message + Default>(&mut self) -> Result<Option<R>, Failure> {
-        match tokio::time::timeout(PATIENCE, self.next_bytes()).await {
+        match tokio::time::timeout(TIMEOUT, self.next_bytes()).await {
             Err(_) => Err(Failure::Transport(format!(
-                "{}: nothing in {PATIENCE:?}",
+                "{}: nothing in {TIMEOUT:?}",
                 self.path
             ))),
             Ok(Err(failure)) => Err(failure),

@@ -58,7 +58,7 @@ pub struct Workload {
     /// compacted revision misses its deletions (etcd #19179).
     pub spares_old_etcd: bool,
     /// Timeout of a client's calls.
-    pub patience: Duration,
+    pub timeout: Duration,
 }
 
 impl Workload {
@@ -72,7 +72,7 @@ impl Workload {
         compactions: 4,
         leases: 60,
         spares_old_etcd: false,
-        patience: Duration::from_secs(9),
+        timeout: Duration::from_secs(9),
     };
 }
 

@@ -7,11 +7,11 @@ use crate::programs::Program;
 use crate::server::{Launch, Server, http_get};
 
 /// Time limit for something that must happen.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Repeats a question until the answer is right.
 pub fn until<T>(what: &str, ask: impl FnMut() -> Option<T>) -> T {
-    crate::wait::for_answer(PATIENCE, what, ask)
+    crate::wait::for_answer(TIMEOUT, what, ask)
 }
 
 /// The proxy of one program in front of peer URLs.

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 /// Time limit for a server to serve or to stop. It is generous, because the machine may be busy.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The server to start, with its settings.
 pub struct Launch {
@@ -294,7 +294,7 @@ impl Server {
 
     /// Waits until the process has ended by itself.
     pub fn wait_end(&mut self) -> Result<ExitStatus, String> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         let child = self.child.as_mut().ok_or("the server is not running")?;
         while Instant::now() < until {
             if let Some(status) = child.try_wait().map_err(|e| e.to_string())? {
@@ -304,7 +304,7 @@ impl Server {
             std::thread::sleep(Duration::from_millis(5));
         }
         Err(format!(
-            "{} still runs after {PATIENCE:?}; its log ends:\n{}",
+            "{} still runs after {TIMEOUT:?}; its log ends:\n{}",
             self.name(),
             self.log_tail()
         ))
@@ -312,7 +312,7 @@ impl Server {
 
     /// Waits until `/health` answers 200.
     pub fn wait_ready(&mut self) -> Result<(), String> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         while Instant::now() < until {
             let is_ready = match self.launch.scheme {
                 "http" => {
@@ -338,7 +338,7 @@ impl Server {
             std::thread::sleep(Duration::from_millis(5));
         }
         Err(format!(
-            "{} was not ready after {PATIENCE:?}; its log ends:\n{}",
+            "{} was not ready after {TIMEOUT:?}; its log ends:\n{}",
             self.name(),
             self.log_tail()
         ))

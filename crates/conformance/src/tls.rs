@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Time limit of each step.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The settings of a connection.
 #[derive(Clone)]
@@ -123,9 +123,9 @@ impl Client {
         &self,
         server: SocketAddr,
     ) -> Result<rustls::StreamOwned<ClientConnection, TcpStream>, String> {
-        let socket = TcpStream::connect_timeout(&server, PATIENCE).map_err(|e| e.to_string())?;
+        let socket = TcpStream::connect_timeout(&server, TIMEOUT).map_err(|e| e.to_string())?;
         socket
-            .set_read_timeout(Some(PATIENCE))
+            .set_read_timeout(Some(TIMEOUT))
             .map_err(|e| e.to_string())?;
         socket.set_nodelay(true).map_err(|e| e.to_string())?;
         let name = ServerName::from(server.ip());

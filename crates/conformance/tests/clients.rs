@@ -184,8 +184,8 @@ struct Chunks(BufReader<TcpStream>);
 impl Chunks {
     fn ask(server: &Server, headers: &str, body: &Value) -> Chunks {
         let mut stream = TcpStream::connect(server.socket()).expect("a connection");
-        let patience = Some(Duration::from_secs(20));
-        stream.set_read_timeout(patience).expect("a time limit");
+        let timeout = Some(Duration::from_secs(20));
+        stream.set_read_timeout(timeout).expect("a time limit");
         let (host, body) = (server.address(), body.to_string());
         let length = body.len();
         write!(

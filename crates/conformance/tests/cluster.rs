@@ -148,7 +148,7 @@ fn come_and_go(program: &Program, ctl: &Program) -> Vec<String> {
     script.ask(follower, &format!("move-leader {}", ids[other]));
     let (mut lines, names) = (script.lines, script.names);
     several.start(learner, &several::joining(&cluster));
-    let until = Instant::now() + several::PATIENCE;
+    let until = Instant::now() + several::TIMEOUT;
     while several
         .ctl(ctl, learner)
         .run(&["get", "k", "--consistency=s"])
@@ -626,7 +626,7 @@ fn a_downgrade_lowers_the_clusters_version_by_one() {
         value["etcdcluster"].as_str().unwrap_or_default().to_owned()
     };
     let wait = |several: &Several, wanted: &str| {
-        let until = Instant::now() + several::PATIENCE;
+        let until = Instant::now() + several::TIMEOUT;
         while cluster(several) != wanted {
             assert!(
                 Instant::now() < until,

@@ -109,7 +109,7 @@ fn wait_named(several: &Several, ctl: &Program) {
             assert_eq!(listed.trim(), named);
             break;
         }
-        assert!(begun.elapsed() < several::PATIENCE, "no alarm");
+        assert!(begun.elapsed() < several::TIMEOUT, "no alarm");
         std::thread::sleep(Duration::from_millis(50));
     }
     note(&format!("{SUITE}: named after {:?}", begun.elapsed()));
@@ -304,7 +304,7 @@ fn a_leader_with_other_data_is_replaced() {
     lead(&several, &ctl, 2);
     several.insist(&ctl, 0, &["compact", "3"]);
     wait_named(&several, &ctl);
-    let until = Instant::now() + several::PATIENCE;
+    let until = Instant::now() + several::TIMEOUT;
     while several.leader(&ctl, 0) == 2 {
         assert!(Instant::now() < until, "m2 still leads");
         std::thread::sleep(Duration::from_millis(50));
@@ -430,7 +430,7 @@ fn are_left_alone(ours: &Kind, etcd: &Kind, ctl: &Program) -> Several {
 fn lead(several: &Several, ctl: &Program, member: usize) {
     let status = admin::status(several.members[member].socket()).expect("a status");
     let id = status.header.expect("a header").member_id;
-    let until = Instant::now() + several::PATIENCE;
+    let until = Instant::now() + several::TIMEOUT;
     loop {
         let leader = several.leader(ctl, 0);
         if leader == member {

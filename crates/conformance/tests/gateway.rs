@@ -239,8 +239,8 @@ impl Lines {
     /// Sends `more` behind the request.
     fn ask_and_send(server: &Server, path: &str, body: &str, more: &str) -> Lines {
         let mut stream = TcpStream::connect(server.socket()).expect("a connection");
-        let patience = Some(Duration::from_secs(10));
-        stream.set_read_timeout(patience).expect("a time limit");
+        let timeout = Some(Duration::from_secs(10));
+        stream.set_read_timeout(timeout).expect("a time limit");
         let length = body.len();
         let head = format!(
             "POST {path} HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n"
@@ -507,8 +507,8 @@ struct Websocket(TcpStream);
 impl Websocket {
     fn open(server: &Server, path: &str) -> Websocket {
         let mut stream = TcpStream::connect(server.socket()).expect("a connection");
-        let patience = Some(Duration::from_secs(10));
-        stream.set_read_timeout(patience).expect("a time limit");
+        let timeout = Some(Duration::from_secs(10));
+        stream.set_read_timeout(timeout).expect("a time limit");
         let head = format!(
             "GET {path} HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
              Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
@@ -661,8 +661,8 @@ fn keys_are_plain_text_below_a_path_of_their_own() {
 
     // An event source that saw revision 2 goes on behind it.
     let mut stream = TcpStream::connect(ours.socket()).expect("a connection");
-    let patience = Some(Duration::from_secs(10));
-    stream.set_read_timeout(patience).expect("a time limit");
+    let timeout = Some(Duration::from_secs(10));
+    stream.set_read_timeout(timeout).expect("a time limit");
     let head = "GET /v3/text/s/?prefix&watch HTTP/1.1\r\nHost: a\r\nLast-Event-ID: 2\r\n\r\n";
     stream
         .write_all(head.as_bytes())

@@ -37,8 +37,8 @@ fn ask(stream: &mut TcpStream, head: &str, body: &[u8]) -> String {
 
 fn connect(server: &Server) -> TcpStream {
     let stream = TcpStream::connect(server.socket()).expect("connected");
-    let patience = Some(Duration::from_secs(20));
-    stream.set_read_timeout(patience).expect("a time limit");
+    let timeout = Some(Duration::from_secs(20));
+    stream.set_read_timeout(timeout).expect("a time limit");
     stream
 }
 

@@ -16,7 +16,7 @@ const SUITE: &str = "memory";
 /// The smallest limit.
 const LIMIT: &str = "--memory-limit=33554432";
 const TOO_MANY: &str = "etcdserver: too many requests";
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Puts a hundred keys of 1 KB. The index holds all keys, and they have no common beginning.
 fn put_long_keys(member: SocketAddr, turn: usize) -> Result<pb::TxnResponse, Failure> {
@@ -60,7 +60,7 @@ fn near_its_limit_a_member_rejects_new_keys_until_others_are_deleted() {
     };
     admin::call::<_, pb::CompactionResponse>(member, grpc::COMPACT, &compaction)
         .expect("a compaction needs no room");
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     while let Err(why) = put_long_keys(member, 0) {
         assert_eq!(why.message(), TOO_MANY);
         assert!(Instant::now() < until, "its memory stays short");

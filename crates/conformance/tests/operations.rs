@@ -14,7 +14,7 @@ use proto::etcdserverpb::downgrade_request::DowngradeAction;
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 
 /// Time limit for a change of the cluster's version. The leader checks it every four seconds.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[test]
 fn a_downgrade_can_be_cancelled_after_it_lowered_the_version() {
@@ -49,7 +49,7 @@ fn a_downgrade_can_be_cancelled_after_it_lowered_the_version() {
     let busy = "Error: etcdserver: cluster has a downgrade job in progress";
     let wait = |version: &str| {
         let wanted = format!("\"etcdcluster\":\"{version}\"");
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         loop {
             let body = http_get(server.socket(), "/version")
                 .expect("an answer")
@@ -238,7 +238,7 @@ fn the_debug_log_shows_who_asks_for_which_keys_and_never_a_value() {
 }
 
 fn wait_for_lines(server: &Server, lines: &[&str]) {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     loop {
         let log = server.log();
         let missing: Vec<_> = lines.iter().filter(|line| !log.contains(**line)).collect();

@@ -17,7 +17,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 /// Time limit of an answer.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// An id that no member has.
 const STRANGER: u64 = 0x99;
 /// Response headers that members read.
@@ -73,8 +73,8 @@ impl Target {
     }
 
     fn connect(&self) -> TcpStream {
-        let stream = TcpStream::connect_timeout(&self.address, PATIENCE).expect("connected");
-        stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+        let stream = TcpStream::connect_timeout(&self.address, TIMEOUT).expect("connected");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
         stream
     }
 
@@ -303,7 +303,7 @@ fn slow_and_broken_connections_are_closed_and_harm_nobody() {
     });
     assert!(closed_after.is_some(), "a header may not take for ever");
     for (name, stream) in &mut open {
-        let left = PATIENCE.saturating_sub(began.elapsed());
+        let left = TIMEOUT.saturating_sub(began.elapsed());
         let left = left.max(Duration::from_secs(1));
         stream.set_read_timeout(Some(left)).expect("a timeout");
         let ended = stream.read_to_end(&mut Vec::new());

@@ -12,7 +12,7 @@ use conformance::ctl::Ctl;
 use conformance::dns::Dns;
 use conformance::need;
 use conformance::programs;
-use conformance::proxies::{PATIENCE, proxy, proxy_of, until, wait_for_a_member};
+use conformance::proxies::{TIMEOUT, proxy, proxy_of, until, wait_for_a_member};
 use conformance::server::{HttpReply, Launch, Server, free_ports, http, http_get};
 use conformance::tls::World;
 use several::Several;
@@ -391,7 +391,7 @@ fn a_long_poll_passes_through_and_ends_with_its_client() {
         let request =
             "GET /v2/keys/a?wait=true HTTP/1.1\r\nHost: h\r\nX-Forwarded-For: 10.0.0.1\r\n\r\n";
         client.write_all(request.as_bytes()).expect("sent");
-        let (head, mut upstream) = held.recv_timeout(PATIENCE).expect("the request arrives");
+        let (head, mut upstream) = held.recv_timeout(TIMEOUT).expect("the request arrives");
         let head = head.to_ascii_lowercase();
         assert!(
             head.starts_with("get /v2/keys/a?wait=true http/1.1"),
@@ -405,7 +405,7 @@ fn a_long_poll_passes_through_and_ends_with_its_client() {
         if answers {
             let answer = "HTTP/1.1 200 OK\r\nX-Etcd-Index: 7\r\nTransfer-Encoding: chunked\r\n\r\n";
             upstream.write_all(answer.as_bytes()).expect("sent");
-            client.set_read_timeout(Some(PATIENCE)).expect("a limit");
+            client.set_read_timeout(Some(TIMEOUT)).expect("a limit");
             let mut first = [0; 15];
             client
                 .read_exact(&mut first)
@@ -413,7 +413,7 @@ fn a_long_poll_passes_through_and_ends_with_its_client() {
             assert_eq!(&first, b"HTTP/1.1 200 OK");
         }
         drop(client);
-        upstream.set_read_timeout(Some(PATIENCE)).expect("a limit");
+        upstream.set_read_timeout(Some(TIMEOUT)).expect("a limit");
         let left = upstream.read(&mut [0; 16]);
         assert!(
             matches!(left, Ok(0)),
@@ -437,11 +437,11 @@ fn a_watch_whose_member_fails_ends_without_an_event_and_other_answers_break() {
         let mut client = TcpStream::connect(proxy.socket()).expect("connected");
         let head = "HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n";
         write!(client, "GET /v2/keys/a?{query} {head}").expect("sent");
-        let (_, mut member) = held.recv_timeout(PATIENCE).expect("the request arrives");
+        let (_, mut member) = held.recv_timeout(TIMEOUT).expect("the request arrives");
         let head = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
         write!(member, "{head}{sent}").expect("sent");
         drop(member);
-        client.set_read_timeout(Some(PATIENCE)).expect("a limit");
+        client.set_read_timeout(Some(TIMEOUT)).expect("a limit");
         let answer = std::io::read_to_string(client).expect("an end");
         let (_, body) = answer.split_once("\r\n\r\n").expect("a head");
         assert_eq!(body, format!("{sent}{added}"), "{query}");
@@ -495,7 +495,7 @@ fn every_stream_tells_a_reverse_proxy_not_to_buffer_it() {
     ] {
         for server in [&member, &proxy] {
             let mut stream = TcpStream::connect(server.socket()).expect("connected");
-            stream.set_read_timeout(Some(PATIENCE)).expect("a limit");
+            stream.set_read_timeout(Some(TIMEOUT)).expect("a limit");
             let length = body.len();
             let request = format!("{method} {path} HTTP/1.0\r\nContent-Length: {length}\r\n\r\n");
             stream.write_all((request + body).as_bytes()).expect("sent");

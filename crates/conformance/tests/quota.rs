@@ -12,7 +12,7 @@ use conformance::wait;
 use prost::Message;
 use proto::etcdserverpb as pb;
 use rustix::process::Signal;
-use several::{PATIENCE, Several};
+use several::{Several, TIMEOUT};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -74,7 +74,7 @@ fn without_room_only_new_data_is_rejected_until_there_is_room_again() {
     let revoke = pb::LeaseRevokeRequest { id: 7 };
     must::<_, pb::LeaseRevokeResponse>(ours, grpc::LEASE_REVOKE, &revoke);
     assert!(delete_and_compact(ours) > 50);
-    wait::until(PATIENCE, "the alarm ends", || alarms(etcd).is_empty());
+    wait::until(TIMEOUT, "the alarm ends", || alarms(etcd).is_empty());
     for member in [ours, etcd, other] {
         put(member, "k").expect("there is room again");
     }
@@ -166,10 +166,10 @@ fn the_alarm_ends_only_after_space_came_back() {
         assert_alarm_stays(member, case);
         server.stop(signal).expect("ended");
         server.start_without_waiting().expect("started");
-        wait::until(PATIENCE, "it serves", || admin::revision(member).is_ok());
+        wait::until(TIMEOUT, "it serves", || admin::revision(member).is_ok());
         assert_alarm_stays(member, case);
         delete_and_compact(member);
-        wait::until(PATIENCE, case, || alarms(member).is_empty());
+        wait::until(TIMEOUT, case, || alarms(member).is_empty());
         write(member, 0, bytes).expect("there is room again");
     };
     std::thread::scope(|scope| {
@@ -200,7 +200,7 @@ fn the_alarm_of_a_follower_outlasts_its_leader_and_ends_with_a_larger_quota() {
 
     let checkpoints = "etcd_disk_backend_commit_duration_seconds_count 0";
     let page = || http_get(member, "/metrics").expect("a page").body;
-    wait::until(PATIENCE, "a checkpoint", || !page().contains(checkpoints));
+    wait::until(TIMEOUT, "a checkpoint", || !page().contains(checkpoints));
     several.kill(follower);
     several.start(follower, &["--quota-backend-bytes=100000"]);
     several.wait_ready(follower);

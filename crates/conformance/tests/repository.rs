@@ -81,7 +81,7 @@ const STOREYS: &[&[&str]] = &[
     ],
     &["links"],
     &["calls", "metrics"],
-    &["reserves"],
+    &["allocator_trim"],
 ];
 
 /// Crates whose results depend only on their inputs.

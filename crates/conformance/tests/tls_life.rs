@@ -194,9 +194,9 @@ fn ghsa_6vch_q96h_7gc3_handshakes_that_do_not_end_are_cut_and_hold_up_nobody_els
     }
     for mut stream in slow {
         stream.set_nonblocking(false).expect("set");
-        let patience = Duration::from_secs(20).saturating_sub(begun.elapsed());
-        let patience = patience.max(Duration::from_millis(1));
-        stream.set_read_timeout(Some(patience)).expect("set");
+        let timeout = Duration::from_secs(20).saturating_sub(begun.elapsed());
+        let timeout = timeout.max(Duration::from_millis(1));
+        stream.set_read_timeout(Some(timeout)).expect("set");
         let mut rest = Vec::new();
         match stream.read_to_end(&mut rest) {
             Err(why) if why.kind() == std::io::ErrorKind::WouldBlock => panic!("still open"),

@@ -12,7 +12,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
 /// Time limit for a cluster to serve.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn flags(texts: &[&str]) -> Vec<String> {
     texts.iter().map(|text| (*text).to_owned()).collect()
@@ -237,7 +237,7 @@ impl Cluster {
         let begun = Instant::now();
         while !of.iter().all(|n| self.is_healthy(*n)) {
             let logs: Vec<_> = self.members.iter().map(Server::log).collect();
-            assert!(begun.elapsed() < PATIENCE, "{}", logs.join("\n\n"));
+            assert!(begun.elapsed() < TIMEOUT, "{}", logs.join("\n\n"));
             std::thread::sleep(Duration::from_millis(50));
         }
     }

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
 /// Time for a span to arrive.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A collector that passes on each span with the attributes of its process.
 struct Collector {
@@ -44,7 +44,7 @@ impl Collector {
     /// Waits for the spans of [`TRACE`] until all of these names are there.
     fn wait_for(&self, names: &[&str]) -> BTreeMap<String, (Vec<KeyValue>, Span)> {
         let mut found = BTreeMap::new();
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         while names.iter().any(|name| !found.contains_key(*name)) {
             let left = until.saturating_duration_since(Instant::now());
             let Ok(span) = self.spans.recv_timeout(left) else {
@@ -239,7 +239,7 @@ fn collectors_that_hang_or_are_not_there_hold_up_nobody() {
                 200
             );
         }
-        assert!(begun.elapsed() < PATIENCE, "{:?}", begun.elapsed());
+        assert!(begun.elapsed() < TIMEOUT, "{:?}", begun.elapsed());
         if address == closed {
             let log = server.log();
             let lines = log.matches("cannot send traces; they are lost").count();
@@ -247,6 +247,6 @@ fn collectors_that_hang_or_are_not_there_hold_up_nobody() {
         }
         let begun = Instant::now();
         server.stop(Signal::TERM).expect("it ends");
-        assert!(begun.elapsed() < PATIENCE / 2, "{:?}", begun.elapsed());
+        assert!(begun.elapsed() < TIMEOUT / 2, "{:?}", begun.elapsed());
     }
 }

@@ -294,8 +294,8 @@ fn a_silent_client_is_pinged_and_hung_up_on_when_it_does_not_answer() {
     let server = Launch::new(&program).flags(flags).start();
     for answers in [true, false] {
         let mut stream = TcpStream::connect(server.socket()).expect("a connection");
-        let patience = Some(Duration::from_millis(500));
-        stream.set_read_timeout(patience).expect("an option");
+        let timeout = Some(Duration::from_millis(500));
+        stream.set_read_timeout(timeout).expect("an option");
         stream.write_all(&begin()).expect("sent");
         let (begun, mut pinged, mut is_open) = (Instant::now(), 0, true);
         while is_open && begun.elapsed() < Duration::from_secs(5) {

@@ -261,8 +261,8 @@ fn raw(server: &Server, request: &str, headers: &str) -> String {
     };
     let text = format!("{method} {path} HTTP/1.1\r\nHost: a\r\n{headers}\r\n{body}");
     stream.write_all(text.as_bytes()).expect("sent");
-    let patience = Some(Duration::from_secs(20));
-    stream.set_read_timeout(patience).expect("a time limit");
+    let timeout = Some(Duration::from_secs(20));
+    stream.set_read_timeout(timeout).expect("a time limit");
     let (mut answer, mut piece) = (Vec::new(), [0; 4096]);
     loop {
         let text = String::from_utf8_lossy(&answer);
@@ -399,8 +399,8 @@ struct Watch {
 impl Watch {
     fn open(server: &Server, path: &str) -> Watch {
         let mut stream = TcpStream::connect(server.socket()).expect("a connection");
-        let patience = Some(Duration::from_secs(20));
-        stream.set_read_timeout(patience).expect("a time limit");
+        let timeout = Some(Duration::from_secs(20));
+        stream.set_read_timeout(timeout).expect("a time limit");
         write!(stream, "GET {path} HTTP/1.1\r\nHost: a\r\n\r\n").expect("sent");
         let mut watch = Watch {
             stream,

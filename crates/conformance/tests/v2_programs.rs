@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 /// Time limit for each step. The longest one is a failover: Patroni waits for the end of the
 /// leader's key, which lives for at least 20 seconds.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// PostgreSQL refuses to run as root, so the tests of root run it as this user: nobody.
 const USER: u32 = 65534;
@@ -422,9 +422,9 @@ fn local(port: u16) -> SocketAddr {
 }
 
 fn wait(what: &str, mut is_so: impl FnMut() -> bool) {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     while !is_so() {
-        assert!(Instant::now() < until, "not within {PATIENCE:?}: {what}");
+        assert!(Instant::now() < until, "not within {TIMEOUT:?}: {what}");
         std::thread::sleep(Duration::from_millis(100));
     }
 }

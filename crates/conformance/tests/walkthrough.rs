@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 const SUITE: &str = "walkthrough";
 const ADDRESSES: [&str; 2] = ["192.168.126.135", "192.168.126.136"];
 /// Time limit for a machine to boot.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The variables that the walkthrough shows. OWN and NAME differ between its machines.
 const ETCD_CONF: &str = r#"
@@ -330,7 +330,7 @@ impl Machine {
     }
 
     fn wait_booted(&mut self) -> Result<(), String> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         let id = self.child.id();
         let children = format!("/proc/{id}/task/{id}/children");
         loop {
@@ -425,7 +425,7 @@ impl Drop for Machine {
         let _ = self.child.kill();
         let _ = self.child.wait();
         // The last processes of the group may still be ending.
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         let group = self.group.to_str().expect("UTF-8");
         while self.group.exists() && Instant::now() < until {
             let _ = Command::new("find")

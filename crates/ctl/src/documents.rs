@@ -9,7 +9,7 @@ use std::path::Path;
 use clap::{Arg, ArgAction, Command};
 use clap_complete::Shell;
 
-use crate::{Failure, offline, online, os_error, print};
+use crate::{CommandError, offline, online, os_error, print};
 
 /// An option of the server.
 #[derive(Clone, Copy, Debug)]
@@ -30,11 +30,11 @@ pub(crate) const MANUAL_USAGE: &str = "quorate man DIR";
 ///
 /// # Errors
 /// The shell or the program is unknown.
-pub(crate) fn completion(args: &[String], server: &[ServerOption]) -> Result<(), Failure> {
+pub(crate) fn completion(args: &[String], server: &[ServerOption]) -> Result<(), CommandError> {
     let (shell, program) = match args {
         [shell] => (shell, "quorate"),
         [shell, program] => (shell, program.as_str()),
-        _ => return Err(Failure::bad_args(format!("usage: {COMPLETION_USAGE}"))),
+        _ => return Err(CommandError::bad_args(format!("usage: {COMPLETION_USAGE}"))),
     };
     let shell = match shell.as_str() {
         "bash" => Shell::Bash,
@@ -57,9 +57,9 @@ pub(crate) fn completion(args: &[String], server: &[ServerOption]) -> Result<(),
 ///
 /// # Errors
 /// The folder cannot be written to.
-pub(crate) fn manual(args: &[String], server: &[ServerOption]) -> Result<(), Failure> {
+pub(crate) fn manual(args: &[String], server: &[ServerOption]) -> Result<(), CommandError> {
     let [folder] = args else {
-        return Err(Failure::bad_args(format!("usage: {MANUAL_USAGE}")));
+        return Err(CommandError::bad_args(format!("usage: {MANUAL_USAGE}")));
     };
     let folder = Path::new(folder);
     fs::create_dir_all(folder).map_err(|why| os_error("create", folder, &why))?;
@@ -75,7 +75,7 @@ pub(crate) fn manual(args: &[String], server: &[ServerOption]) -> Result<(), Fai
 }
 
 /// The commands and flags of a program.
-fn table(program: &str, server: &[ServerOption]) -> Result<Command, Failure> {
+fn table(program: &str, server: &[ServerOption]) -> Result<Command, CommandError> {
     Ok(match program {
         "etcdctl" => online::whole_table(),
         "etcdutl" => offline::etcdutl::table(),

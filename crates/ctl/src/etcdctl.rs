@@ -9,7 +9,7 @@ use std::ffi::OsString;
 use crate::line::{Line, Mistake, Syntax};
 use crate::offline::etcdutl;
 use crate::online::{self, v2};
-use crate::{Failure, usage};
+use crate::{CommandError, usage};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Tool {
@@ -19,7 +19,7 @@ enum Tool {
 }
 
 /// Runs the command named by `args`.
-pub(crate) fn run(args: &[OsString]) -> Result<(), Failure> {
+pub(crate) fn run(args: &[OsString]) -> Result<(), CommandError> {
     let api = std::env::var_os("ETCDCTL_API").unwrap_or_default();
     let (tool, mut line) = choose(args, &api.to_string_lossy())?;
     match tool {
@@ -32,7 +32,7 @@ pub(crate) fn run(args: &[OsString]) -> Result<(), Failure> {
     }
 }
 
-fn choose(args: &[OsString], api: &str) -> Result<(Tool, Line), Failure> {
+fn choose(args: &[OsString], api: &str) -> Result<(Tool, Line), CommandError> {
     let as_v2 = || (Tool::V2, Line::read(v2::table(), Syntax::UrfaveCli, args));
     let as_v3 = || {
         let table = etcdutl::add_to_etcdctl(online::table());
@@ -43,7 +43,12 @@ fn choose(args: &[OsString], api: &str) -> Result<(Tool, Line), Failure> {
     let first = match api {
         "2" => as_v2(),
         "" | "3" => as_v3(),
-        other => return Err(Failure::bare(format!("unsupported API version {other}"), 1)),
+        other => {
+            return Err(CommandError::bare(
+                format!("unsupported API version {other}"),
+                1,
+            ));
+        }
     };
     if !has_unknown_name(&first.1) {
         return Ok(first);

@@ -49,7 +49,7 @@ impl Persona {
 }
 
 /// Runs a tool with its arguments (without the program's name) and returns its exit code: 0 for
-/// success, 1 for most failures. [`Failure`] has the others.
+/// success, 1 for most failures. [`CommandError`] has the others.
 pub fn run(persona: Persona, args: &[impl AsRef<OsStr>]) -> ExitCode {
     let args: Vec<OsString> = args.iter().map(|arg| arg.as_ref().to_owned()).collect();
     let texts = || -> Vec<String> {
@@ -86,7 +86,7 @@ pub fn write_documents(args: &[impl AsRef<OsStr>], server: &[ServerOption]) -> O
     Some(end(result))
 }
 
-fn end(result: Result<(), Failure>) -> ExitCode {
+fn end(result: Result<(), CommandError>) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
@@ -103,7 +103,7 @@ fn end(result: Result<(), Failure>) -> ExitCode {
 
 /// A failed command: what to print, and the exit code.
 #[derive(Debug)]
-struct Failure {
+struct CommandError {
     prefix: &'static str,
     /// Nothing is printed if it is empty.
     text: String,
@@ -119,10 +119,10 @@ const EXIT_BAD_FEATURE: u8 = 4;
 const EXIT_INTERRUPTED: u8 = 5;
 const EXIT_BAD_ARGS: u8 = 128;
 
-impl Failure {
+impl CommandError {
     /// A text that stands for itself, without `Error:` before it.
-    fn bare(text: impl Into<String>, code: u8) -> Failure {
-        Failure {
+    fn bare(text: impl Into<String>, code: u8) -> CommandError {
+        CommandError {
             prefix: "",
             text: text.into(),
             code,
@@ -131,47 +131,47 @@ impl Failure {
     }
 
     /// Everything has been printed already.
-    fn reported() -> Failure {
-        Failure::bare("", 1)
+    fn reported() -> CommandError {
+        CommandError::bare("", 1)
     }
 
-    fn bad_args(text: impl Into<String>) -> Failure {
-        Failure::from(text.into()).with_code(EXIT_BAD_ARGS)
+    fn bad_args(text: impl Into<String>) -> CommandError {
+        CommandError::from(text.into()).with_code(EXIT_BAD_ARGS)
     }
 
-    fn bad_feature(text: impl Into<String>) -> Failure {
-        Failure::from(text.into()).with_code(EXIT_BAD_FEATURE)
+    fn bad_feature(text: impl Into<String>) -> CommandError {
+        CommandError::from(text.into()).with_code(EXIT_BAD_FEATURE)
     }
 
     /// Standard input does not say what it should.
-    fn bad_input(text: impl Into<String>) -> Failure {
-        Failure::from(text.into()).with_code(EXIT_BAD_INPUT)
+    fn bad_input(text: impl Into<String>) -> CommandError {
+        CommandError::from(text.into()).with_code(EXIT_BAD_INPUT)
     }
 
-    fn with_code(self, code: u8) -> Failure {
-        Failure { code, ..self }
+    fn with_code(self, code: u8) -> CommandError {
+        CommandError { code, ..self }
     }
 
     /// Says what was being done: `failed to grant lease (…)`.
-    fn within(self, doing: &str) -> Failure {
-        Failure {
+    fn within(self, doing: &str) -> CommandError {
+        CommandError {
             text: format!("{doing} ({})", self.text),
             ..self
         }
     }
 }
 
-impl From<String> for Failure {
-    fn from(text: String) -> Failure {
-        Failure {
+impl From<String> for CommandError {
+    fn from(text: String) -> CommandError {
+        CommandError {
             prefix: "Error: ",
-            ..Failure::bare(text, 1)
+            ..CommandError::bare(text, 1)
         }
     }
 }
 
-impl From<storage::fault::Fault> for Failure {
-    fn from(fault: storage::fault::Fault) -> Failure {
+impl From<storage::fault::Fault> for CommandError {
+    fn from(fault: storage::fault::Fault) -> CommandError {
         fault.to_string().into()
     }
 }

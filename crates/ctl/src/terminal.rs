@@ -4,11 +4,11 @@ use std::io::{self, Write as _};
 
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
-use crate::Failure;
+use crate::CommandError;
 
 /// Asks for a password, which the terminal does not show. Without a terminal: the next line of
 /// standard input.
-pub(crate) fn ask_password(prompt: &str) -> Result<String, Failure> {
+pub(crate) fn ask_password(prompt: &str) -> Result<String, CommandError> {
     print!("{prompt}");
     let _ = io::stdout().flush();
     let input = io::stdin();

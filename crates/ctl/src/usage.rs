@@ -9,7 +9,7 @@
 
 use clap::{Arg, ArgMatches, Command};
 
-use crate::Failure;
+use crate::CommandError;
 use crate::line::{Line, Mistake};
 use crate::print::show;
 
@@ -21,7 +21,7 @@ pub(crate) type Groups = &'static [(&'static str, &'static [&'static str])];
 ///
 /// # Errors
 /// The line has a mistake.
-pub(crate) fn parse(line: &mut Line, groups: Groups) -> Result<Option<ArgMatches>, Failure> {
+pub(crate) fn parse(line: &mut Line, groups: Groups) -> Result<Option<ArgMatches>, CommandError> {
     if line.mistake.is_none() && (line.wants_help || line.command().has_subcommands()) {
         show!("{}", of(line, groups));
         return Ok(None);
@@ -33,7 +33,7 @@ pub(crate) fn parse(line: &mut Line, groups: Groups) -> Result<Option<ArgMatches
 }
 
 /// An error text, followed by the usage of the line's command.
-pub(crate) fn complain(line: &Line, groups: Groups, why: &str) -> Failure {
+pub(crate) fn complain(line: &Line, groups: Groups, why: &str) -> CommandError {
     if groups.is_empty() {
         format!("{why}\n{}", of(line, groups)).into()
     } else {
@@ -41,7 +41,7 @@ pub(crate) fn complain(line: &Line, groups: Groups, why: &str) -> Failure {
     }
 }
 
-fn with_pointer_to_help(line: &Line, why: &str) -> Failure {
+fn with_pointer_to_help(line: &Line, why: &str) -> CommandError {
     format!("{why}\nRun '{} --help' for usage.", line.name()).into()
 }
 

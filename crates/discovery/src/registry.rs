@@ -46,16 +46,16 @@ pub enum Error {
 
 /// The reason why a request to the service failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Failure {
+pub enum RegistryError {
     /// Asking again is of no use.
     Final(Error),
     /// The service cannot be reached or cannot answer now.
     Passing(String),
 }
 
-impl From<Error> for Failure {
+impl From<Error> for RegistryError {
     fn from(why: Error) -> Self {
-        Failure::Final(why)
+        RegistryError::Final(why)
     }
 }
 
@@ -88,9 +88,10 @@ pub struct Registered {
 pub trait Service {
     /// URL and token, for the log.
     fn shown(&self) -> String;
-    async fn read(&self) -> Result<Registry, Failure>;
+    async fn read(&self) -> Result<Registry, RegistryError>;
     /// Registers a member. `is_repeated`: an earlier attempt may have succeeded without an answer.
-    async fn register(&self, id: &str, value: &str, is_repeated: bool) -> Result<(), Failure>;
+    async fn register(&self, id: &str, value: &str, is_repeated: bool)
+    -> Result<(), RegistryError>;
     /// Returns when something has changed after `index`. It may also return early.
     async fn changed(&self, index: u64);
 }
@@ -206,11 +207,11 @@ impl Attempts {
         &mut self,
         service: &impl Service,
         step: &str,
-        why: Failure,
+        why: RegistryError,
     ) -> Result<(), Error> {
         let why = match why {
-            Failure::Final(why) => return Err(why),
-            Failure::Passing(why) => why,
+            RegistryError::Final(why) => return Err(why),
+            RegistryError::Passing(why) => why,
         };
         self.count += 1;
         let pause = Duration::from_secs(1 << self.count.min(DOUBLINGS_MAX));
@@ -267,12 +268,12 @@ mod tests {
             );
         }
 
-        fn fail(&self) -> Result<(), Failure> {
+        fn fail(&self) -> Result<(), RegistryError> {
             match self.failures.get() {
                 0 => Ok(()),
                 left => {
                     self.failures.set(left - 1);
-                    Err(Failure::Passing("gone".to_owned()))
+                    Err(RegistryError::Passing("gone".to_owned()))
                 }
             }
         }
@@ -283,12 +284,12 @@ mod tests {
             "fake".to_owned()
         }
 
-        async fn read(&self) -> Result<Registry, Failure> {
+        async fn read(&self) -> Result<Registry, RegistryError> {
             self.fail()?;
             Ok(self.registry.borrow().clone())
         }
 
-        async fn register(&self, id: &str, value: &str, _: bool) -> Result<(), Failure> {
+        async fn register(&self, id: &str, value: &str, _: bool) -> Result<(), RegistryError> {
             self.fail()?;
             self.add(id, value);
             Ok(())

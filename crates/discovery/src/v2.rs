@@ -10,7 +10,7 @@ use hyper::StatusCode;
 use serde::Deserialize;
 
 use crate::http::{Answer, Http, Place};
-use crate::registry::{Error, Failure, Registered, Registry, Service};
+use crate::registry::{Error, Registered, Registry, RegistryError, Service};
 
 /// Time limit for a request. Source: upstream `client.DefaultRequestTimeout`.
 const REQUEST_MAX: Duration = Duration::from_secs(5);
@@ -46,7 +46,7 @@ struct Node {
 }
 
 #[derive(Deserialize)]
-struct Refused {
+struct ErrorBody {
     #[serde(rename = "errorCode")]
     code: u32,
     message: String,
@@ -76,15 +76,15 @@ impl Url {
         method: Method,
         path: &str,
         form: &str,
-        patience: Duration,
-    ) -> Result<Answer, Failure> {
+        timeout: Duration,
+    ) -> Result<Answer, RegistryError> {
         let mut place = self.place.clone();
         place.path += path;
-        let answer = tokio::time::timeout(patience, self.http.send(method, &place, form)).await;
+        let answer = tokio::time::timeout(timeout, self.http.send(method, &place, form)).await;
         let answer = answer.unwrap_or_else(|_| Err("context deadline exceeded".to_owned()));
-        let answer = answer.map_err(Failure::Passing)?;
+        let answer = answer.map_err(RegistryError::Passing)?;
         if answer.status.is_server_error() {
-            Err(Failure::Passing(format!(
+            Err(RegistryError::Passing(format!(
                 "client: etcd member {} returns server error [{}]",
                 self.place.server,
                 answer.status.canonical_reason().unwrap_or_default()
@@ -94,7 +94,7 @@ impl Url {
         }
     }
 
-    async fn get(&self, path: &str) -> Result<Result<(Node, u64), Refused>, Failure> {
+    async fn get(&self, path: &str) -> Result<Result<(Node, u64), ErrorBody>, RegistryError> {
         let path = format!("{path}?quorum=false&recursive=false&sorted=false");
         let answer = self.send(Method::GET, &path, "", REQUEST_MAX).await?;
         if answer.status == StatusCode::OK {
@@ -110,7 +110,7 @@ impl Service for Url {
         self.text.clone()
     }
 
-    async fn read(&self) -> Result<Registry, Failure> {
+    async fn read(&self) -> Result<Registry, RegistryError> {
         let size = match self.get("/_config/size").await? {
             Ok((node, _)) => node.value.parse().ok().filter(|size| *size > 0),
             Err(refused) if refused.code == KEY_NOT_FOUND => return Err(Error::SizeNotFound.into()),
@@ -125,14 +125,19 @@ impl Service for Url {
         })
     }
 
-    async fn register(&self, id: &str, value: &str, is_repeated: bool) -> Result<(), Failure> {
+    async fn register(
+        &self,
+        id: &str,
+        value: &str,
+        is_repeated: bool,
+    ) -> Result<(), RegistryError> {
         let path = format!("/{id}?prevExist=false");
         let form = format!("value={}", escape(value));
         let answer = self.send(Method::PUT, &path, &form, REQUEST_MAX).await?;
         if matches!(answer.status, StatusCode::OK | StatusCode::CREATED) {
             return read::<Found>(&answer).map(|_| ());
         }
-        let refused: Refused = read(&answer)?;
+        let refused: ErrorBody = read(&answer)?;
         if refused.code != NODE_EXISTS {
             return Err(other(&refused));
         }
@@ -169,13 +174,13 @@ fn registered(list: Node) -> Vec<Registered> {
     members.collect()
 }
 
-fn read<'a, T: Deserialize<'a>>(answer: &'a Answer) -> Result<T, Failure> {
+fn read<'a, T: Deserialize<'a>>(answer: &'a Answer) -> Result<T, RegistryError> {
     serde_json::from_slice(&answer.body).map_err(|_| Error::BadEndpoint.into())
 }
 
 /// Source: upstream `client/keys.go`, `Error.Error`.
-fn other(refused: &Refused) -> Failure {
-    let Refused {
+fn other(refused: &ErrorBody) -> RegistryError {
+    let ErrorBody {
         code,
         message,
         cause,
@@ -205,7 +210,7 @@ mod tests {
     use super::*;
 
     /// What is made of answers that come one after the other.
-    async fn registry_of(answers: &[(&str, &str)]) -> Result<Registry, Failure> {
+    async fn registry_of(answers: &[(&str, &str)]) -> Result<Registry, RegistryError> {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
             .await
             .expect("a port");
@@ -264,12 +269,15 @@ mod tests {
         ] {
             assert_eq!(
                 registry_of(answers).await,
-                Err(Failure::Final(expected)),
+                Err(RegistryError::Final(expected)),
                 "{answers:?}"
             );
         }
         let broken = registry_of(&[("502 Bad Gateway", "")]).await;
-        assert!(matches!(broken, Err(Failure::Passing(_))), "{broken:?}");
+        assert!(
+            matches!(broken, Err(RegistryError::Passing(_))),
+            "{broken:?}"
+        );
     }
 
     #[test]

@@ -12,7 +12,7 @@ use proto::etcdserverpb as pb;
 use proto::methods::Method;
 use tokio::time::Instant;
 
-use crate::registry::{Error, Failure, Registered, Registry, Service};
+use crate::registry::{Error, Registered, Registry, RegistryError, Service};
 
 /// A list in a cluster.
 #[derive(Debug)]
@@ -41,7 +41,11 @@ impl Token {
         format!("/_etcd/registry/{}/{name}", self.token).into()
     }
 
-    async fn range(&self, key: Bytes, range_end: Bytes) -> Result<pb::RangeResponse, Failure> {
+    async fn range(
+        &self,
+        key: Bytes,
+        range_end: Bytes,
+    ) -> Result<pb::RangeResponse, RegistryError> {
         let request = pb::RangeRequest {
             key,
             range_end,
@@ -52,7 +56,7 @@ impl Token {
             .channel
             .unary(Method::Range, &request, Some(deadline))
             .await;
-        answer.map_err(|why| Failure::Passing(why.to_string()))
+        answer.map_err(|why| RegistryError::Passing(why.to_string()))
     }
 
     /// First key and end of all members. The end is the first key behind the slash.
@@ -66,7 +70,7 @@ impl Service for Token {
         format!("{}/_etcd/registry/{}", self.endpoints, self.token)
     }
 
-    async fn read(&self) -> Result<Registry, Failure> {
+    async fn read(&self) -> Result<Registry, RegistryError> {
         let size = self.range(self.key("_config/size"), Bytes::new()).await?;
         let size = size.kvs.first().ok_or(Error::SizeNotFound)?;
         let size = std::str::from_utf8(&size.value).ok();
@@ -101,7 +105,7 @@ impl Service for Token {
     }
 
     /// A member that registers again changes nothing, so a repetition does no harm.
-    async fn register(&self, id: &str, value: &str, _: bool) -> Result<(), Failure> {
+    async fn register(&self, id: &str, value: &str, _: bool) -> Result<(), RegistryError> {
         let request = pb::PutRequest {
             key: self.key(&format!("members/{id}")),
             value: Bytes::copy_from_slice(value.as_bytes()),
@@ -114,7 +118,7 @@ impl Service for Token {
             .await;
         answer
             .map(|_: pb::PutResponse| ())
-            .map_err(|why| Failure::Passing(why.to_string()))
+            .map_err(|why| RegistryError::Passing(why.to_string()))
     }
 
     async fn changed(&self, index: u64) {

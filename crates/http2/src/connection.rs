@@ -17,8 +17,8 @@ const WINDOW_DEFAULT: u32 = 65_535;
 /// Streams of which we remember that we ended them before the client did.
 const ENDED_MAX: usize = 100;
 /// Requests that a client may give up at once. Each answer and each millisecond adds one.
-const PATIENCE: u32 = 1_000;
-pub(crate) const PATIENCE_MAX: u32 = 100_000;
+const RESET_BUDGET: u32 = 1_000;
+pub(crate) const RESET_BUDGET_MAX: u32 = 100_000;
 
 /// Limits for a client.
 #[derive(Clone, Copy, Debug)]
@@ -51,7 +51,7 @@ pub struct Connection<T> {
     pub(crate) heads: Heads,
     pub(crate) strikes: Strikes,
     /// How many more requests the client may give up at once.
-    pub(crate) patience: u32,
+    pub(crate) reset_budget: u32,
     /// The time up to which milliseconds were added.
     pub(crate) calmed: Duration,
     /// Time of the last call of [`Connection::next`].
@@ -164,7 +164,7 @@ impl<T: Default> Connection<T> {
             block: None,
             heads: Heads::default(),
             strikes: Strikes::new(limits.ping_gap_min),
-            patience: PATIENCE,
+            reset_budget: RESET_BUDGET,
             calmed: Duration::ZERO,
             now: Duration::ZERO,
             received: Window::new(limits.connection_window.max(WINDOW_DEFAULT)),
@@ -306,7 +306,7 @@ impl<T> Connection<T> {
 
     /// Forgets a stream after its answer.
     pub(crate) fn finish(&mut self, id: u32) {
-        self.patience = PATIENCE_MAX.min(self.patience + 1);
+        self.reset_budget = RESET_BUDGET_MAX.min(self.reset_budget + 1);
         let is_whole = self.streams.get(&id).is_some_and(|stream| stream.is_whole);
         // As in grpc-go: the client need not send the rest of its request.
         let _ = if is_whole {

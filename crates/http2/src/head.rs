@@ -70,7 +70,7 @@ impl Field {
 
 /// Reason for refusing a request without its handler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refused {
+pub enum HeadError {
     Malformed,
     /// The headers are larger than allowed.
     TooLarge,
@@ -99,7 +99,7 @@ impl Heads {
         &mut self,
         block: &[u8],
         bytes_max: usize,
-    ) -> Result<Result<Head, Refused>, Malformed> {
+    ) -> Result<Result<Head, HeadError>, Malformed> {
         if self.changes == self.decoder.changes()
             && let Some((_, head)) = self.kept.iter().rev().find(|(known, _)| **known == *block)
         {
@@ -115,10 +115,10 @@ impl Heads {
             }
         })?;
         if size > bytes_max {
-            return Ok(Err(Refused::TooLarge));
+            return Ok(Err(HeadError::TooLarge));
         }
         let Some(head) = draft.finish() else {
-            return Ok(Err(Refused::Malformed));
+            return Ok(Err(HeadError::Malformed));
         };
         let now = self.decoder.changes();
         if self.changes != now {
@@ -136,11 +136,11 @@ impl Heads {
     }
 
     /// Reads the block behind a body. Its headers are ignored.
-    pub fn read_trailers(&mut self, block: &[u8]) -> Result<Result<(), Refused>, Malformed> {
+    pub fn read_trailers(&mut self, block: &[u8]) -> Result<Result<(), HeadError>, Malformed> {
         let mut outcome = Ok(());
         self.decoder.decode(block, |field, _| {
             if !matches!(field, Field::Other(..)) {
-                outcome = Err(Refused::Malformed);
+                outcome = Err(HeadError::Malformed);
             }
         })?;
         Ok(outcome)
@@ -226,7 +226,7 @@ mod tests {
 
     const GOOD: [(&str, &str); 3] = [(":method", "POST"), (":scheme", "http"), (":path", "/a?b")];
 
-    fn read(more: &[(&str, &str)]) -> Result<Head, Refused> {
+    fn read(more: &[(&str, &str)]) -> Result<Head, HeadError> {
         let headers = [&GOOD, more].concat();
         let head = Heads::default().read(&block(&headers), 1000);
         head.expect("a good block")
@@ -268,7 +268,7 @@ mod tests {
         ] {
             assert_eq!(
                 read(wrong).expect_err("refused"),
-                Refused::Malformed,
+                HeadError::Malformed,
                 "{wrong:?}"
             );
         }
@@ -278,12 +278,12 @@ mod tests {
             let head = Heads::default().read(&block(&headers), 1000);
             assert_eq!(
                 head.expect("a block").expect_err("refused"),
-                Refused::Malformed
+                HeadError::Malformed
             );
         }
         let long = "x".repeat(100);
         let many = vec![("a", &long[..]); 10];
-        assert_eq!(read(&many).expect_err("refused"), Refused::TooLarge);
+        assert_eq!(read(&many).expect_err("refused"), HeadError::TooLarge);
     }
 
     #[test]

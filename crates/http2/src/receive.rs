@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use http::request::Parts;
 
-use crate::connection::{Connection, PATIENCE_MAX, Phase, Stream, Window};
+use crate::connection::{Connection, Phase, RESET_BUDGET_MAX, Stream, Window};
 use crate::frame::{self, HEAD_BYTES, Head, PAYLOAD_MAX, PREFACE, flag, kind};
-use crate::head::Refused;
+use crate::head::HeadError;
 use crate::hpack::Malformed;
 use crate::{Broken, Code};
 
@@ -245,15 +245,18 @@ impl<T: Default> Connection<T> {
         if stream.is_begun || self.now.saturating_sub(stream.opened) >= HASTE {
             return Ok(());
         }
-        self.lose_patience(1)
+        self.spend_reset_budget(1)
     }
 
-    fn lose_patience(&mut self, count: usize) -> Result<(), Broken> {
+    fn spend_reset_budget(&mut self, count: usize) -> Result<(), Broken> {
         let added = self.now.saturating_sub(self.calmed).as_millis() as u32;
         self.calmed += Duration::from_millis(added.into());
-        let patience = self.patience.saturating_add(added).min(PATIENCE_MAX);
-        match patience.checked_sub(count as u32) {
-            Some(patience) => self.patience = patience,
+        let reset_budget = self
+            .reset_budget
+            .saturating_add(added)
+            .min(RESET_BUDGET_MAX);
+        match reset_budget.checked_sub(count as u32) {
+            Some(reset_budget) => self.reset_budget = reset_budget,
             None => return broken(Code::EnhanceYourCalm, "too many requests given up"),
         }
         Ok(())
@@ -315,11 +318,11 @@ impl<T: Default> Connection<T> {
         let read = self.heads.read(block, self.limits.header_bytes_max)?;
         let head = match read {
             Ok(head) if !is_last || head.content_length.unwrap_or(0) == 0 => head,
-            Err(Refused::TooLarge) => {
+            Err(HeadError::TooLarge) => {
                 self.refuse_headers(id, is_last);
                 return Ok(None);
             }
-            Ok(_) | Err(Refused::Malformed) => return self.refuse(id, Code::Protocol),
+            Ok(_) | Err(HeadError::Malformed) => return self.refuse(id, Code::Protocol),
         };
         if matches!(self.phase, Phase::Closing)
             || self.streams.len() >= self.limits.streams_max as usize
@@ -568,7 +571,7 @@ impl<T: Default> Connection<T> {
         // Before the data that the settings allow: the client applies them when it reads this.
         frame::put(self.output.own(), kind::SETTINGS, flag::ACK, 0, &[]);
         if let Some(size) = window {
-            self.lose_patience(self.streams.len() / RESIZED_MAX)?;
+            self.spend_reset_budget(self.streams.len() / RESIZED_MAX)?;
             if !self.resize_streams(size) {
                 return broken(Code::FlowControl, "a window larger than allowed");
             }

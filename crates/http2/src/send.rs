@@ -172,7 +172,7 @@ impl<T> Connection<T> {
 
     /// Whether a stream that is not over has room for more data. Without room,
     /// [`Connection::next_roomy`] names the stream later.
-    pub fn has_room(&self, id: u32) -> bool {
+    pub fn has_capacity(&self, id: u32) -> bool {
         let unsent = self.streams.get(&id).and_then(|s| s.unsent.as_ref());
         unsent.is_none_or(|unsent| unsent.bytes < UNSENT_MAX)
     }

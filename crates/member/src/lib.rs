@@ -6,6 +6,7 @@
 //! Start with [`Member`] for what the connection threads see, and with [`threads`] for the work of
 //! each thread.
 
+pub mod allocator_trim;
 pub mod audit;
 pub mod auth;
 pub mod backend_file;
@@ -21,11 +22,10 @@ pub mod metrics;
 pub mod peer;
 pub mod programs;
 pub mod reads;
-pub mod reserves;
 pub mod stages;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod threads;
 pub mod traces;
 
-pub use member::{Core, Limits, Member, Parts, RaftStatus, Settings, V2Outlet};
+pub use member::{Limits, Member, Parts, RaftStatus, ReplicaPort, Settings, V2Outlet};

@@ -26,11 +26,11 @@ use transport::tls::TlsIdentities;
 use crate::audit::AuditLog;
 use crate::auth::{self, Credentials};
 use crate::calls::Answer;
+use crate::calls::fair_budget::FairBudget;
 use crate::calls::internal_calls::InternalCalls;
 use crate::calls::long_calls::LongCalls;
-use crate::calls::shares::Shares;
 use crate::links::queues::PeerQueues;
-use crate::links::requests::Asker;
+use crate::links::requests::PeerClient;
 use crate::marks::Marks;
 use crate::memory::Memory;
 use crate::metrics::{Metrics, RequestType};
@@ -138,12 +138,12 @@ impl Default for Settings {
 
 /// Passes inputs to the replica and apply threads. [`crate::threads`] implements it. No method
 /// blocks.
-pub trait Core: Send + Sync {
-    /// Queues a client's request for the replica. It may wait for the next [`Core::flush`].
+pub trait ReplicaPort: Send + Sync {
+    /// Queues a client's request for the replica. It may wait for the next [`ReplicaPort::flush`].
     ///
     /// # Errors
     /// Too many inputs wait, or the member has stopped.
-    fn gather(&self, input: Input) -> Result<(), &'static RpcError>;
+    fn enqueue(&self, input: Input) -> Result<(), &'static RpcError>;
 
     /// Lets the replica handle the gathered requests.
     fn flush(&self);
@@ -168,8 +168,8 @@ pub struct Parts {
     pub limits: Limits,
     pub settings: Settings,
     pub view: ReadView,
-    pub core: Arc<dyn Core>,
-    pub asker: Asker,
+    pub core: Arc<dyn ReplicaPort>,
+    pub peer_client: PeerClient,
     pub tls: Arc<TlsIdentities>,
     pub audit: Option<&'static AuditLog>,
     pub traces: Option<Traces>,
@@ -207,16 +207,16 @@ pub struct Member {
     /// Passwords and tokens of users.
     pub credentials: Credentials,
     /// Memory for bodies of HTTP requests that have not ended yet, in bytes.
-    pub bodies: Arc<Shares>,
+    pub bodies: Arc<FairBudget>,
     /// Memory for large answers that are not sent yet, and for the calls that wait for it.
-    pub answers: Arc<Shares>,
-    pub waiting_answers: Arc<Shares>,
+    pub answers: Arc<FairBudget>,
+    pub waiting_answers: Arc<FairBudget>,
     /// Queues for messages to the other members.
     pub links: Arc<PeerQueues>,
     pub programs: Programs,
     pub marks: Marks,
     /// Sends requests to other members.
-    pub asker: Asker,
+    pub peer_client: PeerClient,
     /// Requests to the replica that do not come from a connection thread.
     pub internal_calls: InternalCalls,
     /// Notified when this member learns that it was removed from its cluster.
@@ -224,8 +224,8 @@ pub struct Member {
     /// TLS files, for the metrics.
     pub tls: Arc<TlsIdentities>,
     /// Notified when the replica needs to know whether the other members remember this one. The
-    /// answer is [`Input::Past`].
-    pub past_wanted: Notify,
+    /// answer is [`Input::PriorMembership`].
+    pub prior_membership_wanted: Notify,
     /// Log of the clients' calls. `None`: none is wanted.
     pub audit: Option<&'static AuditLog>,
     /// Spans of the clients' calls. `None`: none are wanted.
@@ -233,7 +233,7 @@ pub struct Member {
     /// Times of the newest log entries, which explain slow requests.
     pub stages: Stages,
     settings: Settings,
-    core: Arc<dyn Core>,
+    core: Arc<dyn ReplicaPort>,
     /// Whether a downgrade of the cluster was cancelled since this member started.
     pub downgrade_cancelled: AtomicBool,
 }
@@ -245,9 +245,9 @@ impl Member {
             member_id: parts.member_id,
             started: SystemTime::now(),
             ids: parts.ids,
-            answers: Shares::new(parts.settings.memory.share(4, u32::MAX.into()) as usize),
-            waiting_answers: Shares::new(parts.settings.memory.share(8, 64 << 20) as usize),
-            bodies: Shares::new(parts.limits.bodies_bytes_max(&parts.settings.memory)),
+            answers: FairBudget::new(parts.settings.memory.share(4, u32::MAX.into()) as usize),
+            waiting_answers: FairBudget::new(parts.settings.memory.share(8, 64 << 20) as usize),
+            bodies: FairBudget::new(parts.limits.bodies_bytes_max(&parts.settings.memory)),
             limits: parts.limits,
             v2_watchers: Mutex::new(v2_watch::Hub::new(parts.view.v2().clone())),
             v2_watches_end: AtomicBool::new(false),
@@ -260,11 +260,11 @@ impl Member {
             links: Arc::new(PeerQueues::new(parts.member_id)),
             programs: Programs::load(parts.settings.member_dir.clone()),
             marks: Marks::default(),
-            asker: parts.asker,
+            peer_client: parts.peer_client,
             internal_calls: InternalCalls::default(),
             removed: Notify::new(),
             tls: parts.tls,
-            past_wanted: Notify::new(),
+            prior_membership_wanted: Notify::new(),
             audit: parts.audit,
             traces: parts.traces,
             stages: Stages::default(),
@@ -380,12 +380,12 @@ impl Member {
 
     /// Passes a client's request to the replica. Fails if too many inputs wait.
     pub fn send(&self, input: Input) -> Result<(), &'static RpcError> {
-        self.gather(input).inspect(|()| self.flush())
+        self.enqueue(input).inspect(|()| self.flush())
     }
 
     /// Like [`Member::send`], for a caller that may have more. It must then call [`Member::flush`].
-    pub fn gather(&self, input: Input) -> Result<(), &'static RpcError> {
-        self.core.gather(input)
+    pub fn enqueue(&self, input: Input) -> Result<(), &'static RpcError> {
+        self.core.enqueue(input)
     }
 
     /// Lets the replica handle the gathered requests, in one step.
@@ -404,7 +404,7 @@ impl Member {
         self.core.report(input);
     }
 
-    /// Starts to free disk space; see [`Core::defragment`].
+    /// Starts to free disk space; see [`ReplicaPort::defragment`].
     pub fn defragment(&self) -> oneshot::Receiver<()> {
         self.core.defragment()
     }
@@ -540,7 +540,7 @@ impl Member {
     }
 
     /// Whether the quota has room for a request of this cost.
-    pub fn has_room(&self, cost: u64) -> bool {
+    pub fn fits_quota(&self, cost: u64) -> bool {
         self.limits
             .quota_bytes
             .is_none_or(|quota| self.view.load().file_bytes() + cost < quota)

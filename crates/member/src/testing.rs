@@ -10,7 +10,7 @@ use storage::wal::{self, Identity};
 use transport::tls::{Role, TlsIdentities};
 
 use crate::links::dial;
-use crate::links::requests::Asker;
+use crate::links::requests::PeerClient;
 use crate::threads::Inboxes;
 use crate::{Limits, Member, Settings};
 
@@ -45,7 +45,7 @@ pub fn parts() -> Parts {
         settings: Settings::default(),
         view,
         core: inboxes.core(),
-        asker: Asker::new(dial::to_members(&config, tls.members.clone())),
+        peer_client: PeerClient::new(dial::to_members(&config, tls.members.clone())),
         tls,
         audit: None,
         traces: None,
@@ -63,7 +63,7 @@ fn params() -> Params {
         member_id: 1,
     };
     Params {
-        past: replica::lost_log::Past::Nothing,
+        past: replica::lost_log::PriorMembership::Nothing,
         initial_members: vec![state::membership::Member {
             id: 1,
             peer_urls: Some(vec!["http://127.0.0.1:2380".into()]),

@@ -56,14 +56,14 @@ use crate::calls::inbox::Inbox;
 use crate::calls::watching;
 use crate::metrics::Heartbeats;
 use crate::stages::Stage;
-use crate::{Core, Member};
+use crate::{Member, ReplicaPort};
 use metered::Spent;
 use proto::error::RpcError;
 
 use apply::{Applier, ApplyHandle, ApplyInput, Outlets};
 use handle::ReplicaDriver;
 pub use handle::ReplicaHandle;
-use snapshots::SnapshotDoor;
+use snapshots::SnapshotReceiver;
 
 /// Inputs that may wait for the replica.
 pub const INBOX_MAX: usize = 32_768;
@@ -78,9 +78,9 @@ const DRAIN_MAX: usize = 4_096;
 pub const NO_SPACE_RETRY: Duration = Duration::from_millis(500);
 
 /// Give up the last checkpoint if the disk finishes no write or sync for this long.
-const DISK_PATIENCE: Duration = Duration::from_millis(1_400);
+const DISK_TIMEOUT: Duration = Duration::from_millis(1_400);
 /// Time limit for the threads to end after the last checkpoint.
-const END_PATIENCE: Duration = Duration::from_millis(500);
+const END_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time until the log says that the last checkpoint is still being written,
 /// and until each repetition.
 const REPORT_FIRST: Duration = Duration::from_secs(1);
@@ -116,7 +116,7 @@ impl Inboxes {
     }
 
     /// Handle with which the member reaches the threads, also before they run.
-    pub fn core(&self) -> Arc<dyn Core> {
+    pub fn core(&self) -> Arc<dyn ReplicaPort> {
         Arc::new(CoreHandle {
             replica: self.replica.clone(),
             apply: self.apply.clone(),
@@ -309,9 +309,9 @@ impl Threads {
     }
 
     /// Receives snapshots from other members. Stores incomplete ones in the member's directory.
-    pub fn snapshot_door(&self, disk: Arc<dyn Disk>, layout: Layout) -> SnapshotDoor {
+    pub fn snapshot_receiver(&self, disk: Arc<dyn Disk>, layout: Layout) -> SnapshotReceiver {
         let inside = (self.apply.clone(), self.replica.clone(), self.alarm.clone());
-        SnapshotDoor::new(inside, (disk, layout))
+        SnapshotReceiver::new(inside, (disk, layout))
     }
 
     /// True while the log waits for room on the disk.
@@ -321,17 +321,17 @@ impl Threads {
 
     /// Writes a last checkpoint, so that the next start has little to replay, and ends the threads.
     /// Everything that was acknowledged is durable already, so the checkpoint is left out if it
-    /// can't be written or takes longer than `patience`.
-    pub fn stop(self, patience: Duration) -> Stopped {
+    /// can't be written or takes longer than `timeout`.
+    pub fn stop(self, timeout: Duration) -> Stopped {
         let (done, written) = bounded(1);
         self.alarm.ending.has_begun.store(true, Ordering::Release);
         self.apply.send(ApplyInput::Stop(done));
-        let left_out = self.wait_for_checkpoint(&written, patience).err();
+        let left_out = self.wait_for_checkpoint(&written, timeout).err();
         self.alarm.stopping.store(true, Ordering::Release);
         self.apply.send(ApplyInput::Wake);
         self.log.push(LogInput::Stop);
         self.hubs.iter().for_each(|hub| hub.close());
-        let deadline = Instant::now() + END_PATIENCE;
+        let deadline = Instant::now() + END_TIMEOUT;
         while self.handles.iter().any(|handle| !handle.is_finished()) && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(2));
         }
@@ -341,13 +341,9 @@ impl Threads {
         }
     }
 
-    /// Waits for the last checkpoint while the disk makes progress, at most `patience`. The error
+    /// Waits for the last checkpoint while the disk makes progress, at most `timeout`. The error
     /// is the reason for leaving the checkpoint out.
-    fn wait_for_checkpoint(
-        &self,
-        written: &Receiver<()>,
-        patience: Duration,
-    ) -> Result<(), String> {
+    fn wait_for_checkpoint(&self, written: &Receiver<()>, timeout: Duration) -> Result<(), String> {
         let begun = Instant::now();
         let (mut finished, mut moved) = (metered::finished(), begun);
         let mut report = begun + REPORT_FIRST;
@@ -367,13 +363,13 @@ impl Threads {
             if finished != metered::finished() {
                 (finished, moved) = (metered::finished(), now);
             }
-            if now - moved > DISK_PATIENCE {
+            if now - moved > DISK_TIMEOUT {
                 return Err(format!(
-                    "the disk has finished no write for {DISK_PATIENCE:?}"
+                    "the disk has finished no write for {DISK_TIMEOUT:?}"
                 ));
             }
-            if now - begun > patience {
-                return Err(format!("it was not finished after {patience:?}"));
+            if now - begun > timeout {
+                return Err(format!("it was not finished after {timeout:?}"));
             }
             if now > report {
                 tracing::info!(
@@ -400,9 +396,9 @@ struct CoreHandle {
     apply: Arc<ApplyHandle>,
 }
 
-impl Core for CoreHandle {
-    fn gather(&self, input: Input) -> Result<(), &'static RpcError> {
-        self.replica.gather(input)
+impl ReplicaPort for CoreHandle {
+    fn enqueue(&self, input: Input) -> Result<(), &'static RpcError> {
+        self.replica.enqueue(input)
     }
 
     fn flush(&self) {

@@ -24,7 +24,7 @@ use opentelemetry_sdk::trace::{
 use collector::Collector;
 
 /// Time that the last spans have to reach the collector when the member stops.
-const CLOSE_PATIENCE: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Names under which clients send the context of their trace. The second one is for the JSON
 /// gateway.
@@ -111,7 +111,7 @@ impl Traces {
     /// Sends what waits. Takes at most a second.
     pub fn close(&self) {
         // The collector's failures are logged already.
-        let _ = self.provider.shutdown_with_timeout(CLOSE_PATIENCE);
+        let _ = self.provider.shutdown_with_timeout(CLOSE_TIMEOUT);
     }
 }
 

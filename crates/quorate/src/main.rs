@@ -77,7 +77,7 @@ fn return_memory_soon() {
 /// The allocator returns memory only when something else is freed. A member at rest would keep what a
 /// large compaction has freed, so a thread asks for it.
 fn return_memory_at_rest() {
-    member::reserves::set_allocator(|| return_memory(true));
+    member::allocator_trim::set_allocator(|| return_memory(true));
     let collect = || {
         loop {
             std::thread::sleep(Duration::from_secs(1));

@@ -21,17 +21,17 @@ use std::time::Duration;
 
 use api::heap;
 use api::service::Service;
-use api::session::Session;
+use api::shard::Shard;
 use config::{Config, InitialCheck};
 use logging::{Level, Note};
 use member::audit::AuditLog;
 use member::auth::TokenKind;
 use member::calls::watching::{self, Hubs, Streams};
 use member::calls::{self, Calls};
-use member::cluster::bootstrap::{self, Beginning};
+use member::cluster::bootstrap::{self, Bootstrapped};
 use member::cluster::{corruption, monitor};
 use member::links::dial::{self, Dialer};
-use member::links::requests::Asker;
+use member::links::requests::PeerClient;
 use member::memory::Memory;
 use member::peer::{self, Peers};
 use member::threads::metered::MeteredDisk;
@@ -142,8 +142,8 @@ struct Running {
 
 /// Everything that a member needs before its threads start.
 struct Opened {
-    beginning: Beginning,
-    asker: Asker,
+    beginning: Bootstrapped,
+    peer_client: PeerClient,
     disk: Arc<dyn Disk>,
     booted: Booted,
     runtime: tokio::runtime::Runtime,
@@ -163,7 +163,7 @@ impl Opened {
     fn start_threads(self, config: &Config) -> io::Result<Running> {
         let Opened {
             beginning,
-            asker,
+            peer_client,
             disk,
             booted,
             runtime,
@@ -196,7 +196,7 @@ impl Opened {
             settings: settings(config, tokens, memory.clone()),
             view,
             core: inboxes.core(),
-            asker,
+            peer_client,
             tls: tls.clone(),
             audit,
             traces,
@@ -229,7 +229,7 @@ impl Opened {
         let peers = {
             let options = peer::Options::new(config, dialer, beginning.remotes.clone());
             let layout = Layout::new(&config.data_dir, config.wal_dir.clone());
-            let snapshots = threads.snapshot_door(disk, layout);
+            let snapshots = threads.snapshot_receiver(disk, layout);
             Peers::start(options, member.clone(), snapshots, ports)?
         };
         let options = transport_options(config, cores, files, &memory);
@@ -238,7 +238,7 @@ impl Opened {
             let passwords = member.credentials.passwords.clone();
             Transport::start(&options, move |shard| {
                 let streams = Streams::new(shard, hubs.clone());
-                let session = Session::new(member.clone(), cores, Calls::new(shard), streams);
+                let session = Shard::new(member.clone(), cores, Calls::new(shard), streams);
                 let beside = session
                     .clone()
                     .run(mailboxes[shard].clone(), deliveries[shard].clone());
@@ -309,9 +309,9 @@ impl Running {
         };
         let disk: Arc<dyn Disk> = Arc::new(MeteredDisk(disk));
         let dialer = dial::to_members(config, tls.members.clone());
-        let asker = Asker::new(dialer.clone());
+        let peer_client = PeerClient::new(dialer.clone());
         let mut beginning = {
-            let begin = bootstrap::begin(config, &*disk, &asker);
+            let begin = bootstrap::begin(config, &*disk, &peer_client);
             runtime.block_on(signals.or_stop(begin))?
         };
         let memory = Arc::new(Memory::new(config.memory_limit));
@@ -319,7 +319,7 @@ impl Running {
         let booted = boot_when_there_is_room(&disk, params, signals)?;
         signals.check()?;
         if booted.is_blank && !booted.is_new {
-            let cluster = bootstrap::cluster_to_join(config, &asker);
+            let cluster = bootstrap::cluster_to_join(config, &peer_client);
             beginning.remotes = runtime.block_on(signals.or_stop(cluster))?;
         }
         for warning in booted.data_dir.warnings() {
@@ -327,14 +327,14 @@ impl Running {
         }
         log_identity(config, beginning.identity, booted.is_new);
         if config.checks.initial_corrupt == InitialCheck::Before && !booted.is_new {
-            let (identity, patience) = (beginning.identity, config.raft.request_timeout());
+            let (identity, timeout) = (beginning.identity, config.raft.request_timeout());
             let view = booted.apply.published().view;
-            let check = corruption::check_start(&view, identity, &asker, patience);
+            let check = corruption::check_start(&view, identity, &peer_client, timeout);
             runtime.block_on(signals.or_stop(check))?;
         }
         let opened = Opened {
             beginning,
-            asker,
+            peer_client,
             disk,
             booted,
             runtime,
@@ -386,7 +386,7 @@ impl Running {
         let ended = runtime.block_on(async {
             tokio::spawn(monitor::run(member.clone()));
             tokio::spawn(corruption::run(member.clone(), checks));
-            tokio::spawn(bootstrap::answer_for_past(member.clone(), remotes));
+            tokio::spawn(bootstrap::answer_prior_membership(member.clone(), remotes));
             tokio::spawn(defragment::at_start(member.clone(), bootstrap_defrag));
             tokio::spawn(elect_early(member.clone(), early_ticks));
             // Serve metrics from the start, so that monitoring sees a member that

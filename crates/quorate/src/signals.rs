@@ -11,14 +11,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use member::cluster::bootstrap::NotBegun;
+use member::cluster::bootstrap::BootstrapError;
 use rustix::process::Signal;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use tokio::sync::oneshot;
 use transport::listen;
 
 /// Time for a member that is still starting to stop by itself.
-const START_PATIENCE: Duration = Duration::from_secs(1);
+const START_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The first signal, and how far the member is.
 pub struct Signals {
@@ -38,11 +38,11 @@ pub enum NotStarted {
     ClusterFull(String),
 }
 
-impl From<NotBegun> for NotStarted {
-    fn from(why: NotBegun) -> Self {
+impl From<BootstrapError> for NotStarted {
+    fn from(why: BootstrapError) -> Self {
         match why {
-            NotBegun::Failed(why) => NotStarted::Failed(why),
-            NotBegun::ClusterFull(why) => NotStarted::ClusterFull(why),
+            BootstrapError::Failed(why) => NotStarted::Failed(why),
+            BootstrapError::ClusterFull(why) => NotStarted::ClusterFull(why),
         }
     }
 }
@@ -98,7 +98,7 @@ impl Signals {
                 if !serving.load(Ordering::Acquire) {
                     // Without this thread the second signal still ends the process.
                     let _ = std::thread::Builder::new().spawn(move || {
-                        std::thread::sleep(START_PATIENCE);
+                        std::thread::sleep(START_TIMEOUT);
                         if !serving.load(Ordering::Acquire) {
                             end_now(number);
                         }

@@ -28,7 +28,7 @@ use storage::wal::{self, Batch, Identity, Marker, Wal};
 use crate::MemberId;
 use crate::duties::Duties;
 use crate::ids::RequestIds;
-use crate::lost_log::{self, Past};
+use crate::lost_log::{self, PriorMembership};
 use crate::raft_core::{CoreConfig, RaftCore, conf_state_in, entry_in, hard_state_in};
 use crate::raft_log::RaftLog;
 use crate::step::{Config, Replica};
@@ -49,7 +49,7 @@ pub struct Params {
     pub initial_members: Vec<Member>,
     /// Answer of the other members to whether this one has started before, if its directory is new;
     /// see [`crate::lost_log`]. `Unknown` is always safe.
-    pub past: Past,
+    pub past: PriorMembership,
     /// Continue as the only member of the cluster, with the data in the directory. Only for when
     /// the other members are lost for good.
     pub force_new_cluster: bool,
@@ -69,7 +69,7 @@ impl Params {
             permissions: Permissions::Refuse,
             identity,
             initial_members: Vec::new(),
-            past: Past::Unknown,
+            past: PriorMembership::Unknown,
             force_new_cluster: false,
             config: Config::new(MemberId(identity.member_id)),
             state: StateParams::default(),
@@ -104,7 +104,7 @@ pub struct Booted {
 pub fn start(disk: Arc<dyn Disk>, params: Params) -> Result<Booted, Fault> {
     let mut data_dir = DataDir::acquire(disk.clone(), params.layout.clone(), params.permissions)?;
     let is_new = data_dir.state() == datadir::State::Fresh;
-    if is_new && params.past == Past::Started {
+    if is_new && params.past == PriorMembership::Started {
         return Err(lost_log::lost(params.config.member));
     }
     if is_new {

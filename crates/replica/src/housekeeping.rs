@@ -24,7 +24,7 @@ use storage::planted;
 use crate::snapshots::{Incoming, Received};
 use crate::watch;
 use crate::workers::{
-    Answer, ApplyJob, ApplyWorker, Published, Replaced, StoreDone, StoreJob, Stored,
+    ApplyJob, ApplyWorker, Completion, Published, Replaced, StoreDone, StoreJob, Stored,
 };
 use defragmentation::Defragmentation;
 
@@ -62,7 +62,7 @@ pub enum Effect {
     /// Let readers see this view from now on.
     Publish(Published),
     /// Answer these calls. Their changes are published.
-    Answer(Vec<Answer>),
+    Completion(Vec<Completion>),
     /// Put this input into the queue of the watch hub with this number. If the queue is full, call
     /// [`Scheduler::hub_was_full`].
     Feed(usize, watch::Input<ReadView>),
@@ -393,10 +393,10 @@ impl Scheduler {
 /// Answers calls, first those whose comparisons have failed. Clients that compare and swap one key
 /// try again as soon as they know its new revision: the one that has just changed it would always
 /// be ahead of the others.
-fn answer(mut answers: Vec<Answer>, effects: &mut Vec<Effect>) {
+fn answer(mut answers: Vec<Completion>, effects: &mut Vec<Effect>) {
     answers.sort_by_key(|answer| !answer.applied.has_failed_comparison());
     if !answers.is_empty() {
-        effects.push(Effect::Answer(answers));
+        effects.push(Effect::Completion(answers));
     }
 }
 

@@ -26,7 +26,7 @@ use crate::MemberId;
 
 /// Knowledge of the other members about a member with an empty log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Past {
+pub enum PriorMembership {
     /// It is new.
     Nothing,
     /// It has started before, so its log is lost.
@@ -45,7 +45,7 @@ pub enum Past {
 /// this member contains one of them. The same holds for a learner, because an old list shows as a
 /// learner what is a voter by now.
 #[must_use]
-pub fn judge(me: MemberId, answers: &[(MemberId, Vec<Member>)]) -> Past {
+pub fn judge(me: MemberId, answers: &[(MemberId, Vec<Member>)]) -> PriorMembership {
     let mut voters_max = 0;
     let mut voters_that_answer = 0;
     for (from, list) in answers.iter().filter(|(from, _)| *from != me) {
@@ -53,7 +53,7 @@ pub fn judge(me: MemberId, answers: &[(MemberId, Vec<Member>)]) -> Past {
             continue;
         };
         if !listed.client_urls.is_empty() {
-            return Past::Started;
+            return PriorMembership::Started;
         }
         let others = list.iter().filter(|m| m.id != me.0 && !m.is_learner);
         voters_max = voters_max.max(1 + others.clone().count());
@@ -62,9 +62,9 @@ pub fn judge(me: MemberId, answers: &[(MemberId, Vec<Member>)]) -> Past {
     // Others outside of a quorum, and one more.
     let needed = voters_max - voters_max / 2;
     if needed > 0 && voters_that_answer >= needed {
-        Past::Nothing
+        PriorMembership::Nothing
     } else {
-        Past::Unknown
+        PriorMembership::Unknown
     }
 }
 
@@ -121,7 +121,7 @@ mod tests {
         vec![member(1), member(2), me]
     }
 
-    fn judged(answers: &[(u64, Vec<Member>)]) -> Past {
+    fn judged(answers: &[(u64, Vec<Member>)]) -> PriorMembership {
         let answers: Vec<_> = answers
             .iter()
             .map(|(who, list)| (MemberId(*who), list.clone()))
@@ -132,29 +132,32 @@ mod tests {
     #[test]
     fn one_who_knows_what_it_published_is_enough() {
         let answers = [(1, list("", false)), (2, list("http://m3", false))];
-        assert_eq!(judged(&answers), Past::Started);
-        assert_eq!(judged(&answers[1..]), Past::Started);
+        assert_eq!(judged(&answers), PriorMembership::Started);
+        assert_eq!(judged(&answers[1..]), PriorMembership::Started);
     }
 
     #[test]
     fn a_new_member_needs_one_of_every_quorum_that_it_may_have_been_in() {
         let answers = [(1, list("", false)), (2, list("", false))];
-        assert_eq!(judged(&answers), Past::Nothing);
-        assert_eq!(judged(&answers[..1]), Past::Unknown);
-        assert_eq!(judged(&[]), Past::Unknown);
+        assert_eq!(judged(&answers), PriorMembership::Nothing);
+        assert_eq!(judged(&answers[..1]), PriorMembership::Unknown);
+        assert_eq!(judged(&[]), PriorMembership::Unknown);
         // With two members, the other one is in every quorum.
         let pair = vec![list("", false)[0].clone(), list("", false)[2].clone()];
-        assert_eq!(judged(&[(1, pair)]), Past::Nothing);
+        assert_eq!(judged(&[(1, pair)]), PriorMembership::Nothing);
     }
 
     #[test]
     fn a_learner_needs_as_many_answers_as_a_voter() {
         let answers = [(1, list("", true)), (2, list("", true))];
-        assert_eq!(judged(&answers), Past::Nothing);
+        assert_eq!(judged(&answers), PriorMembership::Nothing);
         // A single list may be old, and the learner a voter by now.
-        assert_eq!(judged(&answers[..1]), Past::Unknown);
+        assert_eq!(judged(&answers[..1]), PriorMembership::Unknown);
         // A leader that promotes a learner relies on the learner's log.
-        assert_eq!(judged(&[(1, list("http://m3", true))]), Past::Started);
+        assert_eq!(
+            judged(&[(1, list("http://m3", true))]),
+            PriorMembership::Started
+        );
     }
 
     /// Found by `quorate-sim --seed 17975283960034`. A member was removed, and started with an
@@ -163,10 +166,10 @@ mod tests {
     fn a_list_without_the_member_is_no_answer() {
         let without_me = list("", false)[..2].to_vec();
         let removed = [(1, without_me.clone()), (2, without_me.clone())];
-        assert_eq!(judged(&removed), Past::Unknown);
+        assert_eq!(judged(&removed), PriorMembership::Unknown);
         // A member that was just added waits until enough of the others have applied that.
         let added = [(1, list("", false)), (2, without_me)];
-        assert_eq!(judged(&added), Past::Unknown);
+        assert_eq!(judged(&added), PriorMembership::Unknown);
     }
 
     #[test]
@@ -178,7 +181,7 @@ mod tests {
             ..Member::default()
         });
         let answers = [(1, members.clone()), (2, members)];
-        assert_eq!(judged(&answers), Past::Unknown);
+        assert_eq!(judged(&answers), PriorMembership::Unknown);
     }
 
     #[test]

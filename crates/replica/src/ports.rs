@@ -18,7 +18,7 @@ use storage::fault::Fault;
 use storage::wal::Marker;
 
 use crate::duties::LeaseCheckpoints;
-use crate::lost_log::Past;
+use crate::lost_log::PriorMembership;
 use crate::workers::{ApplyDone, ApplyJob, Installed, LogJob};
 
 /// Id of a member of the cluster, derived from its peer URLs as in etcd.
@@ -123,7 +123,7 @@ pub enum Input {
     /// The received snapshot has replaced the store. The change is durable.
     Installed(Installed),
     /// The answer to [`Effect::AskPast`].
-    Past(Past),
+    PriorMembership(PriorMembership),
 }
 
 /// Work that a member wants done.
@@ -157,7 +157,7 @@ pub enum Effect {
     /// Remove the received snapshot, which is not needed.
     DropSnapshot,
     /// A message shows that the cluster has history, but this member's log is empty. Ask the other
-    /// members how they list it ([`crate::lost_log::judge`]), and report [`Input::Past`] within
+    /// members how they list it ([`crate::lost_log::judge`]), and report [`Input::PriorMembership`] within
     /// seconds in any case. Until then this member does not answer.
     AskPast,
     /// This member was removed from its cluster for good. Stop without an error. Its data directory

@@ -15,7 +15,7 @@ use storage::planted;
 
 use crate::duties::{self, Duties};
 use crate::ids::RequestIds;
-use crate::lost_log::{self, Past, WITHOUT_QUORUM};
+use crate::lost_log::{self, PriorMembership, WITHOUT_QUORUM};
 use crate::pending::Pending;
 use crate::raft_core::{HELD_BYTES_MAX, LogLimits, LogLost, RaftCore, RaftState, Ready};
 use crate::reads::{Reads, Wanted};
@@ -168,12 +168,12 @@ impl Replica {
         ids: Arc<RequestIds>,
         applied: u64,
         revision: i64,
-        past: Past,
+        past: PriorMembership,
     ) -> Self {
         let raft_state = core.raft_state();
         let is_suspect = core.last_term() <= lost_log::FOUNDING_TERM
             && !raft_state.is_sole_voter
-            && past != Past::Nothing;
+            && past != PriorMembership::Nothing;
         Replica {
             suspect: is_suspect.then(Suspect::default),
             config,
@@ -304,7 +304,7 @@ impl Replica {
                 self.received = Some(message);
             }
             Input::Installed(installed) => self.installed(&installed, effects),
-            Input::Past(past) => self.past_is(past, effects),
+            Input::PriorMembership(past) => self.past_is(past, effects),
         }
     }
 

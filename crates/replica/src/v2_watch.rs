@@ -263,11 +263,11 @@ mod tests {
     impl Outlet for Client {
         fn send(&mut self, event: Arc<Event>) -> bool {
             let mut seen = self.seen.borrow_mut();
-            let has_room = seen.len() < self.room;
-            if has_room {
+            let has_capacity = seen.len() < self.room;
+            if has_capacity {
                 seen.push(event.node.modified);
             }
-            has_room
+            has_capacity
         }
     }
 

@@ -9,7 +9,7 @@ mod log;
 mod store;
 
 pub use apply::{
-    Answer, ApplyDone, ApplyJob, ApplyOutput, ApplyWorker, Installed, Maintained, Published,
+    ApplyDone, ApplyJob, ApplyOutput, ApplyWorker, Completion, Installed, Maintained, Published,
     Replaced, Stored,
 };
 pub use log::{LogDone, LogJob, LogWorker};

@@ -162,14 +162,14 @@ pub(crate) fn is_blocked_by_dead_records(state: &State) -> bool {
 
 /// Whether a request with this estimated size fits into the quota. Call it before applying the
 /// request.
-pub(crate) fn has_room(state: &State, cost: u64) -> bool {
+pub(crate) fn fits_quota(state: &State, cost: u64) -> bool {
     match state.params.quota_bytes {
         Some(quota) if cost > 0 => state.store.segments.total_bytes() + cost < quota,
         _ => true,
     }
 }
 
-/// The response to a request that was applied. `room` is the result of [`has_room`].
+/// The response to a request that was applied. `room` is the result of [`fits_quota`].
 pub(crate) fn answer(
     state: &State,
     room: bool,

@@ -22,14 +22,14 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+use super::disconnect::DisconnectDetector;
 use super::grpc::body::Body;
 use super::http2::linger;
 use super::incoming::Incoming;
-use super::leaving::Watched;
 use super::listen::Stream;
-use super::opening::Opening;
 use super::small::{self, SmallAnswer, SmallRequest};
-use super::targets::Place;
+use super::sniff::Opening;
+use super::targets::RequestLineState;
 use super::unread::{self, Left, Returning};
 use super::{Caller, Handler, Options};
 
@@ -44,20 +44,20 @@ pub async fn serve<H: Handler>(
     mut stopped: watch::Receiver<bool>,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
     let answer = |request: SmallRequest<'_>| handler.handle_small(request, &caller);
-    let patience = options.header_timeout;
-    let Some(begin) = serve_small(&mut stream, answer, patience, stopped.clone()).await? else {
+    let timeout = options.header_timeout;
+    let Some(begin) = serve_small(&mut stream, answer, timeout, stopped.clone()).await? else {
         return Ok(stream.shutdown().await?);
     };
-    let mut place = Place::Method;
+    let mut place = RequestLineState::Method;
     stream.put_back(place.escape(&begin).unwrap_or(begin));
     stream.next.set(place);
     let tunnel = Rc::new(RefCell::new(None));
     let tunnels = tunnel.clone();
     let next = stream.next.clone();
-    let stream = stream.wrap(|stream| Watched::new(stream, caller.clone()));
+    let stream = stream.wrap(|stream| DisconnectDetector::new(stream, caller.clone()));
     let service = service_fn(move |request: Request<_>| {
         let (head, body) = request.into_parts();
-        caller.must_stay.set(false);
+        caller.cancel_on_half_close.set(false);
         let left = Left::default();
         let body = Incoming::Http1(Returning::new(body, left.clone()));
         // A client that waits for permission to send its body does not get it any more.
@@ -77,16 +77,16 @@ pub async fn serve<H: Handler>(
                 let close = HeaderValue::from_static("close");
                 response.headers_mut().insert(header::CONNECTION, close);
             }
-            next.set(Place::Method);
+            next.set(RequestLineState::Method);
             Ok::<_, Infallible>(response)
         }
     });
     let mut connection = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(patience)
+        .header_read_timeout(timeout)
         // As Go writes them: people and scripts look for `X-Etcd-Index`.
         .title_case_headers(true)
-        // `Watched` decides when a client has left.
+        // `DisconnectDetector` decides when a client has left.
         .half_close(true)
         .max_buf_size(BUFFER_MAX)
         .serve_connection(TokioIo::new(stream), service);
@@ -122,7 +122,7 @@ pub async fn serve<H: Handler>(
 async fn serve_small<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     answer: impl Fn(SmallRequest<'_>) -> Option<SmallAnswer>,
-    patience: Duration,
+    timeout: Duration,
     stopped: watch::Receiver<bool>,
 ) -> io::Result<Option<Vec<u8>>> {
     let mut watched = stopped.clone();
@@ -130,9 +130,9 @@ async fn serve_small<S: AsyncRead + AsyncWrite + Unpin>(
         // An error means the same: nobody can stop the server any more.
         let _ = watched.wait_for(|stop| *stop).await;
     });
-    let mut alarm = pin!(sleep(patience));
+    let mut alarm = pin!(sleep(timeout));
     loop {
-        let until = Instant::now() + patience;
+        let until = Instant::now() + timeout;
         let received = std::future::poll_fn(|cx| {
             if let Poll::Ready(received) = poll_received(stream, cx) {
                 return Poll::Ready(received);

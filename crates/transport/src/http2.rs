@@ -85,11 +85,11 @@ impl Backlog {
         if total < self.total_max && self.total_max <= before {
             HELD_UP.take().values().for_each(|shared| shared.wake());
         }
-        let has_room = bytes == 0 || total < self.total_max;
-        if !has_room {
+        let has_capacity = bytes == 0 || total < self.total_max;
+        if !has_capacity {
             HELD_UP.with_borrow_mut(|held_up| held_up.insert(self.key(), self.shared.clone()));
         }
-        has_room
+        has_capacity
     }
 
     fn key(&self) -> usize {
@@ -391,7 +391,7 @@ async fn send(shared: Rc<Shared>, stream: u32, mut body: Body) {
                 return;
             }
         }
-        let mut room = std::future::poll_fn(|_| match connection().has_room(stream) {
+        let mut room = std::future::poll_fn(|_| match connection().has_capacity(stream) {
             true => Poll::Ready(()),
             false => Poll::Pending,
         });
@@ -455,7 +455,7 @@ where
             self.run_calls(cx);
             while let Poll::Ready(Some(())) = self.bodies.poll_next_unpin(cx) {}
             self.write(cx)?;
-            if self.has_room() && !self.paused.is_empty() {
+            if self.has_capacity() && !self.paused.is_empty() {
                 continue;
             }
             {
@@ -481,7 +481,7 @@ where
     /// Polls the calls that can go on, and the paused ones as far as there is room for answers.
     fn run_calls(&mut self, cx: &mut Context<'_>) {
         loop {
-            let has_room = self.has_room();
+            let has_capacity = self.has_capacity();
             match self.calls.poll_next_unpin(cx) {
                 Poll::Ready(Some(Rest::Nothing)) => {}
                 Poll::Ready(Some(Rest::Body(stream, body))) => {
@@ -489,7 +489,7 @@ where
                     self.bodies.push(Box::pin(body));
                 }
                 Poll::Ready(Some(Rest::Paused(call))) => _ = self.paused.insert(call.stream, call),
-                _ if !has_room => return,
+                _ if !has_capacity => return,
                 _ => match self.paused.pop_first() {
                     Some((_, call)) => self.calls.push(call),
                     // An empty map may keep memory.
@@ -500,12 +500,12 @@ where
     }
 
     /// Whether the client has read enough of the last answers to get more. Lets the calls know.
-    fn has_room(&mut self) -> bool {
+    fn has_capacity(&mut self) -> bool {
         let connection = self.shared.connection.borrow();
-        let has_room = self.backlog.set(connection.unsent_complete())
+        let has_capacity = self.backlog.set(connection.unsent_complete())
             && connection.unsent() < self.answers_max;
-        self.shared.caller.is_behind.set(!has_room);
-        has_room
+        self.shared.caller.is_behind.set(!has_capacity);
+        has_capacity
     }
 
     /// Writes until everything is sent or the socket is full.

@@ -10,6 +10,7 @@ mod admission;
 pub mod booleans;
 pub mod counters;
 pub mod dial;
+mod disconnect;
 pub mod dns;
 pub mod durations;
 pub mod go_errors;
@@ -18,15 +19,14 @@ pub mod gzip;
 mod http1;
 mod http2;
 mod incoming;
-mod leaving;
 pub mod listen;
 pub mod lists;
 pub mod numbers;
 pub mod open_files;
-mod opening;
 pub mod origins;
 pub mod service_manager;
 pub mod small;
+mod sniff;
 pub mod streams;
 mod targets;
 pub mod timed;
@@ -54,8 +54,8 @@ use admission::Admission;
 use grpc::body::Body;
 pub use incoming::{Aborted, Incoming};
 use listen::{Accepted, Remote, Stream};
-use opening::{Opening, Protocol};
 use small::{SmallAnswer, SmallRequest};
+use sniff::{Opening, Protocol};
 
 /// Protocols that a listener accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,8 +81,8 @@ pub struct Caller {
     is_behind: Cell<bool>,
     /// Set by the call that was polled last, see [`Caller::unpaused`].
     must_run: Cell<bool>,
-    /// Set for the present request of HTTP/1, see [`Caller::must_stay`].
-    must_stay: Cell<bool>,
+    /// Set for the present request of HTTP/1, see [`Caller::cancel_on_half_close`].
+    cancel_on_half_close: Cell<bool>,
 }
 
 impl Caller {
@@ -93,7 +93,7 @@ impl Caller {
             address: OnceCell::new(),
             is_behind: Cell::new(false),
             must_run: Cell::new(false),
-            must_stay: Cell::new(false),
+            cancel_on_half_close: Cell::new(false),
         }
     }
 
@@ -115,8 +115,8 @@ impl Caller {
 
     /// Ends the present request of HTTP/1 as soon as its client ends its side of the connection.
     /// Other requests go on for a moment, because the client may still read.
-    pub fn must_stay(&self) {
-        self.must_stay.set(true);
+    pub fn cancel_on_half_close(&self) {
+        self.cancel_on_half_close.set(true);
     }
 
     /// The client's address as etcd logs it: Go shows `@` for a client of a Unix socket.
@@ -249,10 +249,10 @@ impl Transport {
         self.admission.open()
     }
 
-    /// Waits up to `patience` for the calls in progress to finish, then ends the threads.
-    pub fn stop(self, patience: Duration) {
+    /// Waits up to `timeout` for the calls in progress to finish, then ends the threads.
+    pub fn stop(self, timeout: Duration) {
         let _ = self.stop.send(true);
-        let deadline = std::time::Instant::now() + patience;
+        let deadline = std::time::Instant::now() + timeout;
         while self.open() > 0 && std::time::Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(5));
         }
@@ -319,12 +319,12 @@ async fn serve<H: Handler>(
 /// Waits for the handshake and for the first bytes. `None`: the client has gone or was too slow.
 async fn open(
     accepted: Accepted,
-    patience: Duration,
+    timeout: Duration,
 ) -> io::Result<Option<(Opening<Stream>, Remote)>> {
     let Some((stream, remote)) = accepted.open().await? else {
         return Ok(None);
     };
-    match tokio::time::timeout(patience, Opening::read(stream)).await {
+    match tokio::time::timeout(timeout, Opening::read(stream)).await {
         Ok(opening) => Ok(Some((opening?, remote))),
         Err(_) => Ok(None),
     }

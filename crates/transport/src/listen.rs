@@ -21,7 +21,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
 use tokio_rustls::TlsStream;
 
 use crate::go_errors;
-use crate::tls::{Acceptor, Names, PATIENCE, PendingHandshake};
+use crate::tls::{Acceptor, Names, PendingHandshake, TIMEOUT};
 use crate::url::Url;
 
 /// Connections that the kernel queues until they are accepted. It lowers this number to
@@ -208,7 +208,7 @@ impl Listener {
 
 impl Accepted {
     /// Opens the connection on the thread that serves it, with a TLS handshake if required. Ends
-    /// within [`PATIENCE`] after the connection was accepted.
+    /// within [`TIMEOUT`] after the connection was accepted.
     ///
     /// `None`: the handshake failed, and this is already logged if necessary.
     pub async fn open(self) -> io::Result<Option<(Stream, Remote)>> {
@@ -270,7 +270,7 @@ impl Secured {
         stream: S,
         from: Option<SocketAddr>,
     ) -> io::Result<Opened<S, TlsStream<S>>> {
-        let deadline = tokio::time::Instant::from_std(self.accepted) + PATIENCE;
+        let deadline = tokio::time::Instant::from_std(self.accepted) + TIMEOUT;
         let acceptor = &self.acceptor;
         let first = match tokio::time::timeout_at(deadline, stream.first_byte()).await {
             Ok(first) => first?,
@@ -522,7 +522,7 @@ impl AsyncWrite for Stream {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::opening::Opening;
+    use crate::sniff::Opening;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     async fn bind(path: &Path) -> Result<Listener, String> {

@@ -94,7 +94,7 @@ enum Source {
 
 /// The answer to a request that is not carried out.
 #[derive(Debug)]
-pub struct Refusal {
+pub struct OriginError {
     pub status: StatusCode,
     pub content_type: &'static str,
     pub body: Cow<'static, str>,
@@ -181,7 +181,7 @@ impl<'a, F: Fn(&str) -> Option<&'a [u8]>> Sender<'a, F> {
 
 impl Access {
     /// `None`: the request may be carried out. `get_writes`: a GET of this path changes something.
-    pub fn refusal(&self, get_writes: bool) -> Option<Refusal> {
+    pub fn refusal(&self, get_writes: bool) -> Option<OriginError> {
         let (status, content_type, body) = match (&self.unknown_host, &self.source) {
             (Some(host), _) => (StatusCode::MISDIRECTED_REQUEST, TEXT, unknown(host).into()),
             // It changes nothing, and the missing headers are its refusal.
@@ -193,7 +193,7 @@ impl Access {
             }
             _ => return None,
         };
-        Some(Refusal {
+        Some(OriginError {
             status,
             content_type,
             body,

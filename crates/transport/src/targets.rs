@@ -5,7 +5,7 @@
 
 /// What the next byte from a client belongs to. The first line may arrive in any number of parts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Place {
+pub enum RequestLineState {
     /// The first line up to the URL.
     Method,
     /// Behind the blank that ends the method.
@@ -15,20 +15,20 @@ pub enum Place {
     Other,
 }
 
-impl Place {
+impl RequestLineState {
     /// The same bytes with escapes in the URL of the first line. `None`: they need none. Then stands
     /// behind them.
     pub fn escape(&mut self, data: &[u8]) -> Option<Vec<u8>> {
         let begin = match self {
-            Place::Method => self.pass_method(data)?,
-            Place::BeforeUrl => self.begin_url(data, 0)?,
-            Place::Url => 0,
-            Place::Other => return None,
+            RequestLineState::Method => self.pass_method(data)?,
+            RequestLineState::BeforeUrl => self.begin_url(data, 0)?,
+            RequestLineState::Url => 0,
+            RequestLineState::Other => return None,
         };
         let ends = |byte: &u8| matches!(byte, b' ' | b'\r' | b'\n');
         let length = data[begin..].iter().position(ends);
         if length.is_some() {
-            *self = Place::Other;
+            *self = RequestLineState::Other;
         }
         let end = length.map_or(data.len(), |length| begin + length);
         let url = &data[begin..end];
@@ -52,7 +52,7 @@ impl Place {
         let length = data.iter().take_while(|byte| byte.is_ascii_uppercase());
         let length = length.count();
         if *data.get(length)? != b' ' {
-            *self = Place::Other;
+            *self = RequestLineState::Other;
             return None;
         }
         self.begin_url(data, length + 1)
@@ -61,11 +61,11 @@ impl Place {
     /// Returns `at` if a path or a whole URL begins there. Anything else is no request.
     fn begin_url(&mut self, data: &[u8], at: usize) -> Option<usize> {
         *self = match data.get(at) {
-            None => Place::BeforeUrl,
-            Some(b'/' | b'h' | b'H') => Place::Url,
-            Some(_) => Place::Other,
+            None => RequestLineState::BeforeUrl,
+            Some(b'/' | b'h' | b'H') => RequestLineState::Url,
+            Some(_) => RequestLineState::Other,
         };
-        (*self == Place::Url).then_some(at)
+        (*self == RequestLineState::Url).then_some(at)
     }
 }
 
@@ -80,7 +80,7 @@ mod tests {
 
     /// Reads in parts of this size.
     fn escaped(data: &[u8], size: usize) -> Vec<u8> {
-        let mut place = Place::Method;
+        let mut place = RequestLineState::Method;
         let parts = data.chunks(size);
         let parts = parts.map(|part| place.escape(part).unwrap_or(part.to_vec()));
         parts.collect::<Vec<_>>().concat()

@@ -18,11 +18,11 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Duplex for T {}
 /// A connection that fails when a read or a write makes no progress for too long.
 pub struct Timed<T> {
     inner: T,
-    read: Option<Patience>,
-    write: Patience,
+    read: Option<IdleTimer>,
+    write: IdleTimer,
 }
 
-struct Patience {
+struct IdleTimer {
     limit: Duration,
     /// Start of the current wait. Valid while `is_waiting`.
     since: Instant,
@@ -35,15 +35,15 @@ impl<T> Timed<T> {
     pub fn new(inner: T, read: Option<Duration>, write: Duration) -> Timed<T> {
         Timed {
             inner,
-            read: read.map(Patience::new),
-            write: Patience::new(write),
+            read: read.map(IdleTimer::new),
+            write: IdleTimer::new(write),
         }
     }
 }
 
-impl Patience {
-    fn new(limit: Duration) -> Patience {
-        Patience {
+impl IdleTimer {
+    fn new(limit: Duration) -> IdleTimer {
+        IdleTimer {
             limit,
             since: Instant::now(),
             is_waiting: false,
@@ -97,7 +97,7 @@ impl<T: Duplex> AsyncRead for Timed<T> {
         let this = self.get_mut();
         let outcome = Pin::new(&mut this.inner).poll_read(cx, buf);
         match &mut this.read {
-            Some(patience) => patience.heed(cx, outcome),
+            Some(timeout) => timeout.heed(cx, outcome),
             None => outcome,
         }
     }

@@ -11,7 +11,7 @@ use http_body_util::BodyExt as _;
 /// Limit for discarded bytes of a request's body. Source: Go `net/http`, `maxPostHandlerReadBytes`.
 const DISCARDED_BYTES_MAX: usize = 256 << 10;
 /// Longest wait for these bytes.
-const DISCARD_PATIENCE: Duration = Duration::from_secs(1);
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reads the rest of a request's body, within bounds. Returns whether that was all of it.
 ///
@@ -32,7 +32,7 @@ pub async fn discard(mut body: impl Body<Data = Bytes> + Unpin) -> bool {
         }
         false
     };
-    let read = tokio::time::timeout(DISCARD_PATIENCE, read).await;
+    let read = tokio::time::timeout(DISCARD_TIMEOUT, read).await;
     read.unwrap_or(false)
 }
 

@@ -1,6 +1,6 @@
 //! The limits on clients.
 
-pub mod arriving;
+pub mod body_limit;
+pub mod fair_queue;
 pub mod refused;
-pub mod room;
-pub mod turns;
+pub mod response_budget;

@@ -25,11 +25,12 @@ pub struct Refusals {
 
 /// Notes a call that has failed with `status`.
 pub fn note(call: &Call, status: &Status) {
-    let is_unanswered_write = call.room.was_lacking.get() && status.message == error::TIMEOUT.text;
+    let is_unanswered_write =
+        call.response_budget.was_lacking.get() && status.message == error::TIMEOUT.text;
     if status.message != error::TOO_MANY_REQUESTS.text && !is_unanswered_write {
         return;
     }
-    let Refusals { logged, count } = &*call.session.refusals;
+    let Refusals { logged, count } = &*call.shard.refusals;
     count.set(count.get() + 1);
     if logged.get().is_some_and(|at| at.elapsed() < PAUSE) {
         return;
@@ -48,7 +49,7 @@ pub fn note(call: &Call, status: &Status) {
 fn reason(call: &Call) -> &'static str {
     let raft = call.member().raft.get();
     match call.method {
-        _ if call.room.was_lacking.get() => {
+        _ if call.response_budget.was_lacking.get() => {
             "clients have not read their earlier large answers, and there is no memory for more"
         }
         Method::Authenticate | Method::UserAdd | Method::UserChangePassword => {
@@ -77,11 +78,11 @@ mod tests {
     async fn refused_calls_are_counted_and_share_a_line() {
         let call = call(Method::Put, &[]);
         note(&call, &Status::from(&error::NO_SPACE));
-        assert!(call.session.refusals.logged.get().is_none());
+        assert!(call.shard.refusals.logged.get().is_none());
         for _ in 0..3 {
             note(&call, &Status::from(&error::TOO_MANY_REQUESTS));
         }
-        assert!(call.session.refusals.logged.get().is_some());
-        assert_eq!(call.session.refusals.count.get(), 2, "one is in the line");
+        assert!(call.shard.refusals.logged.get().is_some());
+        assert_eq!(call.shard.refusals.count.get(), 2, "one is in the line");
     }
 }

@@ -17,10 +17,10 @@ use transport::grpc::metadata::Metadata;
 use transport::grpc::status::Status;
 use transport::{Caller, Incoming};
 
-use crate::admission::room;
+use crate::admission::response_budget;
 use crate::call::Call;
 use crate::invoke::{self, Answer};
-use crate::session::Session;
+use crate::shard::Shard;
 
 /// Time between two looks at the memory while a request arrives.
 const ARRIVING: Duration = Duration::from_secs(1);
@@ -39,7 +39,7 @@ fn has_content_type(head: &Parts) -> bool {
 
 /// Answers a gRPC call, valid or not.
 pub async fn serve(
-    session: Rc<Session>,
+    shard: Rc<Shard>,
     caller: Rc<Caller>,
     head: Rc<Parts>,
     body: Incoming,
@@ -48,7 +48,7 @@ pub async fn serve(
         Box::pin(transport::unread::discard(body)).await;
         return *refusal;
     }
-    let (call, mut messages) = match begin(session, caller, &head, body) {
+    let (call, mut messages) = match begin(shard, caller, &head, body) {
         Ok(begun) => begun,
         Err(refusal) => return *refusal,
     };
@@ -78,7 +78,10 @@ pub async fn serve(
                 Encoding::Identity => message,
                 Encoding::Gzip => Compressor::default().add(&message),
             };
-            encoded(Body::Unary(room::keep_for(&call, message)), encoding)
+            encoded(
+                Body::Unary(response_budget::keep_for(&call, message)),
+                encoding,
+            )
         }
         Err(status) => refuse(status),
     }
@@ -124,7 +127,7 @@ fn need_grpc(head: &Parts) -> Result<(), Box<Response<Body>>> {
 
 /// Reads the headers of a request.
 fn begin(
-    session: Rc<Session>,
+    shard: Rc<Shard>,
     caller: Rc<Caller>,
     head: &Parts,
     body: Incoming,
@@ -132,9 +135,9 @@ fn begin(
     let path = head.uri.path();
     let method = methods::find(path).ok_or_else(|| Box::new(refuse(unknown(path))))?;
     let metadata = Metadata::read(&head.headers).map_err(|status| Box::new(refuse(status)))?;
-    let bytes_max = session.member.limits.message_bytes_max();
+    let bytes_max = shard.member.limits.message_bytes_max();
     let messages = Messages::new(body, bytes_max, metadata.encoding);
-    let call = Call::new(session, caller, method, metadata).traced(&head.headers);
+    let call = Call::new(shard, caller, method, metadata).traced(&head.headers);
     Ok((call, messages))
 }
 

@@ -4,7 +4,7 @@
 use http::{HeaderValue, Request, Response, StatusCode, Version, header};
 use member::Settings;
 use transport::grpc::body::Body;
-use transport::origins::{Lists, Refusal};
+use transport::origins::{Lists, OriginError};
 
 use super::{error, with_type};
 
@@ -15,7 +15,7 @@ pub fn lists(settings: &Settings) -> Lists<'_> {
     }
 }
 
-pub fn refused(refusal: Refusal) -> Response<Body> {
+pub fn refused(refusal: OriginError) -> Response<Body> {
     let mut response = with_type(refusal.content_type, refusal.body.into_owned());
     *response.status_mut() = refusal.status;
     response

@@ -22,7 +22,7 @@ use transport::grpc::body::Body;
 
 use super::{Query, error, with_type, wrong_method};
 use crate::observe::audit;
-use crate::session::Session;
+use crate::shard::Shard;
 
 const PROFILES: &str = "/debug/pprof";
 /// Path of etcd up to 3.2.
@@ -33,7 +33,7 @@ const SECONDS: u64 = 30;
 const SECONDS_MAX: u64 = 300;
 /// Longest body of a request for a level, and the time for it to arrive.
 const BODY_BYTES_MAX: usize = 1 << 10;
-const BODY_PATIENCE: Duration = Duration::from_secs(10);
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
 const INDEX: &str = "\
 Profiles of this member, for `go tool pprof`:
@@ -52,15 +52,15 @@ pub fn is_path(path: &str) -> bool {
 
 /// Answers a request for a path that [`is_path`] knows.
 pub async fn answer(
-    session: &Session,
+    shard: &Shard,
     caller: &Rc<Caller>,
     request: &Request<()>,
     body: &mut Option<Incoming>,
 ) -> Response<Body> {
     let (method, path) = (request.method(), request.uri().path());
-    let line = audit::begin_http(session, caller, Api::Debug, method, path.as_bytes());
+    let line = audit::begin_http(shard, caller, Api::Debug, method, path.as_bytes());
     let response = if path == LOG_LEVEL {
-        log_level(session, caller, request, body).await
+        log_level(shard, caller, request, body).await
     } else {
         match path[PROFILES.len()..].trim_matches('/') {
             "" => with_type("text/plain; charset=utf-8", INDEX),
@@ -74,7 +74,7 @@ pub async fn answer(
                 }
             }
             "cmdline" => {
-                let arguments = session.member.settings().command_line.join("\0");
+                let arguments = shard.member.settings().command_line.join("\0");
                 with_type("text/plain; charset=utf-8", arguments)
             }
             _ => error(StatusCode::NOT_FOUND, "Unknown profile"),
@@ -152,12 +152,12 @@ fn file(profile: Vec<u8>) -> Response<Body> {
 
 /// Shows the level of the log, or changes it until the next start.
 async fn log_level(
-    session: &Session,
+    shard: &Shard,
     caller: &Caller,
     request: &Request<()>,
     body: &mut Option<Incoming>,
 ) -> Response<Body> {
-    if !may_administer(&session.member, caller, request.headers()) {
+    if !may_administer(&shard.member, caller, request.headers()) {
         return refuse(StatusCode::UNAUTHORIZED, "Insufficient credentials");
     }
     match *request.method() {
@@ -202,7 +202,7 @@ fn may_administer(member: &Member, caller: &Caller, headers: &HeaderMap) -> bool
 
 async fn read_level(body: &mut Option<Incoming>) -> Option<String> {
     let body = Limited::new(body.take()?, BODY_BYTES_MAX).collect();
-    let body = tokio::time::timeout(BODY_PATIENCE, body).await.ok()?.ok()?;
+    let body = tokio::time::timeout(BODY_TIMEOUT, body).await.ok()?.ok()?;
     let value: serde_json::Value = serde_json::from_slice(&body.to_bytes()).ok()?;
     Some(value.get("Level")?.as_str()?.to_owned())
 }

@@ -11,33 +11,33 @@ use transport::grpc::body::Body;
 use transport::grpc::status::Status;
 
 use super::{Query, error, with_type};
-use crate::session::Session;
+use crate::shard::Shard;
 
 /// Answers `/health`. The member is healthy if it has no alarm, a leader, and a read succeeds.
-pub async fn health(session: &Session, query: &Query) -> Response<Body> {
+pub async fn health(shard: &Shard, query: &Query) -> Response<Body> {
     let serializable = query.get("serializable") == "true";
-    let patience = session.member.settings().request_timeout;
-    let given_up = GivenUp::new(|| session.member.metrics.health_failures.inc());
-    let outcome = match alarm(session, query) {
+    let timeout = shard.member.settings().request_timeout;
+    let given_up = GivenUp::new(|| shard.member.metrics.health_failures.inc());
+    let outcome = match alarm(shard, query) {
         Some(reason) => Err(reason),
-        None if !serializable && !session.member.raft.has_leader() => {
+        None if !serializable && !shard.member.raft.has_leader() => {
             Err("RAFT NO LEADER".to_owned())
         }
-        None => read(session, serializable, patience)
+        None => read(shard, serializable, timeout)
             .await
             .map_err(|why| format!("RANGE ERROR:{why}")),
     };
     given_up.disarm();
     match outcome {
         Ok(()) => {
-            session.member.metrics.health_success.inc();
+            shard.member.metrics.health_success.inc();
             with_type(
                 "text/plain; charset=utf-8",
                 r#"{"health":"true","reason":""}"#,
             )
         }
         Err(reason) => {
-            session.member.metrics.health_failures.inc();
+            shard.member.metrics.health_failures.inc();
             let reason = serde_json::Value::String(reason);
             error(
                 StatusCode::SERVICE_UNAVAILABLE,
@@ -48,8 +48,8 @@ pub async fn health(session: &Session, query: &Query) -> Response<Body> {
 }
 
 /// The first active alarm that the query does not exclude.
-fn alarm(session: &Session, query: &Query) -> Option<String> {
-    let member = &session.member;
+fn alarm(shard: &Shard, query: &Query) -> Option<String> {
+    let member = &shard.member;
     let alarms = member.view.load().alarms().hindering(member.member_id);
     let named = alarms.into_iter().map(AlarmType::try_from);
     let mut left =
@@ -93,7 +93,7 @@ fn checks(path: &str) -> Option<(Vec<&'static str>, bool)> {
 }
 
 /// Runs the checks of a path.
-pub async fn check(session: &Session, path: &str, query: &Query) -> Response<Body> {
+pub async fn check(shard: &Shard, path: &str, query: &Query) -> Response<Body> {
     let (names, is_all) = checks(path).unwrap_or_default();
     let kind = if path.starts_with("/livez") {
         "livez"
@@ -106,9 +106,9 @@ pub async fn check(session: &Session, path: &str, query: &Query) -> Response<Bod
         if is_all && query.includes("exclude", name) {
             continue;
         }
-        let metrics = &session.member.metrics;
+        let metrics = &shard.member.metrics;
         let given_up = GivenUp::new(|| metrics.checked(kind, name, false));
-        let outcome = run(session, name).await;
+        let outcome = run(shard, name).await;
         given_up.disarm();
         metrics.checked(kind, name, outcome.is_ok());
         match outcome {
@@ -135,11 +135,11 @@ pub async fn check(session: &Session, path: &str, query: &Query) -> Response<Bod
     response
 }
 
-async fn run(session: &Session, name: &str) -> Result<(), String> {
-    let member = &session.member;
+async fn run(shard: &Shard, name: &str) -> Result<(), String> {
+    let member = &shard.member;
     // Twice the request timeout, so that a read that waits for other members ends first, with its
     // own reason.
-    let patience = 2 * member.settings().request_timeout;
+    let timeout = 2 * member.settings().request_timeout;
     match name {
         "data_corruption"
             if member.raft.is_quarantined()
@@ -147,8 +147,8 @@ async fn run(session: &Session, name: &str) -> Result<(), String> {
         {
             Err("alarm activated: CORRUPT".to_owned())
         }
-        "serializable_read" => read(session, true, patience).await,
-        "linearizable_read" => read(session, false, patience).await,
+        "serializable_read" => read(shard, true, timeout).await,
+        "linearizable_read" => read(shard, false, timeout).await,
         "non_learner" if member.raft.get().is_learner => {
             Err("not supported for learner".to_owned())
         }
@@ -157,10 +157,10 @@ async fn run(session: &Session, name: &str) -> Result<(), String> {
 }
 
 /// Does the cheapest possible read.
-async fn read(session: &Session, serializable: bool, patience: Duration) -> Result<(), String> {
-    let outcome = tokio::time::timeout(patience, async {
-        let mut counted = session.count_range();
-        let view = session.view(serializable).await?;
+async fn read(shard: &Shard, serializable: bool, timeout: Duration) -> Result<(), String> {
+    let outcome = tokio::time::timeout(timeout, async {
+        let mut counted = shard.count_range();
+        let view = shard.view(serializable).await?;
         counted.reads(!serializable);
         let request = RangeRequest {
             key: "a".into(),

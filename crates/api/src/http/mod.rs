@@ -7,7 +7,7 @@
 mod access;
 mod debug;
 mod health;
-mod page;
+mod metrics;
 mod process;
 pub mod v2;
 mod v3;
@@ -25,12 +25,12 @@ use transport::grpc::body::Body;
 use transport::origins::{self, Access};
 use transport::{Caller, Protocols, gzip};
 
-use crate::session::Session;
+use crate::shard::Shard;
 use process::FileLimit;
 
 /// Answers a request that is not gRPC.
 pub async fn answer(
-    session: &Rc<Session>,
+    shard: &Rc<Shard>,
     passwords: &Passwords,
     request: Request<Incoming>,
     caller: &Rc<Caller>,
@@ -39,9 +39,9 @@ pub async fn answer(
     let version = head.version;
     let request = Request::from_parts(head, ());
     let mut body = Some(body);
-    let lists = access::lists(session.member.settings());
+    let lists = access::lists(shard.member.settings());
     let access = lists.check(&origins::sender(&request, caller.remote.is_tls));
-    let mut response = respond(session, passwords, &request, &mut body, caller, &access).await;
+    let mut response = respond(shard, passwords, &request, &mut body, caller, &access).await;
     access.add_headers(response.headers_mut());
     // In HTTP/1 the connection does this.
     if version == Version::HTTP_2
@@ -53,14 +53,14 @@ pub async fn answer(
 }
 
 async fn respond(
-    session: &Rc<Session>,
+    shard: &Rc<Shard>,
     passwords: &Passwords,
     request: &Request<()>,
     body: &mut Option<Incoming>,
     caller: &Rc<Caller>,
     access: &Access,
 ) -> Response<Body> {
-    let settings = session.member.settings();
+    let settings = shard.member.settings();
     if let Err(refusal) = access::need_host(request) {
         return *refusal;
     }
@@ -79,7 +79,7 @@ async fn respond(
     match v2::path::moved(&path) {
         // Before paths are made clean: a key may have slashes and dots anywhere.
         _ if may_use_v3 && let Some(key) = path.strip_prefix(v3::text::PREFIX) => {
-            Box::pin(v3::text::answer(session, caller, request, key, body)).await
+            Box::pin(v3::text::answer(shard, caller, request, key, body)).await
         }
         Some(clean) if !path.is_empty() => {
             v2::path::redirect(request.method(), &clean, request.uri().query())
@@ -91,40 +91,40 @@ async fn respond(
             && caller.protocols != Protocols::Metrics =>
         {
             let body = body.as_mut().expect("nobody has taken the body");
-            let asked = v2::answer(session, caller, passwords, request, &path, body);
+            let asked = v2::answer(shard, caller, passwords, request, &path, body);
             Box::pin(asked).await.unwrap_or_else(not_found)
         }
         _ if may_use_v3 && let Some(path) = str::from_utf8(&path).ok().and_then(v3::path_of) => {
-            Box::pin(v3::answer(session, caller, request, path, body)).await
+            Box::pin(v3::answer(shard, caller, request, path, body)).await
         }
         _ if settings.pprof
             && caller.protocols != Protocols::Metrics
             && debug::is_path(request.uri().path()) =>
         {
-            Box::pin(debug::answer(session, caller, request, body)).await
+            Box::pin(debug::answer(shard, caller, request, body)).await
         }
-        _ => route(session, request, &path, caller.protocols).await,
+        _ => route(shard, request, &path, caller.protocols).await,
     }
 }
 
 /// Answers the fixed paths. `path` is decoded.
 async fn route(
-    session: &Session,
+    shard: &Shard,
     request: &Request<()>,
     path: &[u8],
     protocols: Protocols,
 ) -> Response<Body> {
-    let member = &session.member;
+    let member = &shard.member;
     let query = Query::of(request);
     match str::from_utf8(path).unwrap_or_default() {
         // For any method, as in etcd.
         "/metrics" => metrics(member, request.headers()),
         "/health" => match get(request) {
-            Ok(()) => health::health(session, &query).await,
+            Ok(()) => health::health(shard, &query).await,
             Err(refusal) => *refusal,
         },
         path if health::is_check(path) => match get(request) {
-            Ok(()) => health::check(session, path, &query).await,
+            Ok(()) => health::check(shard, path, &query).await,
             Err(refusal) => *refusal,
         },
         "/version" if protocols != Protocols::Metrics => match get(request) {
@@ -141,7 +141,7 @@ async fn route(
 
 fn metrics(member: &Member, headers: &HeaderMap) -> Response<Body> {
     const KIND: &str = "text/plain; version=0.0.4; charset=utf-8";
-    let page = page::page(member);
+    let page = metrics::page(member);
     let accepted = headers.get_all(header::ACCEPT_ENCODING).iter();
     let mut response = if gzip::is_preferred(accepted.map(HeaderValue::as_bytes)) {
         let mut response = with_type(KIND, gzip::compress(page.as_ref()));

@@ -20,7 +20,7 @@ use transport::Caller;
 use transport::grpc::status::Status;
 
 use crate::call::Call;
-use crate::session::Session;
+use crate::shard::Shard;
 
 /// Result of a call that succeeded.
 pub const OK: &str = "OK";
@@ -41,7 +41,7 @@ fn is_audited(method: Method) -> bool {
 
 /// Begins the line of a call. Does nothing without an audit log, or if the line has begun.
 pub fn begin(call: &Call, message: Option<&Bytes>) {
-    let Some(audit) = &call.session.audit else {
+    let Some(audit) = &call.shard.audit else {
         return;
     };
     if call.is_inner || !is_audited(call.method) || call.audit_line.borrow().is_some() {
@@ -59,7 +59,7 @@ pub fn begin(call: &Call, message: Option<&Bytes>) {
 
 /// Completes the line of a call that has ended `now`.
 pub fn end(call: &Call, outcome: Result<(), &Status>, now: Instant) {
-    if call.session.audit.is_none() {
+    if call.shard.audit.is_none() {
         return;
     }
     // A call that was refused before its request was read still gets a line.
@@ -85,7 +85,7 @@ pub fn end(call: &Call, outcome: Result<(), &Status>, now: Instant) {
 
 /// Writes the line of a new watcher. Its stream has none.
 pub fn watcher(call: &Call, request: &pb::WatchCreateRequest, refusal: Option<&str>) {
-    let Some(audit) = call.session.audit.as_ref().filter(|_| !call.is_inner) else {
+    let Some(audit) = call.shard.audit.as_ref().filter(|_| !call.is_inner) else {
         return;
     };
     let mut line = Line::new(audit, Api::Rpc(call.method), &call.caller);
@@ -101,13 +101,13 @@ pub fn watcher(call: &Call, request: &pb::WatchCreateRequest, refusal: Option<&s
 /// Begins the line of a plain HTTP request that calls no method. `api` names what it is part of.
 /// `None` without an audit log.
 pub fn begin_http(
-    session: &Session,
+    shard: &Shard,
     caller: &Rc<Caller>,
     api: Api,
     verb: &http::Method,
     path: &[u8],
 ) -> Option<Line> {
-    let mut line = Line::new(session.audit.as_ref()?, api, caller);
+    let mut line = Line::new(shard.audit.as_ref()?, api, caller);
     line.text("verb", verb.as_str());
     line.bytes("path", path);
     Some(line)

@@ -22,7 +22,7 @@ use proto::etcdserverpb::request_op::Request;
 use proto::methods::Method;
 use transport::grpc::status::Status;
 
-use super::account;
+use super::recorder;
 use crate::call::{Call, Work};
 
 /// Longest text in an attribute. Clients choose the length of keys.
@@ -106,7 +106,7 @@ fn add_stages(
             waited,
         );
     }
-    if let Some(split) = account::split(call, begun) {
+    if let Some(split) = recorder::split(call, begun) {
         add("queue", split.queue);
         add("own-disk", split.disk);
         add("other-members", split.others);

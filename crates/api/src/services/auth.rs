@@ -61,7 +61,7 @@ proposed! {
 /// etcd 3.4 does not know such an entry, and would stop at it after each restart. Anyone may ask, but
 /// not with a wrong token.
 pub async fn status(call: &Call, _request: pb::AuthStatusRequest) -> Result<Bytes, Status> {
-    let view = call.session.view(false).await?;
+    let view = call.shard.view(false).await?;
     call.user(&view)?;
     Ok(encode(&pb::AuthStatusResponse {
         header: call.member().header(view.revision()),
@@ -99,7 +99,7 @@ pub async fn authenticate(call: &Call, request: pb::AuthenticateRequest) -> Resu
             ..Default::default()
         };
         // Without a caller: the token that a client may still send here is an old one.
-        let applied = call.session.propose(login).await?;
+        let applied = call.shard.propose(login).await?;
         let mut response = match applied.outcome {
             Ok(Response::Authenticate(response)) => response,
             Ok(other) => return Err(unexpected(&other)),
@@ -119,7 +119,7 @@ pub async fn authenticate(call: &Call, request: pb::AuthenticateRequest) -> Resu
 /// Returns the auth revision at which the password was right. A wrong password takes as long for a
 /// user who does not exist.
 async fn check_password(call: &Call, request: &pb::AuthenticateRequest) -> Result<u64, Status> {
-    let view = call.session.view(false).await?;
+    let view = call.shard.view(false).await?;
     if !view.auth().is_enabled() {
         return Err(Status::from(&error::AUTH_NOT_ENABLED));
     }

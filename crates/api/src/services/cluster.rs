@@ -12,7 +12,7 @@ use crate::call::Call;
 
 /// Lists all members by ascending id.
 pub async fn member_list(call: &Call, request: pb::MemberListRequest) -> Result<Bytes, Status> {
-    let view = call.session.view(!request.linearizable).await?;
+    let view = call.shard.view(!request.linearizable).await?;
     Ok(frame::encode(&pb::MemberListResponse {
         header: call.member().header(0),
         members: members(view.members().list()),

@@ -23,7 +23,7 @@ use transport::grpc::status::Status;
 
 use crate::access;
 use crate::call::Call;
-use crate::session::Session;
+use crate::shard::Shard;
 
 /// Keepalives of one stream that may wait for their answers. Further requests stay in the
 /// connection's buffer.
@@ -68,12 +68,12 @@ enum Renewal {
 }
 
 impl Renewal {
-    fn begin(session: &Session, id: i64) -> Result<Self, Status> {
-        let member = &session.member;
+    fn begin(shard: &Shard, id: i64) -> Result<Self, Status> {
+        let member = &shard.member;
         if !member.raft.get().is_leader {
             return Ok(Renewal::forwarded(member, id));
         }
-        Ok(Renewal::Here(session.send(Request::LeaseRenew { id })?))
+        Ok(Renewal::Here(shard.send(Request::LeaseRenew { id })?))
     }
 
     fn forwarded(member: &Arc<Member>, id: i64) -> Self {
@@ -151,7 +151,7 @@ impl KeepAlives {
             self.call
                 .permit(&view, |auth, user| auth.may_renew(user, view.leases(), id))?;
             let header = self.member().header(view.revision());
-            let renewal = Renewal::begin(&self.call.session, id)?;
+            let renewal = Renewal::begin(&self.call.shard, id)?;
             self.under_way.push_back(UnderWay {
                 id,
                 header,

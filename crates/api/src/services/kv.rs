@@ -6,8 +6,8 @@
 use std::pin::pin;
 
 use bytes::Bytes;
+use member::allocator_trim;
 use member::metrics::GivenUp;
-use member::reserves;
 use prost::Message;
 use proto::error;
 use proto::etcdserverpb as pb;
@@ -15,9 +15,9 @@ use state::{Deferred, Response, quota, validate};
 use transport::grpc::frame;
 use transport::grpc::status::Status;
 
-use super::draft::{self, Drafter};
+use super::lazy_response::{self, ResponseEncoder};
 use super::{large_range, range};
-use crate::admission::room;
+use crate::admission::response_budget;
 use crate::call::Call;
 use crate::invoke::Answer;
 
@@ -50,8 +50,8 @@ async fn write(
     need_room(call, cost).await?;
     let cost = usize::try_from(1 + cost / COST_BYTES).unwrap_or(usize::MAX);
     // etcd would have proposed the write by now.
-    let given_up = GivenUp::new(|| call.session.metrics.proposals_failed.inc());
-    let turn = call.turn(&call.session.writes, cost).await;
+    let given_up = GivenUp::new(|| call.shard.metrics.proposals_failed.inc());
+    let turn = call.turn(&call.shard.writes, cost).await;
     given_up.disarm();
     let turn = turn?;
     let mut applied = {
@@ -82,9 +82,9 @@ async fn write(
         other => return Err(unexpected(other)),
     };
     drop(applied);
-    if !room::take(call, answer.len()) {
-        call.room.keeps(answer.len());
-        let waited = Box::pin(room::wait(call, answer.len())).await;
+    if !response_budget::take(call, answer.len()) {
+        call.response_budget.keeps(answer.len());
+        let waited = Box::pin(response_budget::wait(call, answer.len())).await;
         waited.map_err(|why| applied_anyway(why.into()))?;
     }
     Ok(Answer::Whole(answer))
@@ -92,19 +92,23 @@ async fn write(
 
 /// Answers a write whose response lacks large reads.
 async fn large(call: &Call, response: Response, deferred: Deferred) -> Result<Answer, Status> {
-    call.room.keeps(deferred.read_bytes());
-    let (view, share_max) = (call.member().view.load_full(), room::share_max(call));
+    call.response_budget.keeps(deferred.read_bytes());
+    let (view, share_max) = (
+        call.member().view.load_full(),
+        response_budget::share_max(call),
+    );
     let keys = if deferred.has_only_single_keys() {
         1
     } else {
         i64::MAX
     };
-    let draft = range::read_with_room(call, &view, keys, move |view| {
-        let (mut drafter, deferred) = (Drafter::new(view, share_max), &mut deferred.clone());
+    let draft = range::read_within_budget(call, &view, keys, move |view| {
+        let (mut encoder, deferred) =
+            (ResponseEncoder::new(view, share_max), &mut deferred.clone());
         let draft = match &response {
-            Response::Put(put) => drafter.put(put, deferred),
-            Response::DeleteRange(deletion) => drafter.deletion(deletion, deferred),
-            Response::Txn(txn) => drafter.txn(txn.clone(), deferred),
+            Response::Put(put) => encoder.put(put, deferred),
+            Response::DeleteRange(deletion) => encoder.deletion(deletion, deferred),
+            Response::Txn(txn) => encoder.txn(txn.clone(), deferred),
             other => Err(unexpected(other)),
         }?;
         Ok((draft.bytes(), draft))
@@ -113,7 +117,7 @@ async fn large(call: &Call, response: Response, deferred: Deferred) -> Result<An
 }
 
 fn whole(response: &impl Message) -> Result<Bytes, Status> {
-    draft::check_length(response.encoded_len())?;
+    lazy_response::check_length(response.encoded_len())?;
     Ok(frame::encode(response))
 }
 
@@ -146,10 +150,10 @@ pub async fn compact(call: &Call, request: pb::CompactionRequest) -> Result<Byte
 /// member reject writes.
 pub async fn need_room(call: &Call, cost: u64) -> Result<(), Status> {
     if cost > 0 && call.member().settings().memory.is_short() {
-        reserves::give();
+        allocator_trim::give();
         return Err(Status::from(&error::TOO_MANY_REQUESTS));
     }
-    if cost == 0 || call.member().has_room(cost) {
+    if cost == 0 || call.member().fits_quota(cost) {
         return Ok(());
     }
     let member_id = call.member().member_id;

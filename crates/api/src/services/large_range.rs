@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures_util::stream;
 use member::Member;
-use member::calls::shares::Share;
+use member::calls::fair_budget::Reservation;
 use member::reads::read_failed;
 use proto::error;
 use state::{ReadView, Unread};
@@ -21,7 +21,7 @@ use transport::grpc::body::{Piece, Pieces};
 use transport::grpc::frame;
 use transport::grpc::status::Status;
 
-use super::draft::{self, Draft, Part};
+use super::lazy_response::{self, LazyResponse, Part};
 use crate::call::Call;
 use crate::invoke::Answer;
 
@@ -34,8 +34,8 @@ const PIECE_BYTES: usize = 256 << 10;
 const VIEW_KEPT: Duration = Duration::from_secs(60);
 
 /// Frames a draft that was made of this view.
-pub fn answer(call: &Call, view: Arc<ReadView>, draft: Draft) -> Result<Answer, Status> {
-    draft::check_length(draft.length)?;
+pub fn answer(call: &Call, view: Arc<ReadView>, draft: LazyResponse) -> Result<Answer, Status> {
+    lazy_response::check_length(draft.length)?;
     let (length, mut parts) = (frame::PREFIX_BYTES + draft.length, draft.parts);
     let mut start = BytesMut::with_capacity(length.min(PIECE_BYTES));
     frame::put_prefix(&mut start, draft.length);
@@ -60,7 +60,7 @@ fn take_ready(parts: &mut VecDeque<Part>, to: &mut BytesMut) {
 struct LargeRange {
     rest: Rc<RefCell<Rest>>,
     letting_go: JoinHandle<()>,
-    _room: Option<Box<Share>>,
+    _room: Option<Box<Reservation>>,
 }
 
 /// The parts that are not sent yet, and where they are read.
@@ -92,7 +92,7 @@ impl LargeRange {
         LargeRange {
             rest,
             letting_go,
-            _room: call.room.share.take(),
+            _room: call.response_budget.share.take(),
         }
     }
 
@@ -141,7 +141,7 @@ impl Rest {
             self.parts.push_front(Part::Unread(unread, number));
         }
         let mut data = BytesMut::new();
-        draft::put_pairs(number, &kvs.map_err(read_failed)?, &mut data);
+        lazy_response::put_pairs(number, &kvs.map_err(read_failed)?, &mut data);
         take_ready(&mut self.parts, &mut data);
         Ok(data.freeze())
     }
@@ -163,7 +163,7 @@ mod tests {
     use replica::Ticket;
     use replica::workers::ApplyJob;
 
-    use super::draft::Drafter;
+    use super::lazy_response::ResponseEncoder;
     use super::*;
     use crate::call::tests::call;
 
@@ -199,7 +199,7 @@ mod tests {
         let mut output = apply.apply([job]).expect("no fault");
         let view = Arc::new(output.published.view);
         let deferred = &mut output.answers[10].applied.deferred;
-        let draft = Drafter::new(&view, usize::MAX).deletion(&Default::default(), deferred);
+        let draft = ResponseEncoder::new(&view, usize::MAX).deletion(&Default::default(), deferred);
         match answer(
             &call(Method::DeleteRange, &[]),
             view,

@@ -1,6 +1,6 @@
 //! Answers `v3lockpb.Lock` and `v3electionpb.Election`.
 //!
-//! Both are queues of keys; see [`client::turns`]. A client that waits costs this member its call
+//! Both are queues of keys; see [`client::concurrency`]. A client that waits costs this member its call
 //! and one watch. If it goes away or its time is up, its key is deleted.
 //!
 //! etcd's services call the server as a client would, and lose the codes of errors on the way:
@@ -11,7 +11,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use client::Error;
-use client::turns::{self, Cluster as _, Lost, Observer, Place};
+use client::concurrency::{self, Cluster as _, Lost, Observer, Waiter};
 use futures_util::StreamExt as _;
 use proto::error::{self, Code};
 use proto::etcdserverpb as pb;
@@ -22,17 +22,17 @@ use transport::grpc::body::{Piece, Pieces};
 use transport::grpc::frame::{self, Messages};
 use transport::grpc::status::Status;
 
-use crate::admission::room;
+use crate::admission::response_budget;
 use crate::call::Call;
-use crate::inner::Inner;
+use crate::local_client::LocalClient;
 
 /// Time to live of a lease for clients that bring none, in seconds. Nobody renews it.
 const TTL_S: i64 = 60;
 
 pub async fn lock(call: &Call, request: lock::LockRequest) -> Result<Bytes, Status> {
-    let inner = Inner::of(call);
+    let inner = LocalClient::of(call);
     let lease = lease(&inner, request.lease).await?;
-    let place = Place::take(&inner, &request.name, lease, Bytes::new()).await;
+    let place = Waiter::take(&inner, &request.name, lease, Bytes::new()).await;
     let mut waiting = Waiting::begin(&inner, place.map_err(unknown)?);
     match waiting.place.wait(&inner).await {
         Ok(()) => {}
@@ -51,7 +51,9 @@ pub async fn unlock(call: &Call, request: lock::UnlockRequest) -> Result<Bytes, 
         key: request.key,
         ..Default::default()
     };
-    let deleted = Inner::of(call).call(Method::DeleteRange, &delete).await;
+    let deleted = LocalClient::of(call)
+        .call(Method::DeleteRange, &delete)
+        .await;
     let deleted: pb::DeleteRangeResponse = deleted.map_err(unknown)?;
     Ok(frame::encode(&lock::UnlockResponse {
         header: deleted.header,
@@ -59,15 +61,15 @@ pub async fn unlock(call: &Call, request: lock::UnlockRequest) -> Result<Bytes, 
 }
 
 pub async fn campaign(call: &Call, request: election::CampaignRequest) -> Result<Bytes, Status> {
-    let inner = Inner::of(call);
+    let inner = LocalClient::of(call);
     let lease = lease(&inner, request.lease).await?;
-    let place = Place::take(&inner, &request.name, lease, request.value.clone()).await;
+    let place = Waiter::take(&inner, &request.name, lease, request.value.clone()).await;
     let mut waiting = Waiting::begin(&inner, place.map_err(unknown)?);
     let leader = waiting.place.leader_key(request.name, lease);
     // As in etcd, of the time when the place was taken.
     let header = waiting.place.header;
     if waiting.place.has_other_value(&request.value) {
-        let proclaimed = turns::proclaim(&inner, &leader, request.value).await;
+        let proclaimed = concurrency::proclaim(&inner, &leader, request.value).await;
         proclaimed.map_err(unknown)?.ok_or_else(not_leader)?;
     }
     match waiting.place.wait(&inner).await {
@@ -84,10 +86,10 @@ pub async fn campaign(call: &Call, request: election::CampaignRequest) -> Result
 
 pub async fn proclaim(call: &Call, request: election::ProclaimRequest) -> Result<Bytes, Status> {
     let mut leader = request.leader.ok_or_else(no_leader_field)?;
-    let inner = Inner::of(call);
+    let inner = LocalClient::of(call);
     // Without a lease, the key would outlive its leader.
     leader.lease = lease(&inner, leader.lease).await?;
-    let proclaimed = turns::proclaim(&inner, &leader, request.value).await;
+    let proclaimed = concurrency::proclaim(&inner, &leader, request.value).await;
     let header = proclaimed.map_err(unknown)?.ok_or_else(not_leader)?;
     Ok(frame::encode(&election::ProclaimResponse {
         header: Some(header),
@@ -95,14 +97,14 @@ pub async fn proclaim(call: &Call, request: election::ProclaimRequest) -> Result
 }
 
 pub async fn leader(call: &Call, request: election::LeaderRequest) -> Result<Bytes, Status> {
-    let found = turns::leader(&Inner::of(call), &request.name).await;
+    let found = concurrency::leader(&LocalClient::of(call), &request.name).await;
     let none = || unlisted("election: no leader");
     Ok(frame::encode(&found.map_err(unknown)?.ok_or_else(none)?))
 }
 
 pub async fn resign(call: &Call, request: election::ResignRequest) -> Result<Bytes, Status> {
     let leader = request.leader.ok_or_else(no_leader_field)?;
-    let resigned = turns::resign(&Inner::of(call), &leader).await;
+    let resigned = concurrency::resign(&LocalClient::of(call), &leader).await;
     let header = resigned.map_err(unknown)?;
     Ok(frame::encode(&election::ResignResponse { header }))
 }
@@ -110,19 +112,19 @@ pub async fn resign(call: &Call, request: election::ResignRequest) -> Result<Byt
 /// Serves a stream of leaders. An error ends it as if there were nothing more to tell, as in etcd.
 pub async fn observe(call: Rc<Call>, mut messages: Messages) -> Result<Pieces, Status> {
     let request: election::LeaderRequest = call.only(&mut messages).await?;
-    let observer = Observer::new(Inner::of(&call), &request.name);
+    let observer = Observer::new(LocalClient::of(&call), &request.name);
     let reports = futures_util::stream::unfold(observer, async |mut observer| {
         Some((observer.next().await.ok()?, observer))
     });
     Ok(Box::pin(reports.map(move |report| {
         let report = frame::encode(&report);
-        room::need(&call, report.len())?;
-        Ok(Piece::one(room::keep_for(&call, report)))
+        response_budget::need(&call, report.len())?;
+        Ok(Piece::one(response_budget::keep_for(&call, report)))
     })))
 }
 
 /// The client's lease, or a new one.
-async fn lease(inner: &Inner, given: i64) -> Result<i64, Status> {
+async fn lease(inner: &LocalClient, given: i64) -> Result<i64, Status> {
     if given != 0 {
         return Ok(given);
     }
@@ -134,13 +136,13 @@ async fn lease(inner: &Inner, given: i64) -> Result<i64, Status> {
 
 /// A client that waits for its turn. Unless it comes to its end, the place is given up.
 struct Waiting<'a> {
-    inner: &'a Inner,
-    place: Place,
+    inner: &'a LocalClient,
+    place: Waiter,
     is_over: bool,
 }
 
 impl<'a> Waiting<'a> {
-    fn begin(inner: &'a Inner, place: Place) -> Self {
+    fn begin(inner: &'a LocalClient, place: Waiter) -> Self {
         Waiting {
             inner,
             place,
@@ -149,7 +151,7 @@ impl<'a> Waiting<'a> {
     }
 
     /// The place's turn has come.
-    fn end(mut self) -> Place {
+    fn end(mut self) -> Waiter {
         self.is_over = true;
         self.place.clone()
     }

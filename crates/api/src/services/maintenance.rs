@@ -151,7 +151,7 @@ pub async fn move_leader(call: &Call, request: pb::MoveLeaderRequest) -> Result<
         return Err(Status::from(&error::BAD_LEADER_TRANSFEREE));
     }
     let target = MemberId(target);
-    match call.session.ask(Request::MoveLeader { target }).await? {
+    match call.shard.ask(Request::MoveLeader { target }).await? {
         Reply::LeaderMoved => Ok(frame::encode(&pb::MoveLeaderResponse::default())),
         other => Err(Status::internal(format!(
             "a transfer was answered with {other:?}"
@@ -173,7 +173,7 @@ pub async fn downgrade(call: &Call, request: pb::DowngradeRequest) -> Result<Byt
             version
         }
         Ok(DowngradeAction::Cancel) => {
-            let view = call.session.view(false).await?;
+            let view = call.shard.view(false).await?;
             // Without a downgrade there is nothing to cancel. etcd reports this as success.
             if view.cluster_version().downgrade_target.is_some() {
                 announce(call, None).await?;
@@ -191,7 +191,7 @@ pub async fn downgrade(call: &Call, request: pb::DowngradeRequest) -> Result<Byt
 
 /// Checks a downgrade. Returns the target, and the cluster's current version.
 async fn can_downgrade(call: &Call, target: &str) -> Result<(Version, Version), Status> {
-    let view = call.session.view(false).await?;
+    let view = call.shard.view(false).await?;
     let cluster = view.cluster_version();
     let target = downgrade_target(target)?;
     let version = cluster.version.ok_or(&error::CLUSTER_VERSION_UNAVAILABLE)?;

@@ -3,10 +3,10 @@
 
 pub mod auth;
 pub mod cluster;
-pub mod draft;
 pub mod keepalive;
 pub mod kv;
 pub mod large_range;
+pub mod lazy_response;
 pub mod lease;
 pub mod lock;
 pub mod maintenance;

@@ -16,9 +16,9 @@ use state::{ReadView, validate};
 use transport::grpc::frame::PREFIX_BYTES;
 use transport::grpc::status::Status;
 
-use super::draft::{Draft, Drafter, RangeFields, WHOLE_BYTES};
 use super::large_range;
-use crate::admission::room;
+use super::lazy_response::{LazyResponse, RangeFields, ResponseEncoder, WHOLE_BYTES};
+use crate::admission::response_budget;
 use crate::call::{Call, Work};
 use crate::invoke::Answer;
 
@@ -31,7 +31,7 @@ pub async fn range(call: &Call, request: pb::RangeRequest) -> Result<Answer, Sta
         return Err(Status::from(&error::NOT_SUPPORTED_FOR_LEARNER));
     }
     validate::range(&request)?;
-    let mut counted = call.session.count_range();
+    let mut counted = call.shard.count_range();
     let answer = read_range(call, request, &mut counted).await;
     counted.is_well = answer.is_ok();
     answer
@@ -43,15 +43,15 @@ async fn read_range(
     counted: &mut CountedRange<'_>,
 ) -> Result<Answer, Status> {
     let is_local = request.serializable || call.member().raft.reads_are_local();
-    let view = call.session.view(request.serializable).await?;
+    let view = call.shard.view(request.serializable).await?;
     call.permit(&view, |auth, user| {
         auth.may_read(user, &request.key, &request.range_end)
     })?;
     let waited = counted.reads(!is_local);
     let keys = keys_visited(&view, &request);
     let header = call.member().header(view.revision());
-    let share_max = room::share_max(call);
-    let read = read_with_room(call, &view, keys, move |view| {
+    let share_max = response_budget::share_max(call);
+    let read = read_within_budget(call, &view, keys, move |view| {
         let (result, unread) = view
             .range_head(&request, WHOLE_BYTES)
             .map_err(read_failed)?;
@@ -59,7 +59,7 @@ async fn read_range(
             let framed = RangeFields::of(header, &result).frame();
             return Ok((framed.len(), Read::Whole(framed, result.kvs.len())));
         }
-        let draft = Drafter::new(view, share_max).range(header, &result, unread)?;
+        let draft = ResponseEncoder::new(view, share_max).range(header, &result, unread)?;
         Ok((draft.bytes(), Read::Begun(draft)))
     });
     let (keys, answer) = match read.await? {
@@ -80,12 +80,12 @@ async fn read_range(
 enum Read {
     /// The framed answer, and the number of its pairs.
     Whole(Bytes, usize),
-    Begun(Draft),
+    Begun(LazyResponse),
 }
 
 /// Runs a read that looks at this many keys, and returns the bytes of memory that its answer needs.
-/// Without [`room`] for them, the answer is dropped, and read again when there is some.
-pub async fn read_with_room<T: Send + 'static>(
+/// Without [`response_budget`] for them, the answer is dropped, and read again when there is some.
+pub async fn read_within_budget<T: Send + 'static>(
     call: &Call,
     view: &Arc<ReadView>,
     keys: i64,
@@ -101,11 +101,11 @@ pub async fn read_with_room<T: Send + 'static>(
             (outcome, read) = long.await?;
         }
         let (bytes, answer) = outcome?;
-        if room::take(call, bytes) {
+        if response_budget::take(call, bytes) {
             return Ok(answer);
         }
         drop(answer);
-        Box::pin(room::wait(call, bytes)).await?;
+        Box::pin(response_budget::wait(call, bytes)).await?;
     }
 }
 
@@ -115,7 +115,7 @@ async fn read_in_turn<T: Send + 'static>(
     view: &Arc<ReadView>,
     read: impl FnOnce(&ReadView) -> T + Send + 'static,
 ) -> Result<T, Status> {
-    let _turn = call.turn(&call.session.long_ranges, 1).await?;
+    let _turn = call.turn(&call.shard.long_ranges, 1).await?;
     let reading = pin!(async {
         let place = call.member().long_calls.range().await?;
         let view = view.clone();

@@ -22,7 +22,7 @@ use transport::grpc::body::{Piece, Pieces};
 use transport::grpc::frame::Messages;
 use transport::grpc::status::Status;
 
-use super::draft::RangeFields;
+use super::lazy_response::RangeFields;
 use super::range;
 use crate::call::Call;
 
@@ -36,13 +36,13 @@ const MESSAGE_BYTES: usize = 1 << 20;
 pub async fn range_stream(call: Rc<Call>, mut messages: Messages) -> Result<Pieces, Status> {
     let request: pb::RangeRequest = call.only(&mut messages).await?;
     validate::range_stream(&request)?;
-    let view = call.session.view(request.serializable).await?;
+    let view = call.shard.view(request.serializable).await?;
     call.permit(&view, |auth, user| {
         auth.may_read(user, &request.key, &request.range_end)
     })?;
-    call.session.metrics.ranges.inc();
+    call.shard.metrics.ranges.inc();
     let keys = range::keys_visited(&view, &request);
-    let head = range::read_with_room(&call, &view, keys, move |view| {
+    let head = range::read_within_budget(&call, &view, keys, move |view| {
         let (result, unread) = view
             .range_head(&request, MESSAGE_BYTES)
             .map_err(read_failed)?;

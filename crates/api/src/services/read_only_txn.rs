@@ -11,21 +11,21 @@ use proto::etcdserverpb::request_op::Request;
 use state::{ReadView, validate};
 use transport::grpc::status::Status;
 
-use super::draft::Drafter;
 use super::large_range;
+use super::lazy_response::ResponseEncoder;
 use super::range::{self, LONG_KEYS};
-use crate::admission::room;
+use crate::admission::response_budget;
 use crate::call::Call;
 use crate::invoke::Answer;
 
 /// `request` must be valid and read-only.
 pub async fn answer(call: &Call, request: pb::TxnRequest) -> Result<Answer, Status> {
     let is_serializable = validate::is_serializable(&request);
-    let view = call.session.view(is_serializable).await?;
+    let view = call.shard.view(is_serializable).await?;
     // As in etcd, the time does not include the wait for the leader.
     let begun = Instant::now();
     let answer = read(call, view, request).await;
-    let (metrics, took) = (&call.session.metrics, begun.elapsed());
+    let (metrics, took) = (&call.shard.metrics, begun.elapsed());
     metrics.request(RequestType::READ_ONLY_TXN, answer.is_ok(), took);
     if took > call.member().settings().warning_apply {
         metrics.slow_reads.inc();
@@ -43,13 +43,13 @@ async fn read(
     })?;
     let header = call.member().header(view.revision());
     let keys = keys_visited(&view, &request);
-    let share_max = room::share_max(call);
+    let share_max = response_budget::share_max(call);
     let read = move |view: &ReadView| {
-        let draft = Drafter::new(view, share_max).read_only_txn(header, &request)?;
+        let draft = ResponseEncoder::new(view, share_max).read_only_txn(header, &request)?;
         Ok((draft.bytes(), draft))
     };
-    let draft = range::read_with_room(call, &view, keys, read).await?;
-    call.session.metrics.read_only_txn(draft.reads);
+    let draft = range::read_within_budget(call, &view, keys, read).await?;
+    call.shard.metrics.read_only_txn(draft.reads);
     large_range::answer(call, Guard::into_inner(view), draft)
 }
 

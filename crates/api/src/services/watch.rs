@@ -45,7 +45,7 @@ const AUTH_WAS_ENABLED: &str = "quorate: authentication was enabled; watch again
 
 /// Serves a watch stream.
 pub fn watch(call: Rc<Call>, messages: Messages) -> Pieces {
-    let stream = call.session.watches.open();
+    let stream = call.shard.watches.open();
     Box::pin(Watch {
         call,
         requests: Some(messages),
@@ -322,7 +322,7 @@ mod tests {
         let call = Rc::new(call(Method::Watch, &[]));
         call.member().view.store(with_authentication(&[]).0);
         let mut watch = Watch {
-            stream: call.session.watches.open(),
+            stream: call.shard.watches.open(),
             call: call.clone(),
             requests: None,
             held_up: None,

@@ -12,7 +12,7 @@ use base64::Engine as _;
 use transport::numbers::{read_int, read_uint};
 
 use super::events::{Invalid, Kind, Parser};
-use crate::finding::Place;
+use crate::finding::Position;
 
 /// Most levels of a document, also through aliases. Options need four.
 const DEPTH_MAX: usize = 64;
@@ -24,7 +24,7 @@ const TAG_PREFIX: &str = "tag:yaml.org,2002:";
 /// A value. An alias is the node of its anchor.
 #[derive(Debug)]
 pub(super) struct Node {
-    pub place: Place,
+    pub place: Position,
     pub content: Content,
     /// Whether an alias names this node.
     pub is_aliased: Cell<bool>,
@@ -45,7 +45,7 @@ pub(super) struct Scalar {
     pub text: String,
     pub meaning: Meaning,
     /// Position of the first character, if the file has the text letter by letter on one line.
-    pub verbatim: Option<Place>,
+    pub verbatim: Option<Position>,
 }
 
 /// The type of a scalar.
@@ -64,7 +64,7 @@ pub(super) enum Meaning {
 pub(super) struct Entry {
     pub key: String,
     /// Position of the key.
-    pub place: Place,
+    pub place: Position,
     pub value: Rc<Node>,
     /// Whether it came by a merge key.
     pub is_merged: bool,
@@ -112,13 +112,13 @@ fn refuse_controls(text: &str) -> Result<(), Invalid> {
         if let Some(at) = letters.chars().position(is_refused) {
             let character = at + 1;
             let problem = "control characters are not allowed";
-            return Err(invalid(Place { line, character }, problem));
+            return Err(invalid(Position { line, character }, problem));
         }
     }
     Ok(())
 }
 
-fn invalid(place: Place, problem: impl Into<String>) -> Invalid {
+fn invalid(place: Position, problem: impl Into<String>) -> Invalid {
     Invalid {
         place,
         problem: problem.into(),
@@ -180,7 +180,7 @@ impl Builder<'_> {
         Ok(Some(node))
     }
 
-    fn children(&mut self, level: usize, place: Place) -> Result<Vec<Rc<Node>>, Invalid> {
+    fn children(&mut self, level: usize, place: Position) -> Result<Vec<Rc<Node>>, Invalid> {
         let (mut children, mut size) = (Vec::new(), 0);
         while let Some(child) = self.node(level + 1)? {
             size += child.size;
@@ -195,7 +195,7 @@ impl Builder<'_> {
 }
 
 impl Node {
-    fn new(place: Place, content: Content) -> Node {
+    fn new(place: Position, content: Content) -> Node {
         let add = |(size, depth): (usize, usize), (more, child): (usize, &Node)| {
             (size + more + child.size, depth.max(child.depth + 1))
         };
@@ -272,7 +272,7 @@ fn scalar(
     mut text: String,
     tag: Option<&str>,
     is_plain: bool,
-    (start, end): (Place, Place),
+    (start, end): (Position, Position),
 ) -> Result<Scalar, String> {
     if text.contains(char::REPLACEMENT_CHARACTER) {
         return Err("invalid UTF-8; save the file as UTF-8".to_owned());
@@ -303,7 +303,7 @@ fn scalar(
     Ok(Scalar {
         text,
         meaning,
-        verbatim: is_verbatim.then_some(Place { character, ..start }),
+        verbatim: is_verbatim.then_some(Position { character, ..start }),
     })
 }
 

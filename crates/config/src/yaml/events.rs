@@ -12,12 +12,12 @@ use std::mem::MaybeUninit;
 #[allow(clippy::unsafe_removed_from_name)]
 use unsafe_libyaml as sys;
 
-use crate::finding::Place;
+use crate::finding::Position;
 
 pub(super) struct Event {
     pub kind: Kind,
-    pub start: Place,
-    pub end: Place,
+    pub start: Position,
+    pub end: Position,
     /// The anchor that a value defines, or that an alias names.
     pub anchor: Option<String>,
 }
@@ -40,10 +40,10 @@ pub(super) enum Kind {
 /// Why a text is not YAML.
 #[derive(Debug)]
 pub(super) struct Invalid {
-    pub place: Place,
+    pub place: Position,
     pub problem: String,
     /// What was being read, and where it began.
-    pub context: Option<(String, Place)>,
+    pub context: Option<(String, Position)>,
 }
 
 pub(super) struct Parser<'a> {
@@ -145,8 +145,8 @@ unsafe fn text(pointer: *const u8) -> Option<String> {
     Some(text.to_string_lossy().into_owned())
 }
 
-fn place(mark: sys::yaml_mark_t) -> Place {
-    Place {
+fn place(mark: sys::yaml_mark_t) -> Position {
+    Position {
         line: mark.line as usize + 1,
         character: mark.column as usize + 1,
     }

@@ -5,7 +5,7 @@ use transport::go_errors::quote;
 
 use super::document::{Content, Meaning, Node};
 use crate::causes;
-use crate::finding::{Finding, Place, Source};
+use crate::finding::{Finding, Position, Source};
 use crate::given::default_of;
 use crate::table::Row;
 use crate::value::{Kind, Value, split};
@@ -147,7 +147,7 @@ pub(super) fn source(path: &str, key: &str, row: &Row, node: &Node) -> Source {
         };
         text.push_str(&scalar.text);
         for (count, letter) in scalar.text.chars().enumerate() {
-            let place = scalar.verbatim.map_or(item.place, |first| Place {
+            let place = scalar.verbatim.map_or(item.place, |first| Position {
                 character: first.character + count,
                 ..first
             });

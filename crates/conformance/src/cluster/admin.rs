@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 /// Timeout of one call.
 const CALL: Duration = Duration::from_secs(10);
 
-/// Repeats a request until it succeeds or `patience` is over. Members that have just started reject
+/// Repeats a request until it succeeds or `timeout` is over. Members that have just started reject
 /// many requests for a while.
-pub fn persist<T>(patience: Duration, ask: impl Fn() -> Result<T, Failure>) -> Result<T, Failure> {
-    let until = Instant::now() + patience;
+pub fn persist<T>(timeout: Duration, ask: impl Fn() -> Result<T, Failure>) -> Result<T, Failure> {
+    let until = Instant::now() + timeout;
     loop {
         match ask() {
             Err(_) if Instant::now() < until => std::thread::sleep(Duration::from_millis(50)),

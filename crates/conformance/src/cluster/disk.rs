@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 const SHUTDOWN: &str = "import fcntl, os, struct, sys\n\
     for fd in [os.open(path, os.O_RDONLY) for path in sys.argv[1:]]:\n    fcntl.ioctl(fd, 0x8004587d, struct.pack('I', 2))";
 /// Time limit for the kernel to release a file system.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Kind and size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,7 +80,7 @@ impl Mounted {
 
     /// Mounts it again after a power cut. All processes that used it must have ended.
     pub fn power_again(&mut self) -> Result<(), String> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         // A killed process may not have closed its files yet.
         while let Err(busy) = tool("umount", &[as_text(&self.folder)]) {
             if Instant::now() > until {

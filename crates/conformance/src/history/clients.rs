@@ -48,10 +48,10 @@ pub(super) async fn work(shared: Arc<Shared>, mut dice: Dice) {
         };
         let number = shared.call_begins(member, &mut dice);
         let request = shared.seen().ops[number].request.clone();
-        let patience = shared.workload.patience;
-        let answer = match tokio::time::timeout(patience, ask(&open, &request)).await {
+        let timeout = shared.workload.timeout;
+        let answer = match tokio::time::timeout(timeout, ask(&open, &request)).await {
             Ok(answer) => answer,
-            Err(_) => Err(Failure::Transport("out of patience".into())),
+            Err(_) => Err(Failure::Transport("timed out".into())),
         };
         let outcome = answer.unwrap_or_else(|failure| outcome_of(&request, &failure));
         let is_settled = !matches!(outcome, Outcome::Unknown | Outcome::Failed);

@@ -5,7 +5,7 @@
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 
-use conformance::proxies::{PATIENCE, proxy_of};
+use conformance::proxies::{TIMEOUT, proxy_of};
 use conformance::server::{Launch, Server, free_ports, http, http_get, http_with, parse_reply};
 use conformance::{grpc, need, programs};
 use serde_json::Value;
@@ -115,7 +115,7 @@ impl<'a> Request<'a> {
 
 fn connect(server: SocketAddr) -> TcpStream {
     let stream = TcpStream::connect(server).expect("a connection");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a limit");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("a limit");
     stream
 }
 

@@ -17,7 +17,7 @@ use proto::etcdserverpb as pb;
 use rustix::process::Signal;
 
 use super::Page;
-use crate::several::{PATIENCE, Several};
+use crate::several::{Several, TIMEOUT};
 
 const SUITE: &str = "movements of metrics";
 
@@ -290,7 +290,7 @@ impl Load {
                 let connection = TcpStream::connect(member).expect("a connection");
                 send(&connection, method, path, body);
                 connection
-                    .set_read_timeout(Some(CLIENT_PATIENCE))
+                    .set_read_timeout(Some(CLIENT_TIMEOUT))
                     .expect("a timeout");
                 assert!(connection.peek(&mut [0]).is_err(), "{path} was answered");
             }
@@ -302,7 +302,7 @@ impl Load {
                     ..Default::default()
                 };
                 let call = connection.call::<_, pb::PutResponse>(path, &request);
-                let answer = tokio::time::timeout(CLIENT_PATIENCE, call).await;
+                let answer = tokio::time::timeout(CLIENT_TIMEOUT, call).await;
                 assert!(answer.is_err(), "{path} was answered");
             }),
         }
@@ -310,7 +310,7 @@ impl Load {
 }
 
 /// Time after which a client gives up.
-const CLIENT_PATIENCE: Duration = Duration::from_millis(400);
+const CLIENT_TIMEOUT: Duration = Duration::from_millis(400);
 
 fn send(mut connection: &TcpStream, method: &str, path: &str, body: &str) {
     let length = body.len();
@@ -378,7 +378,7 @@ fn value(member: SocketAddr, name: &str) -> f64 {
 }
 
 fn until(member: SocketAddr, name: &str, is_right: impl Fn(f64) -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !is_right(value(member, name)) {
         assert!(
             Instant::now() < deadline,
@@ -403,7 +403,7 @@ impl Comparison {
     fn of(members: [SocketAddr; 2]) -> Self {
         for member in members {
             // The leader sets the cluster's version some time after the start.
-            let deadline = Instant::now() + PATIENCE;
+            let deadline = Instant::now() + TIMEOUT;
             let version = || http_get(member, "/version").expect("a version").body;
             while ["not_decided", "\"3.0.0\""]
                 .iter()
@@ -448,8 +448,8 @@ impl Comparison {
 
     /// Waits until the movements are right, because some series move after the answer.
     fn compare(&mut self, step: &str, expected: &[(&str, f64)], with_etcd: bool) {
-        let patience = if self.wrong.is_empty() { 10 } else { 1 };
-        let deadline = Instant::now() + Duration::from_secs(patience);
+        let timeout = if self.wrong.is_empty() { 10 } else { 1 };
+        let deadline = Instant::now() + Duration::from_secs(timeout);
         loop {
             let now = self.members.map(|member| Page::at(member).values);
             let [ours, theirs] = [0, 1].map(|at| moved(&self.before[at], &now[at]));

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use conformance::need;
 use conformance::programs::{self, Program};
-use conformance::proxies::{PATIENCE, proxy_of, until};
+use conformance::proxies::{TIMEOUT, proxy_of, until};
 use conformance::server::{Launch, Server, free_ports, http, http_get};
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -30,7 +30,7 @@ fn limited(program: &Program, folder: &tempfile::TempDir, soft: u32, hard: u32) 
 
 fn ask(server: SocketAddr) -> TcpStream {
     let mut stream = TcpStream::connect(server).expect("a connection");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a limit");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("a limit");
     let request = b"GET /version HTTP/1.1\r\nHost: a\r\n\r\n";
     stream.write_all(request).expect("sent");
     stream

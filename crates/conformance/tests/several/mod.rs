@@ -14,7 +14,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// Time limit of each step. It is generous, because the machine may be busy.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Members of one program, unless a test sets another for some of them. Dropping this kills them by
 /// their process ids.
@@ -142,7 +142,7 @@ impl Several {
 
     /// Waits until `/health` answers 200.
     pub fn wait_ready(&mut self, member: usize) {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         while !self.is_healthy(member) {
             let one = &mut self.members[member];
             let name = one.name.clone();
@@ -163,7 +163,7 @@ impl Several {
 
     /// Waits until a member ends. Returns its exit code, or 128 plus the signal.
     pub fn wait_end(&mut self, member: usize) -> i32 {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         loop {
             let child = self.members[member].child.as_mut().expect("it was started");
             if let Some(status) = child.try_wait().expect("it can be waited for") {
@@ -177,7 +177,7 @@ impl Several {
 
     /// Waits for a log line that contains `part`, and returns the first one.
     pub fn wait_log(&self, member: usize, part: &str) -> String {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         loop {
             let log = self.log(member);
             if let Some(line) = log.lines().find(|line| line.contains(part)) {
@@ -227,7 +227,7 @@ impl Several {
 
     /// Repeats a command until it succeeds.
     pub fn insist(&self, program: &Program, member: usize, args: &[&str]) -> Answer {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         loop {
             let answer = self.ctl(program, member).run(args);
             if answer.code == 0 {
@@ -240,7 +240,7 @@ impl Several {
 
     /// The leader, as member `asked` sees it.
     pub fn leader(&self, program: &Program, asked: usize) -> usize {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         loop {
             let all: Vec<_> = self
                 .members

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const OK: &str = "ok";
 
 struct Case {
@@ -221,14 +221,14 @@ fn etcdctl_judges_chains_as_go_does() {
         let (at, outcome) = show(&case.issued);
         let ctl = Ctl::ours(&program, format!("https://{at}"));
         let _running = ctl.follow(&["--cacert", &ca, "get", "a"]);
-        if outcome.recv_timeout(PATIENCE) != Ok(case.as_server == OK) {
+        if outcome.recv_timeout(TIMEOUT) != Ok(case.as_server == OK) {
             wrong.push(format!("v3: {}", case.name));
         }
         // For v2 the tool does not try again, so it prints the reason at once.
         let (at, outcome) = show(&case.issued);
         let ctl = Ctl::ours(&program, format!("https://{at}")).api("2");
         let said = ctl.run(&["--ca-file", &ca, "--no-sync", "ls"]).err;
-        if outcome.recv_timeout(PATIENCE) != Ok(case.as_server == OK)
+        if outcome.recv_timeout(TIMEOUT) != Ok(case.as_server == OK)
             || case.as_server != OK && !said.contains(case.as_server)
         {
             wrong.push(format!("v2: {}: {said}", case.name));
@@ -252,7 +252,7 @@ fn members_and_proxies_judge_the_chains_of_members_as_go_does() {
         let (others, outcomes): (Vec<_>, Vec<_>) = shown.unzip();
         let launch = Launch::new(program).flags(member(&world, &others).0);
         let _server = launch.flags(proxy).spawn();
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         for (case, outcome) in cases.iter().zip(outcomes) {
             let got = outcome.recv_timeout(until.saturating_duration_since(Instant::now()));
             if got != Ok(case.as_server == OK) {
@@ -355,7 +355,7 @@ fn a_certificate_without_its_key_is_refused() {
     let (at, outcome) = show(&chains[0].1);
     let ctl = Ctl::ours(&programs[0], format!("https://{at}")).api("2");
     let said = ctl.run(&["--ca-file", &ca, "--no-sync", "ls"]).err;
-    assert_eq!(outcome.recv_timeout(PATIENCE), Ok(false));
+    assert_eq!(outcome.recv_timeout(TIMEOUT), Ok(false));
     let why = "tls: invalid signature by the server certificate";
     assert!(said.contains(why), "{said}");
 }

@@ -17,14 +17,14 @@ use storage::fault::{Fault, FaultKind};
 use storage::human;
 use storage::segments::SegmentsOptions;
 
-use crate::{Failure, os_error};
+use crate::{CommandError, os_error};
 
 /// A segment with a larger share of live bytes is not rewritten, as in `Maintenance.Defragment`.
 const LIVE_SHARE_MAX: f64 = 0.95;
 /// Pause between two attempts to take a lock that another process holds.
 const LOCK_EVERY: Duration = Duration::from_millis(50);
 
-pub(crate) fn run(data_dir: &Path, timeout: Duration) -> Result<(), Failure> {
+pub(crate) fn run(data_dir: &Path, timeout: Duration) -> Result<(), CommandError> {
     defragment(data_dir, timeout).map_err(|why| {
         let data_dir = data_dir.display();
         format!("Failed to defragment etcd data[{data_dir}] ({why})").into()

@@ -18,7 +18,7 @@ use crate::go::{boolean, duration, int, uint};
 use crate::line::{Line, Syntax};
 use crate::print::columns::Printer;
 use crate::print::say;
-use crate::{Failure, documents, usage};
+use crate::{CommandError, documents, usage};
 
 /// The release of etcd whose `etcdutl` this reproduces.
 const VERSION: &str = "3.7.1";
@@ -164,7 +164,7 @@ pub(crate) fn table() -> clap::Command {
 }
 
 /// Runs the command named by `args`.
-pub(crate) fn run(args: &[OsString]) -> Result<(), Failure> {
+pub(crate) fn run(args: &[OsString]) -> Result<(), CommandError> {
     let mut line = Line::read(table(), Syntax::Cobra, args);
     let Some(given) = usage::parse(&mut line, &[])? else {
         return Ok(());
@@ -218,7 +218,7 @@ pub(crate) fn is_named_by(line: &Line) -> bool {
 }
 
 /// Runs such a command, with the notice of etcd 3.5. Flags for connections have no effect.
-pub(crate) fn run_for_etcdctl(given: &ArgMatches) -> Result<(), Failure> {
+pub(crate) fn run_for_etcdctl(given: &ArgMatches) -> Result<(), CommandError> {
     let (_, given) = given.subcommand().expect("the line names a command");
     if let Some(name) = given.subcommand_name() {
         eprintln!("Deprecated: Use `etcdutl snapshot {name}` instead.\n");
@@ -232,12 +232,12 @@ pub(crate) fn run_for_etcdctl(given: &ArgMatches) -> Result<(), Failure> {
     defrag::run(data_dir.expect("the line has it"), lock_timeout(TIMEOUT)?)
 }
 
-fn snapshot(command: Snapshot, write_out: &str) -> Result<(), Failure> {
+fn snapshot(command: Snapshot, write_out: &str) -> Result<(), CommandError> {
     match command {
         Snapshot::Restore(flags) => restore::run(&flags),
         Snapshot::Status { file } => {
             let file = only(&file).ok_or_else(|| {
-                Failure::bad_args("snapshot status requires exactly one argument")
+                CommandError::bad_args("snapshot status requires exactly one argument")
             })?;
             status::run(file, write_out)
         }
@@ -258,7 +258,7 @@ fn lock_timeout(text: &str) -> Result<Duration, String> {
     }
 }
 
-fn completion(shell: &[String]) -> Result<(), Failure> {
+fn completion(shell: &[String]) -> Result<(), CommandError> {
     let [shell] = shell else {
         return Err(format!("accepts 1 arg(s), received {}", shell.len()).into());
     };

@@ -15,9 +15,9 @@ use storage::segments::SegmentsOptions;
 
 use super::snapshot_file::{SnapshotFile, Stop, feed};
 use crate::print::columns::{Column, Printer};
-use crate::{Failure, os_error};
+use crate::{CommandError, os_error};
 
-pub(crate) fn run(path: &Path, revision: i64, printer: Printer) -> Result<(), Failure> {
+pub(crate) fn run(path: &Path, revision: i64, printer: Printer) -> Result<(), CommandError> {
     std::fs::metadata(path).map_err(|error| os_error("stat", path, &error))?;
     let reader = SnapshotFile::open(path)?.reader()?;
     let options = SegmentsOptions::default();
@@ -32,8 +32,8 @@ pub(crate) fn run(path: &Path, revision: i64, printer: Printer) -> Result<(), Fa
     feed(&reader, |bucket, key, value| match bucket {
         "key" => importer
             .row(bucket, key, without_value(value))
-            .map_err(Failure::from),
-        "meta" => importer.row(bucket, key, value).map_err(Failure::from),
+            .map_err(CommandError::from),
+        "meta" => importer.row(bucket, key, value).map_err(CommandError::from),
         // Other buckets do not count for the hash. They may hold data that this version does not
         // support (users and roles).
         _ => Ok(()),

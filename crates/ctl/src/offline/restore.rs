@@ -28,19 +28,19 @@ use storage::wal::{self, Batch, Identity, Wal};
 use super::etcdutl::Restore;
 use super::initial_cluster;
 use super::snapshot_file::{SnapshotFile, Stop, feed};
-use crate::Failure;
+use crate::CommandError;
 
 /// Term of the entries a cluster is founded with.
 const FOUNDING_TERM: u64 = 1;
 
-pub(crate) fn run(flags: &Restore) -> Result<(), Failure> {
+pub(crate) fn run(flags: &Restore) -> Result<(), CommandError> {
     let [path] = flags.file.as_slice() else {
-        return Err(Failure::bad_args(
+        return Err(CommandError::bad_args(
             "snapshot restore requires exactly one argument",
         ));
     };
     if (flags.bump_revision > 0) != flags.mark_compacted {
-        return Err(Failure::bad_args(
+        return Err(CommandError::bad_args(
             "--mark-compacted required if --revision-bump > 0",
         ));
     }
@@ -128,7 +128,7 @@ struct Founding {
     bump: u64,
 }
 
-fn create(layout: Layout, founding: &Founding, reader: &Reader) -> Result<V2Keys, Failure> {
+fn create(layout: Layout, founding: &Founding, reader: &Reader) -> Result<V2Keys, CommandError> {
     let mut data_dir = DataDir::acquire(Arc::new(OsDisk), layout, Permissions::Warn)?;
     for warning in data_dir.warnings() {
         eprintln!("warn\t{warning}");

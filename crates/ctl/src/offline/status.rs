@@ -14,9 +14,9 @@ use storage::human;
 
 use super::snapshot_file::SnapshotFile;
 use crate::print::columns::{Column, Printer, Value};
-use crate::{Failure, os_error};
+use crate::{CommandError, os_error};
 
-pub(crate) fn run(path: &Path, write_out: &str) -> Result<(), Failure> {
+pub(crate) fn run(path: &Path, write_out: &str) -> Result<(), CommandError> {
     std::fs::metadata(path).map_err(|error| os_error("stat", path, &error))?;
     let printer = Printer::new(write_out)?;
     let reader = SnapshotFile::open(path)?.reader()?;

@@ -15,7 +15,7 @@ use storage::segments;
 use storage::wal::{Tail, Verified as Log, Wal};
 
 use crate::print::{say, show};
-use crate::{Failure, os_error};
+use crate::{CommandError, os_error};
 
 #[derive(Parser)]
 #[command(
@@ -34,7 +34,7 @@ struct Verify {
 /// Time between two progress lines, and before the first one.
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
-pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
+pub(crate) fn run(args: &[String]) -> Result<(), CommandError> {
     let named = std::iter::once("quorate verify").chain(args.iter().map(String::as_str));
     let given = match Verify::try_parse_from(named) {
         Ok(given) => given,
@@ -45,7 +45,7 @@ pub(crate) fn run(args: &[String]) -> Result<(), Failure> {
         Err(error) => {
             let text = error.to_string();
             let text = text.trim_start_matches("error: ").trim_end().to_owned();
-            return Err(Failure::from(text).with_code(2));
+            return Err(CommandError::from(text).with_code(2));
         }
     };
     let layout = Layout::new(&given.data_dir, given.wal_dir);

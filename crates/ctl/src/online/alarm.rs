@@ -7,7 +7,7 @@ use proto::methods::Method;
 
 use super::chosen;
 use super::session::Session;
-use crate::Failure;
+use crate::CommandError;
 use crate::flags::{Given as _, rest};
 
 pub(super) fn command() -> Command {
@@ -20,11 +20,11 @@ pub(super) fn command() -> Command {
         ])
 }
 
-pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
+pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let (name, given) = chosen(given);
     if !given.args().is_empty() {
         let why = format!("alarm {name} command accepts no arguments");
-        return Err(Failure::bad_args(why));
+        return Err(CommandError::bad_args(why));
     }
     let session = Session::new(given)?;
     let channel = session.channel().await?;

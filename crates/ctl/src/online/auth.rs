@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::session::Session;
 use super::{chosen, in_group};
-use crate::Failure;
+use crate::CommandError;
 use crate::flags::Given as _;
 use crate::print::say;
 
@@ -31,11 +31,11 @@ pub(super) fn command() -> Command {
         ])
 }
 
-pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
+pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let (name, given) = chosen(given);
     if !given.args().is_empty() {
         let why = format!("auth {name} command does not accept any arguments");
-        return Err(Failure::bad_args(why));
+        return Err(CommandError::bad_args(why));
     }
     let session = Session::new(given)?;
     match name {

@@ -22,7 +22,7 @@ use super::turn::Signals;
 use super::{chosen, end_of_prefix, in_group};
 use crate::flags::{Given as _, switch, text};
 use crate::print::say;
-use crate::{EXIT_INTERRUPTED, Failure, go};
+use crate::{CommandError, EXIT_INTERRUPTED, go};
 
 /// Duration of `check perf`.
 const PERF_TIME: Duration = Duration::from_secs(60);
@@ -78,12 +78,12 @@ fn load() -> Arg {
     text("load", help).default_value("s")
 }
 
-pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
+pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let (name, given) = chosen(given);
     let load = given.text("load");
     let known = LOADS.iter().find(|(names, ..)| names.contains(&load));
     let &(_, clients, per_s, keys) =
-        known.ok_or_else(|| Failure::bad_feature(format!("unknown load option {load}")))?;
+        known.ok_or_else(|| CommandError::bad_feature(format!("unknown load option {load}")))?;
     let session = Session::new(given)?;
     let check = Check {
         prefix: given.text("prefix").to_owned(),
@@ -121,7 +121,7 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
     check.clean_up().await?;
     let megabytes = (after? - before) / f64::from(1 << 20);
     if !written.say_errors() {
-        return Err(Failure::reported());
+        return Err(CommandError::reported());
     }
     say!("PASS: Approximate system memory used : {megabytes:.2} MB.");
     Ok(())
@@ -205,7 +205,7 @@ impl Written {
 }
 
 /// Prints what passes and what does not.
-fn judge(written: &Written, wanted_per_s: u32) -> Result<(), Failure> {
+fn judge(written: &Written, wanted_per_s: u32) -> Result<(), CommandError> {
     let mut is_good = written.say_errors();
     let mut line = |passes: bool, good: String, bad: String| {
         is_good &= passes;
@@ -233,14 +233,14 @@ fn judge(written: &Written, wanted_per_s: u32) -> Result<(), Failure> {
     );
     if !is_good {
         say!("FAIL");
-        return Err(Failure::reported());
+        return Err(CommandError::reported());
     }
     say!("PASS");
     Ok(())
 }
 
 impl Check<'_> {
-    async fn refuse_keys(&self) -> Result<(), Failure> {
+    async fn refuse_keys(&self) -> Result<(), CommandError> {
         let request = RangeRequest {
             key: self.prefix.clone().into(),
             range_end: end_of_prefix(self.prefix.as_bytes()).into(),
@@ -253,13 +253,13 @@ impl Check<'_> {
             return Ok(());
         }
         let (prefix, quoted) = (&self.prefix, go::quote(self.prefix.as_bytes()));
-        Err(Failure::bad_input(format!(
+        Err(CommandError::bad_input(format!(
             "prefix {quoted} has keys. Delete with 'etcdctl del --prefix {prefix}' first"
         )))
     }
 
     /// Writes keys. A signal ends it early; the keys are then deleted.
-    async fn write(&self, writes: Writes) -> Result<Written, Failure> {
+    async fn write(&self, writes: Writes) -> Result<Written, CommandError> {
         let mut signals = Signals::catch()?;
         let mut clients = JoinSet::new();
         let mut channels = Vec::new();
@@ -283,7 +283,7 @@ impl Check<'_> {
                 () = signals.next() => {
                     clients.shutdown().await;
                     self.clean_up().await?;
-                    return Err(Failure::from("interrupted".to_owned()).with_code(EXIT_INTERRUPTED));
+                    return Err(CommandError::from("interrupted".to_owned()).with_code(EXIT_INTERRUPTED));
                 }
             }
         }
@@ -291,7 +291,7 @@ impl Check<'_> {
         Ok(all)
     }
 
-    async fn clean_up(&self) -> Result<(), Failure> {
+    async fn clean_up(&self) -> Result<(), CommandError> {
         let until = || Some(Instant::now() + CLEANUP_MAX);
         let request = DeleteRangeRequest {
             key: self.prefix.clone().into(),
@@ -331,7 +331,7 @@ impl Check<'_> {
     }
 
     /// The memory of the first endpoint's process, from its metrics.
-    async fn resident_bytes(&self, when: &str) -> Result<f64, Failure> {
+    async fn resident_bytes(&self, when: &str) -> Result<f64, CommandError> {
         let page = self.session.metrics().await;
         let value = page.as_ref().ok().and_then(|page| {
             let lines = page.lines();
@@ -343,9 +343,9 @@ impl Check<'_> {
             let text = format!(
                 "FAIL: Could not read process_resident_memory_bytes {when} the put operations."
             );
-            Failure {
+            CommandError {
                 reason: page.err(),
-                ..Failure::bare(text, 1)
+                ..CommandError::bare(text, 1)
             }
         })
     }

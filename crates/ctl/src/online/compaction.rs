@@ -8,7 +8,7 @@ use super::only;
 use super::session::Session;
 use crate::flags::{Given as _, rest, switch};
 use crate::print::say;
-use crate::{Failure, go};
+use crate::{CommandError, go};
 
 pub(super) fn command() -> Command {
     Command::new("compaction")
@@ -21,7 +21,7 @@ pub(super) fn command() -> Command {
         ))
 }
 
-pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
+pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let args = given.args();
     let revision = only(&args, "compaction command needs 1 argument")?;
     let revision = go::decimal(&String::from_utf8_lossy(revision))?;

@@ -10,7 +10,7 @@ use super::endpoint;
 use super::session::Session;
 use crate::flags::rest;
 use crate::print::say;
-use crate::{Failure, go};
+use crate::{CommandError, go};
 
 pub(super) fn command() -> Command {
     Command::new("defrag")
@@ -19,7 +19,7 @@ pub(super) fn command() -> Command {
         .arg(endpoint::of_cluster())
 }
 
-pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
+pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let session = Session::new(given)?;
     let mut is_complete = true;
     for endpoint in endpoint::asked(&session, given).await? {
@@ -43,6 +43,6 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
     if is_complete {
         Ok(())
     } else {
-        Err(Failure::reported())
+        Err(CommandError::reported())
     }
 }

@@ -9,7 +9,7 @@ use proto::methods::Method;
 use super::keys;
 use super::session::Session;
 use crate::flags::{Given as _, rest, switch};
-use crate::{Failure, go};
+use crate::{CommandError, go};
 
 /// Time to interrupt the deletion of a range.
 const WARNING: Duration = Duration::from_secs(2);
@@ -30,7 +30,7 @@ pub(super) fn command() -> Command {
         ])
 }
 
-pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
+pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let request = request(given)?;
     let session = Session::new(given)?;
     let answer: DeleteRangeResponse = session.call(Method::DeleteRange, &request).await?;
@@ -38,10 +38,10 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
 }
 
 /// The request that the flags describe. Transactions use it too.
-pub(super) fn request(given: &ArgMatches) -> Result<DeleteRangeRequest, Failure> {
+pub(super) fn request(given: &ArgMatches) -> Result<DeleteRangeRequest, CommandError> {
     let args = given.args();
     if args.is_empty() || args.len() > 2 {
-        return Err(Failure::bad_args(
+        return Err(CommandError::bad_args(
             "del command needs one argument as key and an optional argument as range_end",
         ));
     }

@@ -7,7 +7,7 @@ use proto::methods::Method;
 
 use super::session::Session;
 use super::{chosen, in_group};
-use crate::Failure;
+use crate::CommandError;
 use crate::flags::Given as _;
 use crate::print::Downgraded;
 
@@ -34,7 +34,7 @@ pub(super) fn command() -> Command {
         ])
 }
 
-pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
+pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let (name, given) = chosen(given);
     let (name, action) = match name {
         "cancel" => ("cancel", DowngradeAction::Cancel),
@@ -44,12 +44,12 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
     let args = given.args();
     let version = match args.as_slice() {
         _ if action == DowngradeAction::Cancel => String::new(),
-        [] => return Err(Failure::bad_args("TARGET_VERSION not provided")),
+        [] => return Err(CommandError::bad_args("TARGET_VERSION not provided")),
         [version] if version.is_empty() => {
-            return Err(Failure::bad_args("target version not provided"));
+            return Err(CommandError::bad_args("target version not provided"));
         }
         [version] => String::from_utf8_lossy(version).into_owned(),
-        _ => return Err(Failure::bad_args("too many arguments")),
+        _ => return Err(CommandError::bad_args("too many arguments")),
     };
     let session = Session::new(given)?;
     let request = DowngradeRequest {

@@ -4,13 +4,13 @@ use std::pin::pin;
 
 use bytes::Bytes;
 use clap::{ArgMatches, Command};
-use client::turns::{self, Observer, Place};
+use client::concurrency::{self, Observer, Waiter};
 use proto::etcdserverpb::RangeResponse;
 
 use super::lock::TTL_S;
 use super::session::Session;
 use super::turn::{self, Signals};
-use crate::Failure;
+use crate::CommandError;
 use crate::flags::{Given as _, rest, switch};
 
 pub(super) fn command() -> Command {
@@ -21,20 +21,22 @@ pub(super) fn command() -> Command {
         .arg(switch("listen", "observation mode").short('l'))
 }
 
-pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
+pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let args = given.args();
     match (args.as_slice(), given.is_on("listen")) {
         ([name], true) => observe(given, name).await,
         ([name, proposal], false) => campaign(given, name, proposal).await,
-        ([_], false) => Err(Failure::bad_args("no proposal argument but -l not set")),
-        ([_, _], true) => Err(Failure::bad_args("proposal given but -l is set")),
-        _ => Err(Failure::bad_args(
+        ([_], false) => Err(CommandError::bad_args(
+            "no proposal argument but -l not set",
+        )),
+        ([_, _], true) => Err(CommandError::bad_args("proposal given but -l is set")),
+        _ => Err(CommandError::bad_args(
             "elect takes one election name argument and an optional proposal argument",
         )),
     }
 }
 
-async fn observe(given: &ArgMatches, name: &[u8]) -> Result<(), Failure> {
+async fn observe(given: &ArgMatches, name: &[u8]) -> Result<(), CommandError> {
     let session = Session::new(given)?;
     let channel = session.channel().await?;
     let mut signals = Signals::catch()?;
@@ -44,9 +46,9 @@ async fn observe(given: &ArgMatches, name: &[u8]) -> Result<(), Failure> {
             report = observer.next() => report,
             () = signals.next() => return Ok(()),
         };
-        let report = report.map_err(|why| Failure {
+        let report = report.map_err(|why| CommandError {
             reason: Some(why.to_string()),
-            ..Failure::from("elect: observer lost".to_owned())
+            ..CommandError::from("elect: observer lost".to_owned())
         })?;
         session.printer.print(&RangeResponse {
             header: report.header,
@@ -56,14 +58,14 @@ async fn observe(given: &ArgMatches, name: &[u8]) -> Result<(), Failure> {
     }
 }
 
-async fn campaign(given: &ArgMatches, name: &[u8], proposal: &[u8]) -> Result<(), Failure> {
+async fn campaign(given: &ArgMatches, name: &[u8], proposal: &[u8]) -> Result<(), CommandError> {
     let session = Session::new(given)?;
     let channel = session.channel().await?;
     let mut signals = Signals::catch()?;
     let lease = turn::grant(&channel, TTL_S).await?;
     let mut kept = pin!(turn::keep(&channel, lease));
     let value = Bytes::copy_from_slice(proposal);
-    let mut place = Place::take(&&channel, name, lease, value).await?;
+    let mut place = Waiter::take(&&channel, name, lease, value).await?;
     let expired = "elect: session expired";
     turn::wait(&channel, &mut place, &mut kept, &mut signals, expired).await?;
     let leader = place.leader_key(Bytes::copy_from_slice(name), lease);
@@ -74,6 +76,6 @@ async fn campaign(given: &ArgMatches, name: &[u8], proposal: &[u8]) -> Result<()
         () = signals.next() => {}
         () = kept => return Err(expired.to_owned().into()),
     }
-    turns::resign(&&channel, &leader).await?;
+    concurrency::resign(&&channel, &leader).await?;
     Ok(())
 }

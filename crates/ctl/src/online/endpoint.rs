@@ -16,7 +16,7 @@ use super::chosen;
 use super::session::Session;
 use crate::flags::{Given as _, number, rest, switch};
 use crate::print::{HashOf, Health, StatusOf};
-use crate::{Failure, go};
+use crate::{CommandError, go};
 
 pub(super) fn command() -> Command {
     let command = |name, about| Command::new(name).about(about).arg(rest());
@@ -49,7 +49,10 @@ pub(super) fn of_cluster() -> clap::Arg {
 }
 
 /// The endpoints to ask: the given ones, or those of all members.
-pub(super) async fn asked(session: &Session, given: &ArgMatches) -> Result<Vec<Endpoint>, Failure> {
+pub(super) async fn asked(
+    session: &Session,
+    given: &ArgMatches,
+) -> Result<Vec<Endpoint>, CommandError> {
     if !given.is_on("cluster") {
         return Ok(session.endpoints().to_vec());
     }
@@ -67,7 +70,7 @@ pub(super) async fn asked(session: &Session, given: &ArgMatches) -> Result<Vec<E
     Ok(urls.map(|url| Endpoint::in_list(url)).collect())
 }
 
-pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
+pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let (name, given) = chosen(given);
     let session = Session::new(given)?;
     let endpoints = asked(&session, given).await?;
@@ -78,7 +81,7 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
     }
 }
 
-async fn status(session: &Session, endpoints: Vec<Endpoint>) -> Result<(), Failure> {
+async fn status(session: &Session, endpoints: Vec<Endpoint>) -> Result<(), CommandError> {
     let (mut answers, mut is_complete) = (Vec::new(), true);
     for endpoint in endpoints {
         let name = endpoint.to_string();
@@ -99,11 +102,15 @@ async fn status(session: &Session, endpoints: Vec<Endpoint>) -> Result<(), Failu
     if is_complete {
         Ok(())
     } else {
-        Err(Failure::reported())
+        Err(CommandError::reported())
     }
 }
 
-async fn hashes(session: &Session, endpoints: Vec<Endpoint>, revision: i64) -> Result<(), Failure> {
+async fn hashes(
+    session: &Session,
+    endpoints: Vec<Endpoint>,
+    revision: i64,
+) -> Result<(), CommandError> {
     let (mut answers, mut failure) = (Vec::new(), None);
     for endpoint in endpoints {
         let name = endpoint.to_string();
@@ -125,7 +132,7 @@ async fn hashes(session: &Session, endpoints: Vec<Endpoint>, revision: i64) -> R
     failure.map_or(Ok(()), |why| Err(why.into()))
 }
 
-async fn health(session: Session, endpoints: Vec<Endpoint>) -> Result<(), Failure> {
+async fn health(session: Session, endpoints: Vec<Endpoint>) -> Result<(), CommandError> {
     let session = Arc::new(session);
     let asked = endpoints.into_iter().map(|endpoint| {
         let session = session.clone();

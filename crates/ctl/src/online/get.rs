@@ -7,7 +7,7 @@ use proto::methods::Method;
 
 use super::keys;
 use super::session::Session;
-use crate::Failure;
+use crate::CommandError;
 use crate::flags::{Given as _, number, rest, switch, text};
 use crate::print::Format;
 
@@ -47,7 +47,7 @@ pub(super) fn command() -> Command {
         ])
 }
 
-pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
+pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let request = request(given)?;
     let session = Session::new(given)?;
     let mut printer = session.printer;
@@ -58,12 +58,12 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
     };
     if given.is_on("count-only") && printer.format != Format::Fields {
         let why = "--count-only is only for `--write-out=fields`";
-        return Err(Failure::bad_args(why));
+        return Err(CommandError::bad_args(why));
     }
     if given.is_on("print-value-only") {
         if printer.format != Format::Simple {
             let why = "print-value-only is only for `--write-out=simple`";
-            return Err(Failure::bad_args(why));
+            return Err(CommandError::bad_args(why));
         }
         printer.values_only = true;
     }
@@ -71,17 +71,17 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
 }
 
 /// The request that the flags describe. Transactions use it too.
-pub(super) fn request(given: &ArgMatches) -> Result<RangeRequest, Failure> {
+pub(super) fn request(given: &ArgMatches) -> Result<RangeRequest, CommandError> {
     let args = given.args();
     if args.is_empty() {
-        return Err(Failure::bad_args(
+        return Err(CommandError::bad_args(
             "get command needs one argument as key and an optional argument as range_end",
         ));
     }
     let (keys_only, count_only) = (given.is_on("keys-only"), given.is_on("count-only"));
     let (key, range_end) = keys(&args, given.is_on("prefix"), given.is_on("from-key"))?;
     if keys_only && count_only {
-        return Err(Failure::bad_args(
+        return Err(CommandError::bad_args(
             "`--keys-only` and `--count-only` cannot be set at the same time, choose one",
         ));
     }
@@ -90,7 +90,7 @@ pub(super) fn request(given: &ArgMatches) -> Result<RangeRequest, Failure> {
         "" => SortOrder::None,
         "ASCEND" => SortOrder::Ascend,
         "DESCEND" => SortOrder::Descend,
-        _ => return Err(Failure::bad_feature(format!("bad sort order {order}"))),
+        _ => return Err(CommandError::bad_feature(format!("bad sort order {order}"))),
     };
     let target = given.text("sort-by");
     let sort_target = match target.to_uppercase().as_str() {
@@ -99,7 +99,11 @@ pub(super) fn request(given: &ArgMatches) -> Result<RangeRequest, Failure> {
         "MODIFY" => SortTarget::Mod,
         "VALUE" => SortTarget::Value,
         "VERSION" => SortTarget::Version,
-        _ => return Err(Failure::bad_feature(format!("bad sort target {target}"))),
+        _ => {
+            return Err(CommandError::bad_feature(format!(
+                "bad sort target {target}"
+            )));
+        }
     };
     if (sort_target, sort_order) == (SortTarget::Key, SortOrder::Ascend) {
         // Keys come in this order anyway; a server that is asked to sort reads all of them first.
@@ -110,7 +114,7 @@ pub(super) fn request(given: &ArgMatches) -> Result<RangeRequest, Failure> {
         if max > 0 && min > max {
             let (one, other) = names;
             let why = format!("{one}(={min}) > {other}(={max})");
-            Err(Failure::bad_feature(why))
+            Err(CommandError::bad_feature(why))
         } else {
             Ok((min, max))
         }
@@ -137,18 +141,21 @@ pub(super) fn request(given: &ArgMatches) -> Result<RangeRequest, Failure> {
 }
 
 /// Reads the flag `--consistency`.
-pub(super) fn is_serializable(consistency: &str) -> Result<bool, Failure> {
+pub(super) fn is_serializable(consistency: &str) -> Result<bool, CommandError> {
     match consistency {
         "s" => Ok(true),
         "l" => Ok(false),
-        other => Err(Failure::bad_feature(format!(
+        other => Err(CommandError::bad_feature(format!(
             "unknown consistency flag {other:?}"
         ))),
     }
 }
 
 /// Collects the pieces of a streamed answer. The header and the count come with the last one.
-async fn streamed(session: &Session, request: &RangeRequest) -> Result<RangeResponse, Failure> {
+async fn streamed(
+    session: &Session,
+    request: &RangeRequest,
+) -> Result<RangeResponse, CommandError> {
     let channel = session.channel().await?;
     let collect = async {
         let mut stream = channel.stream(Method::RangeStream, request).await?;

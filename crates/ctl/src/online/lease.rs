@@ -13,7 +13,7 @@ use super::session::Session;
 use super::{chosen, in_group, only};
 use crate::flags::{Given as _, switch};
 use crate::print::{Format, Revoked, say};
-use crate::{EXIT_BAD_CONNECTION, Failure, go};
+use crate::{CommandError, EXIT_BAD_CONNECTION, go};
 
 pub(super) fn command() -> Command {
     let command = |name, about, usage| in_group("lease", name, about, usage);
@@ -41,7 +41,7 @@ pub(super) fn command() -> Command {
         ])
 }
 
-pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
+pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let (name, given) = chosen(given);
     match name {
         "grant" => grant(given).await,
@@ -52,11 +52,11 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
     }
 }
 
-async fn grant(given: &ArgMatches) -> Result<(), Failure> {
+async fn grant(given: &ArgMatches) -> Result<(), CommandError> {
     let args = given.args();
     let ttl = only(&args, "lease grant command needs TTL argument")?;
     let ttl = go::decimal(&String::from_utf8_lossy(ttl))
-        .map_err(|why| Failure::bad_args(format!("bad TTL ({why})")))?;
+        .map_err(|why| CommandError::bad_args(format!("bad TTL ({why})")))?;
     let session = Session::new(given)?;
     let request = LeaseGrantRequest { ttl, id: 0 };
     let answer: Result<LeaseGrantResponse, _> = session.call(Method::LeaseGrant, &request).await;
@@ -64,7 +64,7 @@ async fn grant(given: &ArgMatches) -> Result<(), Failure> {
     session.printer.print(&answer)
 }
 
-async fn revoke(given: &ArgMatches) -> Result<(), Failure> {
+async fn revoke(given: &ArgMatches) -> Result<(), CommandError> {
     let id = id(given, "lease revoke command needs 1 argument")?;
     let session = Session::new(given)?;
     let request = LeaseRevokeRequest { id };
@@ -73,7 +73,7 @@ async fn revoke(given: &ArgMatches) -> Result<(), Failure> {
     session.printer.print(&Revoked(id, answer))
 }
 
-async fn time_to_live(given: &ArgMatches) -> Result<(), Failure> {
+async fn time_to_live(given: &ArgMatches) -> Result<(), CommandError> {
     let id = id(given, "lease timetolive command needs lease ID as argument")?;
     let session = Session::new(given)?;
     let keys = given.is_on("keys");
@@ -86,7 +86,7 @@ async fn time_to_live(given: &ArgMatches) -> Result<(), Failure> {
     session.printer.print(&(answer, keys))
 }
 
-async fn list(given: &ArgMatches) -> Result<(), Failure> {
+async fn list(given: &ArgMatches) -> Result<(), CommandError> {
     let session = Session::new(given)?;
     let channel = session.channel().await?;
     let request = LeaseLeasesRequest {};
@@ -97,7 +97,7 @@ async fn list(given: &ArgMatches) -> Result<(), Failure> {
     session.printer.print(&answer)
 }
 
-async fn keep_alive(given: &ArgMatches) -> Result<(), Failure> {
+async fn keep_alive(given: &ArgMatches) -> Result<(), CommandError> {
     let id = id(given, "lease keep-alive command needs lease ID as argument")?;
     let session = Session::new(given)?;
     let channel = session.channel().await?;
@@ -115,7 +115,7 @@ async fn keep_alive(given: &ArgMatches) -> Result<(), Failure> {
             return Err(bad_connection(why));
         }
         let why = error::LEASE_NOT_FOUND.text.to_owned();
-        return Err(Failure::from(why).with_code(EXIT_BAD_CONNECTION));
+        return Err(CommandError::from(why).with_code(EXIT_BAD_CONNECTION));
     }
     if session.printer.format == Format::Simple {
         say!("lease {id:016x} expired or revoked.");
@@ -123,18 +123,18 @@ async fn keep_alive(given: &ArgMatches) -> Result<(), Failure> {
     Ok(())
 }
 
-fn bad_connection(why: client::Error) -> Failure {
-    Failure::from(why).with_code(EXIT_BAD_CONNECTION)
+fn bad_connection(why: client::Error) -> CommandError {
+    CommandError::from(why).with_code(EXIT_BAD_CONNECTION)
 }
 
-fn id(given: &ArgMatches, otherwise: &str) -> Result<i64, Failure> {
+fn id(given: &ArgMatches, otherwise: &str) -> Result<i64, CommandError> {
     let args = given.args();
     let id = go::hex(
         &String::from_utf8_lossy(only(&args, otherwise)?),
         "ParseInt",
     );
     let id = id.map_err(|why| {
-        Failure::bad_args(format!("bad lease ID arg ({why}), expecting ID in Hex"))
+        CommandError::bad_args(format!("bad lease ID arg ({why}), expecting ID in Hex"))
     })?;
     Ok(id.cast_signed())
 }

@@ -8,13 +8,13 @@ use std::{ffi::OsStr, io, pin::pin};
 
 use bytes::Bytes;
 use clap::{ArgMatches, Command};
-use client::turns::Place;
+use client::concurrency::Waiter;
 use tokio::sync::oneshot;
 
 use super::session::Session;
 use super::turn::{self, Signals};
 use crate::flags::{Given as _, number, rest};
-use crate::{Failure, go};
+use crate::{CommandError, go};
 
 /// Seconds for a time to live that is no time. Source: upstream `client/v3/concurrency/session.go`.
 pub(super) const TTL_S: i64 = 60;
@@ -27,10 +27,10 @@ pub(super) fn command() -> Command {
         .arg(number("ttl", "timeout for session").default_value("10"))
 }
 
-pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
+pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let args = given.args();
     let Some((name, program)) = args.split_first() else {
-        return Err(Failure::bad_args(
+        return Err(CommandError::bad_args(
             "lock takes a lock name argument and an optional command to execute",
         ));
     };
@@ -43,7 +43,7 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
     let mut signals = Signals::catch()?;
     let lease = turn::grant(&channel, ttl).await?;
     let mut kept = pin!(turn::keep(&channel, lease));
-    let mut place = Place::take(&&channel, name, lease, Bytes::new()).await?;
+    let mut place = Waiter::take(&&channel, name, lease, Bytes::new()).await?;
     let expired = "mutex: session is expired";
     turn::wait(&channel, &mut place, &mut kept, &mut signals, expired).await?;
 
@@ -73,7 +73,7 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
 }
 
 /// Runs a command on a thread of its own, because the lease has to be renewed meanwhile.
-fn execute(program: &[Vec<u8>], place: &Place) -> oneshot::Receiver<Result<(), Failure>> {
+fn execute(program: &[Vec<u8>], place: &Waiter) -> oneshot::Receiver<Result<(), CommandError>> {
     let words: Vec<OsString> = program.iter().cloned().map(OsString::from_vec).collect();
     let revision = place.header.as_ref().map_or(0, |header| header.revision);
     let mut command = client::command(&words[0]);
@@ -107,7 +107,7 @@ fn name_of(signal: i32) -> String {
 }
 
 /// The outcome of a command in Go's words. Its exit code becomes ours.
-fn judge(program: &OsStr, outcome: io::Result<ExitStatus>) -> Result<(), Failure> {
+fn judge(program: &OsStr, outcome: io::Result<ExitStatus>) -> Result<(), CommandError> {
     match outcome {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => {
@@ -117,7 +117,7 @@ fn judge(program: &OsStr, outcome: io::Result<ExitStatus>) -> Result<(), Failure
             };
             // A signal is -1 for Go, of which 255 remains.
             let code = status.code().and_then(|code| u8::try_from(code).ok());
-            Err(Failure::from(text).with_code(code.unwrap_or(u8::MAX)))
+            Err(CommandError::from(text).with_code(code.unwrap_or(u8::MAX)))
         }
         Err(why) if why.kind() == io::ErrorKind::NotFound => {
             let program = go::quote(program.as_bytes());

@@ -24,7 +24,7 @@ use super::session::Session;
 use super::{keys, only, watch};
 use crate::flags::{Given as _, number, rest, switch, text, unsigned};
 use crate::print::say;
-use crate::{Failure, go};
+use crate::{CommandError, go};
 
 /// How often the number of copied changes is printed.
 const REPORT_EVERY: Duration = Duration::from_secs(30);
@@ -85,7 +85,7 @@ pub(super) fn command() -> Command {
         ])
 }
 
-pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
+pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let args = given.args();
     let destination = only(&args, "make-mirror takes one destination argument")?;
     let destination = Endpoint::parse(&String::from_utf8_lossy(destination))?;
@@ -95,14 +95,14 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
         ("", true) => "",
         (there, false) => there,
         _ => {
-            return Err(Failure::bad_args(
+            return Err(CommandError::bad_args(
                 "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one",
             ));
         }
     };
     let ops_max = match usize::try_from(given.unsigned("max-txn-ops")) {
         Ok(ops) if ops > 0 => ops,
-        _ => return Err(Failure::bad_args("--max-txn-ops must be at least 1")),
+        _ => return Err(CommandError::bad_args("--max-txn-ops must be at least 1")),
     };
     let session = Session::new(given)?;
     let to = session.channel_elsewhere(given, "dest-", destination);
@@ -141,7 +141,7 @@ impl Mirror<'_> {
     }
 
     /// Copies until it fails. With a revision above 1 it copies only the changes from there on.
-    async fn run(&self, revision: i64) -> Result<(), Failure> {
+    async fn run(&self, revision: i64) -> Result<(), CommandError> {
         let (key, range_end) = keys(&[self.prefix.to_vec()], true, false)?;
         let (key, range_end) = (Bytes::from(key), Bytes::from(range_end));
         let start_revision = if revision > 1 {
@@ -174,7 +174,7 @@ impl Mirror<'_> {
     }
 
     /// Copies all keys as they are at one revision, and returns it.
-    async fn copy_all(&self, mut key: Bytes, range_end: Bytes) -> Result<i64, Failure> {
+    async fn copy_all(&self, mut key: Bytes, range_end: Bytes) -> Result<i64, CommandError> {
         let (mut revision, mut limit) = (0, PAGE_FIRST);
         loop {
             let request = RangeRequest {
@@ -212,7 +212,7 @@ impl Mirror<'_> {
         }
     }
 
-    async fn commit(&self, success: Vec<RequestOp>) -> Result<(), Failure> {
+    async fn commit(&self, success: Vec<RequestOp>) -> Result<(), CommandError> {
         let count = success.len() as u64;
         let request = TxnRequest {
             success,
@@ -222,7 +222,7 @@ impl Mirror<'_> {
         done.map_err(|why| {
             let is_too_long = why.is(&error::TOO_MANY_OPS);
             let hint = "the destination accepts fewer operations: lower --max-txn-ops";
-            Failure {
+            CommandError {
                 reason: is_too_long.then(|| hint.to_owned()),
                 ..why.into()
             }
@@ -231,7 +231,7 @@ impl Mirror<'_> {
         Ok(())
     }
 
-    fn op(&self, event: &Event) -> Result<RequestOp, Failure> {
+    fn op(&self, event: &Event) -> Result<RequestOp, CommandError> {
         let pair = event.kv.as_ref().ok_or_else(nonsense)?;
         if event.r#type() == EventType::Put {
             return self.put(pair);
@@ -245,7 +245,7 @@ impl Mirror<'_> {
         })
     }
 
-    fn put(&self, pair: &KeyValue) -> Result<RequestOp, Failure> {
+    fn put(&self, pair: &KeyValue) -> Result<RequestOp, CommandError> {
         let request = Request::RequestPut(PutRequest {
             key: self.renamed(&pair.key)?,
             value: pair.value.clone(),
@@ -257,7 +257,7 @@ impl Mirror<'_> {
     }
 
     /// The name of a key at the destination.
-    fn renamed(&self, key: &[u8]) -> Result<Bytes, Failure> {
+    fn renamed(&self, key: &[u8]) -> Result<Bytes, CommandError> {
         let rest = key.strip_prefix(self.prefix).ok_or_else(nonsense)?;
         let name = [self.there, rest].concat();
         if name.is_empty() {
@@ -272,7 +272,7 @@ fn revision_of(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |pair| pair.mod_revision)
 }
 
-fn nonsense() -> Failure {
+fn nonsense() -> CommandError {
     "the source sent a key that was not asked for"
         .to_owned()
         .into()

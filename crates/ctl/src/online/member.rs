@@ -15,7 +15,7 @@ use super::session::Session;
 use super::{chosen, in_group, member_id, only};
 use crate::flags::{Given as _, switch, text};
 use crate::print::{Format, MemberChanged, say};
-use crate::{Failure, go};
+use crate::{CommandError, go};
 
 pub(super) fn command() -> Command {
     let command = |name, about, usage| in_group("member", name, about, usage);
@@ -55,7 +55,7 @@ pub(super) fn command() -> Command {
         ])
 }
 
-pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
+pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let (name, given) = chosen(given);
     match name {
         "add" => add(given).await,
@@ -64,7 +64,7 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
     }
 }
 
-async fn list(given: &ArgMatches) -> Result<(), Failure> {
+async fn list(given: &ArgMatches) -> Result<(), CommandError> {
     let request = MemberListRequest {
         linearizable: !is_serializable(given.text("consistency"))?,
     };
@@ -73,17 +73,17 @@ async fn list(given: &ArgMatches) -> Result<(), Failure> {
     session.printer.print(&answer)
 }
 
-async fn add(given: &ArgMatches) -> Result<(), Failure> {
+async fn add(given: &ArgMatches) -> Result<(), CommandError> {
     let args = given.args();
     let name = match args.as_slice() {
-        [] => return Err(Failure::bad_args("member name not provided")),
+        [] => return Err(CommandError::bad_args("member name not provided")),
         [name] => String::from_utf8_lossy(name),
         args => {
             let args = args.iter().map(|arg| String::from_utf8_lossy(arg));
             let urls = args.filter(|arg| arg.to_lowercase().starts_with("http"));
             let hints = urls.map(|url| format!(", did you mean --peer-urls={url}"));
             let why = format!("too many arguments{}", hints.collect::<String>());
-            return Err(Failure::bad_args(why));
+            return Err(CommandError::bad_args(why));
         }
     };
     let urls = peer_urls(given)?;
@@ -133,7 +133,7 @@ async fn add(given: &ArgMatches) -> Result<(), Failure> {
 }
 
 /// `promote`, `remove` and `update`, whose answers have the same fields.
-async fn change(name: &str, given: &ArgMatches) -> Result<(), Failure> {
+async fn change(name: &str, given: &ArgMatches) -> Result<(), CommandError> {
     let args = given.args();
     let id = member_id(only(&args, "member ID is not provided")?)?;
     let mut peer_ur_ls = Vec::new();
@@ -172,9 +172,9 @@ async fn change(name: &str, given: &ArgMatches) -> Result<(), Failure> {
     })
 }
 
-fn peer_urls(given: &ArgMatches) -> Result<Vec<String>, Failure> {
+fn peer_urls(given: &ArgMatches) -> Result<Vec<String>, CommandError> {
     match given.text("peer-urls") {
-        "" => Err(Failure::bad_args("member peer urls not provided")),
+        "" => Err(CommandError::bad_args("member peer urls not provided")),
         urls => Ok(urls.split(',').map(str::to_owned).collect()),
     }
 }

@@ -33,13 +33,13 @@ mod variables;
 mod watch;
 
 use clap::{ArgMatches, Command};
-use client::turns::end_of_prefix;
+use client::concurrency::end_of_prefix;
 
 use crate::flags::Given as _;
 use crate::line::Line;
 use crate::print::{say, show};
 use crate::usage::Groups;
-use crate::{Failure, usage};
+use crate::{CommandError, usage};
 
 /// The release of etcd whose `etcdctl` this reproduces.
 const VERSION: &str = "3.7.1";
@@ -131,7 +131,7 @@ pub(crate) fn whole_table() -> Command {
 }
 
 /// Runs the command of a line that was read against [`table`].
-pub(crate) fn run(mut line: Line) -> Result<(), Failure> {
+pub(crate) fn run(mut line: Line) -> Result<(), CommandError> {
     let is_local = matches!(line.path()[..], ["completion" | "options" | "version"]);
     let runs = line.mistake.is_none() && !line.wants_help && !line.command().has_subcommands();
     if runs && !is_local {
@@ -169,7 +169,7 @@ pub(crate) fn run(mut line: Line) -> Result<(), Failure> {
     outcome
 }
 
-async fn run_command(name: &str, given: &ArgMatches) -> Result<(), Failure> {
+async fn run_command(name: &str, given: &ArgMatches) -> Result<(), CommandError> {
     match name {
         "alarm" => alarm::run(given).await,
         "auth" => auth::run(given).await,
@@ -202,10 +202,10 @@ fn chosen(given: &ArgMatches) -> (&str, &ArgMatches) {
 }
 
 /// The one argument of a command.
-fn only<'a>(args: &'a [Vec<u8>], otherwise: &str) -> Result<&'a [u8], Failure> {
+fn only<'a>(args: &'a [Vec<u8>], otherwise: &str) -> Result<&'a [u8], CommandError> {
     match args {
         [only] => Ok(only),
-        _ => Err(Failure::bad_args(otherwise)),
+        _ => Err(CommandError::bad_args(otherwise)),
     }
 }
 
@@ -213,32 +213,38 @@ fn only<'a>(args: &'a [Vec<u8>], otherwise: &str) -> Result<&'a [u8], Failure> {
 fn words<const COUNT: usize>(
     given: &ArgMatches,
     otherwise: &str,
-) -> Result<[String; COUNT], Failure> {
+) -> Result<[String; COUNT], CommandError> {
     let args = given.args();
     let words = args
         .iter()
         .map(|arg| String::from_utf8_lossy(arg).into_owned());
     let words = <[String; COUNT]>::try_from(words.collect::<Vec<_>>());
-    words.map_err(|_| Failure::bad_args(otherwise))
+    words.map_err(|_| CommandError::bad_args(otherwise))
 }
 
 /// The id of a member, as it is printed.
-fn member_id(text: &[u8]) -> Result<u64, Failure> {
+fn member_id(text: &[u8]) -> Result<u64, CommandError> {
     let id = crate::go::hex(&String::from_utf8_lossy(text), "ParseUint");
-    id.map_err(|why| Failure::bad_args(format!("bad member ID arg ({why}), expecting ID in Hex")))
+    id.map_err(|why| {
+        CommandError::bad_args(format!("bad member ID arg ({why}), expecting ID in Hex"))
+    })
 }
 
 /// The keys that a command means: one, a range, those with a prefix, or all from one on.
-fn keys(args: &[Vec<u8>], is_prefix: bool, is_from: bool) -> Result<(Vec<u8>, Vec<u8>), Failure> {
+fn keys(
+    args: &[Vec<u8>],
+    is_prefix: bool,
+    is_from: bool,
+) -> Result<(Vec<u8>, Vec<u8>), CommandError> {
     if is_prefix && is_from {
-        return Err(Failure::bad_args(
+        return Err(CommandError::bad_args(
             "`--prefix` and `--from-key` cannot be set at the same time, choose one",
         ));
     }
     let key = args.first().cloned().unwrap_or_default();
     if let Some(end) = args.get(1) {
         if is_prefix || is_from {
-            return Err(Failure::bad_args(
+            return Err(CommandError::bad_args(
                 "too many arguments, only accept one argument when `--prefix` or `--from-key` is set",
             ));
         }

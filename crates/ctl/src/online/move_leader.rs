@@ -8,7 +8,7 @@ use super::only;
 use super::session::Session;
 use crate::flags::{Given as _, rest};
 use crate::print::LeaderMoved;
-use crate::{Failure, go};
+use crate::{CommandError, go};
 
 pub(super) fn command() -> Command {
     Command::new("move-leader")
@@ -17,10 +17,10 @@ pub(super) fn command() -> Command {
         .arg(rest())
 }
 
-pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
+pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let args = given.args();
     let to = only(&args, "move-leader command needs 1 argument")?;
-    let to = go::hex(&String::from_utf8_lossy(to), "ParseUint").map_err(Failure::bad_args)?;
+    let to = go::hex(&String::from_utf8_lossy(to), "ParseUint").map_err(CommandError::bad_args)?;
     let session = Session::new(given)?;
     let until = session.deadline();
     // Only the leader itself answers such a request.
@@ -44,5 +44,5 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
         .map(ToString::to_string)
         .collect();
     let why = format!("no leader endpoint given at [{}]", endpoints.join(" "));
-    Err(Failure::bad_args(why))
+    Err(CommandError::bad_args(why))
 }

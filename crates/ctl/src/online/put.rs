@@ -8,7 +8,7 @@ use proto::methods::Method;
 
 use super::session::Session;
 use crate::flags::{Given as _, rest, switch, text};
-use crate::{Failure, go};
+use crate::{CommandError, go};
 
 pub(super) fn command() -> Command {
     Command::new("put")
@@ -33,7 +33,7 @@ pub(super) fn command() -> Command {
         ])
 }
 
-pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
+pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let request = request(given, all_input)?;
     let session = Session::new(given)?;
     let answer: PutResponse = session.call(Method::Put, &request).await?;
@@ -53,15 +53,16 @@ fn all_input() -> Vec<u8> {
 pub(super) fn request(
     given: &ArgMatches,
     input: impl FnOnce() -> Vec<u8>,
-) -> Result<PutRequest, Failure> {
-    let needs =
-        || Failure::bad_args("put command needs 1 argument and input from stdin or 2 arguments");
+) -> Result<PutRequest, CommandError> {
+    let needs = || {
+        CommandError::bad_args("put command needs 1 argument and input from stdin or 2 arguments")
+    };
     let mut args = given.args().into_iter();
     let key = args.next().ok_or_else(needs)?;
     let value = args.next();
     let ignore_value = given.is_on("ignore-value");
     if ignore_value && value.is_some() {
-        return Err(Failure::bad_args(
+        return Err(CommandError::bad_args(
             "put command needs only 1 argument when 'ignore-value' is set",
         ));
     }
@@ -76,8 +77,9 @@ pub(super) fn request(
             value
         }
     };
-    let lease = go::hex(given.text("lease"), "ParseInt")
-        .map_err(|why| Failure::bad_args(format!("bad lease ID ({why}), expecting ID in Hex")))?;
+    let lease = go::hex(given.text("lease"), "ParseInt").map_err(|why| {
+        CommandError::bad_args(format!("bad lease ID ({why}), expecting ID in Hex"))
+    })?;
     Ok(PutRequest {
         key: key.into(),
         value: value.into(),

@@ -12,7 +12,7 @@ use proto::methods::Method;
 
 use super::session::Session;
 use super::{chosen, end_of_prefix, in_group, only};
-use crate::Failure;
+use crate::CommandError;
 use crate::flags::{Given as _, switch};
 use crate::print::{AuthChanged, RoleOf};
 
@@ -50,7 +50,7 @@ pub(super) fn command() -> Command {
         ])
 }
 
-pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
+pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let (name, given) = chosen(given);
     match name {
         "add" => add(given).await,
@@ -63,7 +63,7 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
 }
 
 /// The one role that a command is about.
-fn name(given: &ArgMatches, command: &str) -> Result<String, Failure> {
+fn name(given: &ArgMatches, command: &str) -> Result<String, CommandError> {
     let args = given.args();
     let why = format!("role {command} command requires role name as its argument");
     only(&args, &why).map(text)
@@ -73,7 +73,7 @@ fn text(name: &[u8]) -> String {
     String::from_utf8_lossy(name).into_owned()
 }
 
-async fn add(given: &ArgMatches) -> Result<(), Failure> {
+async fn add(given: &ArgMatches) -> Result<(), CommandError> {
     let name = name(given, "add")?;
     let session = Session::new(given)?;
     let request = AuthRoleAddRequest { name: name.clone() };
@@ -82,7 +82,7 @@ async fn add(given: &ArgMatches) -> Result<(), Failure> {
     session.printer.print(&AuthChanged(said, answer.header))
 }
 
-async fn delete(given: &ArgMatches) -> Result<(), Failure> {
+async fn delete(given: &ArgMatches) -> Result<(), CommandError> {
     let role = name(given, "delete")?;
     let session = Session::new(given)?;
     let said = format!("Role {role} deleted");
@@ -91,7 +91,7 @@ async fn delete(given: &ArgMatches) -> Result<(), Failure> {
     session.printer.print(&AuthChanged(said, answer.header))
 }
 
-async fn get(given: &ArgMatches) -> Result<(), Failure> {
+async fn get(given: &ArgMatches) -> Result<(), CommandError> {
     let role = name(given, "get")?;
     let session = Session::new(given)?;
     let request = AuthRoleGetRequest { role: role.clone() };
@@ -99,10 +99,10 @@ async fn get(given: &ArgMatches) -> Result<(), Failure> {
     session.printer.print(&RoleOf(role, answer))
 }
 
-async fn list(given: &ArgMatches) -> Result<(), Failure> {
+async fn list(given: &ArgMatches) -> Result<(), CommandError> {
     if !given.args().is_empty() {
         let why = "role list command requires no arguments";
-        return Err(Failure::bad_args(why));
+        return Err(CommandError::bad_args(why));
     }
     let session = Session::new(given)?;
     let request = AuthRoleListRequest {};
@@ -110,18 +110,18 @@ async fn list(given: &ArgMatches) -> Result<(), Failure> {
     session.printer.print(&answer)
 }
 
-async fn grant(given: &ArgMatches) -> Result<(), Failure> {
+async fn grant(given: &ArgMatches) -> Result<(), CommandError> {
     let args = given.args();
     let [role, kind, keys @ ..] = &args[..] else {
-        return Err(Failure::bad_args(GRANT_ARGS));
+        return Err(CommandError::bad_args(GRANT_ARGS));
     };
     if keys.is_empty() {
-        return Err(Failure::bad_args(GRANT_ARGS));
+        return Err(CommandError::bad_args(GRANT_ARGS));
     }
     let kind = text(kind);
     let perm_type = permission::Type::from_str_name(&kind.to_uppercase());
-    let perm_type =
-        perm_type.ok_or_else(|| Failure::bad_args(format!("invalid permission type: {kind}")))?;
+    let perm_type = perm_type
+        .ok_or_else(|| CommandError::bad_args(format!("invalid permission type: {kind}")))?;
     let (key, range_end) = range(given, keys)?;
     let session = Session::new(given)?;
     let role = text(role);
@@ -143,13 +143,13 @@ async fn grant(given: &ArgMatches) -> Result<(), Failure> {
 const GRANT_ARGS: &str =
     "role grant command requires role name, permission type, and key [endkey] as its argument";
 
-async fn revoke(given: &ArgMatches) -> Result<(), Failure> {
+async fn revoke(given: &ArgMatches) -> Result<(), CommandError> {
     let args = given.args();
     let [role, keys @ ..] = &args[..] else {
-        return Err(Failure::bad_args(REVOKE_ARGS));
+        return Err(CommandError::bad_args(REVOKE_ARGS));
     };
     if keys.is_empty() {
-        return Err(Failure::bad_args(REVOKE_ARGS));
+        return Err(CommandError::bad_args(REVOKE_ARGS));
     }
     let (key, range_end) = range(given, keys)?;
     let session = Session::new(given)?;
@@ -180,12 +180,12 @@ const REVOKE_ARGS: &str =
 
 /// The range that a permission is about. An empty key with `--prefix` or `--from-key` means all
 /// keys. Source: upstream `permRange`.
-fn range(given: &ArgMatches, args: &[Vec<u8>]) -> Result<(Vec<u8>, Vec<u8>), Failure> {
+fn range(given: &ArgMatches, args: &[Vec<u8>]) -> Result<(Vec<u8>, Vec<u8>), CommandError> {
     let (is_prefix, is_from) = (given.is_on("prefix"), given.is_on("from-key"));
     let key = args[0].clone();
     if is_prefix && is_from && (key.is_empty() || args.len() == 1) {
         let why = "--from-key and --prefix flags are mutually exclusive";
-        return Err(Failure::bad_args(why));
+        return Err(CommandError::bad_args(why));
     }
     if key.is_empty() {
         let range_end = if is_prefix || is_from {
@@ -198,11 +198,11 @@ fn range(given: &ArgMatches, args: &[Vec<u8>]) -> Result<(Vec<u8>, Vec<u8>), Fai
     let range_end = match (args.get(1), is_prefix, is_from) {
         (Some(_), true, _) => {
             let why = "unexpected endkey argument with --prefix flag";
-            return Err(Failure::bad_args(why));
+            return Err(CommandError::bad_args(why));
         }
         (Some(_), _, true) => {
             let why = "unexpected endkey argument with --from-key flag";
-            return Err(Failure::bad_args(why));
+            return Err(CommandError::bad_args(why));
         }
         (Some(end), ..) => end.clone(),
         (None, true, _) => end_of_prefix(&key),

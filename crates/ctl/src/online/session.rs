@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::variables;
 use crate::flags::{self, Given as _, Kind};
 use crate::print::Printer;
-use crate::{EXIT_BAD_CONNECTION, Failure, go, terminal};
+use crate::{CommandError, EXIT_BAD_CONNECTION, go, terminal};
 
 /// Flags of every command. Source: upstream `etcdctl/ctlv3/ctl.go`.
 pub(super) fn flags() -> Vec<Arg> {
@@ -109,7 +109,7 @@ pub(super) struct Session {
 
 impl Session {
     /// Checks the flags of every command.
-    pub(super) fn new(given: &ArgMatches) -> Result<Self, Failure> {
+    pub(super) fn new(given: &ArgMatches) -> Result<Self, CommandError> {
         let printer = Printer::new(given.text("write-out"), given.is_on("hex"))?;
         let (domain, name) = (
             given.text("discovery-srv"),
@@ -123,7 +123,7 @@ impl Session {
         if given.is_on("debug") {
             print_settings(given);
         }
-        let no_client = |why: String| Failure::from(why).with_code(EXIT_BAD_CONNECTION);
+        let no_client = |why: String| CommandError::from(why).with_code(EXIT_BAD_CONNECTION);
         if endpoints.is_empty() {
             return Err(no_client("etcdclient: no available endpoints".to_owned()));
         }
@@ -170,7 +170,7 @@ impl Session {
     }
 
     /// A channel to the cluster, for a user who has logged in.
-    pub(super) async fn channel(&self) -> Result<Channel, Failure> {
+    pub(super) async fn channel(&self) -> Result<Channel, CommandError> {
         let mistakes = self.endpoints().iter().map(Endpoint::mistake);
         if let Some(mistakes) = mistakes.collect::<Option<Vec<_>>>() {
             // No waiting helps.
@@ -180,14 +180,17 @@ impl Session {
     }
 
     /// The same, to some endpoints.
-    pub(super) async fn channel_to(&self, endpoints: Vec<Endpoint>) -> Result<Channel, Failure> {
+    pub(super) async fn channel_to(
+        &self,
+        endpoints: Vec<Endpoint>,
+    ) -> Result<Channel, CommandError> {
         let options = Options {
             endpoints,
             ..self.options.clone()
         };
-        let channel = Channel::new(options).map_err(Failure::bad_args)?;
+        let channel = Channel::new(options).map_err(CommandError::bad_args)?;
         let logged_in = channel.log_in().await;
-        logged_in.map_err(|why| Failure::from(why).with_code(EXIT_BAD_CONNECTION))?;
+        logged_in.map_err(|why| CommandError::from(why).with_code(EXIT_BAD_CONNECTION))?;
         Ok(channel)
     }
 
@@ -198,7 +201,7 @@ impl Session {
         given: &ArgMatches,
         prefix: &str,
         endpoint: Endpoint,
-    ) -> Result<Channel, Failure> {
+    ) -> Result<Channel, CommandError> {
         let there = Session {
             options: Options {
                 tls: tls(given, prefix)?,
@@ -237,7 +240,7 @@ impl Session {
         &self,
         method: Method,
         request: &Q,
-    ) -> Result<R, Failure> {
+    ) -> Result<R, CommandError> {
         let channel = self.channel().await?;
         Ok(channel.unary(method, request, self.deadline()).await?)
     }
@@ -247,21 +250,21 @@ impl Session {
         &self,
         method: Method,
         request: &Q,
-    ) -> Result<R, Failure> {
+    ) -> Result<R, CommandError> {
         let channel = self.channel().await?;
         Ok(channel.unary(method, request, self.long_deadline()).await?)
     }
 }
 
-impl From<Error> for Failure {
+impl From<Error> for CommandError {
     fn from(why: Error) -> Self {
         let reason = match &why {
             Error::DeadlineExceeded { unreachable } => unreachable.clone(),
             Error::Status(_) => None,
         };
-        Failure {
+        CommandError {
             reason,
-            ..Failure::from(why.to_string())
+            ..CommandError::from(why.to_string())
         }
     }
 }
@@ -320,13 +323,13 @@ pub(super) fn discovered(
 
 /// Reads the flags whose names begin with `prefix`. Source: upstream `client/v3/config.go`,
 /// `newTLSConfig`.
-fn tls(given: &ArgMatches, prefix: &str) -> Result<Option<TlsOptions>, Failure> {
+fn tls(given: &ArgMatches, prefix: &str) -> Result<Option<TlsOptions>, CommandError> {
     let flag = |name: &str| format!("{prefix}{name}");
     let text = |name: &str| (given.text(name), given.value_source(name));
     let file = |name: &str| match text(&flag(name)) {
         ("", Some(ValueSource::CommandLine)) => {
             let why = format!("empty string is passed to --{name} option");
-            Err(Failure::bad_args(why))
+            Err(CommandError::bad_args(why))
         }
         ("", _) => Ok(None),
         (path, _) => Ok(Some(PathBuf::from(path))),
@@ -344,7 +347,7 @@ fn tls(given: &ArgMatches, prefix: &str) -> Result<Option<TlsOptions>, Failure> 
         (certificate, key) => {
             let show = |path: Option<PathBuf>| path.unwrap_or_default().display().to_string();
             let (key, certificate) = (show(key), show(certificate));
-            return Err(Failure::bad_args(format!(
+            return Err(CommandError::bad_args(format!(
                 "KeyFile and CertFile must both be present[key: {key}, cert: {certificate}]"
             )));
         }
@@ -358,7 +361,7 @@ fn tls(given: &ArgMatches, prefix: &str) -> Result<Option<TlsOptions>, Failure> 
 }
 
 /// Reads the flags whose names begin with `prefix`.
-fn credentials(given: &ArgMatches, prefix: &str) -> Result<Credentials, Failure> {
+fn credentials(given: &ArgMatches, prefix: &str) -> Result<Credentials, CommandError> {
     let flag = |name: &str| format!("{prefix}{name}");
     let (user, password) = (given.text(&flag("user")), given.text(&flag("password")));
     let token = given.text("auth-jwt-token");

@@ -13,7 +13,7 @@ use super::session::Session;
 use super::{chosen, only};
 use crate::flags::{Given as _, rest};
 use crate::print::say;
-use crate::{EXIT_INTERRUPTED, Failure, os_error};
+use crate::{CommandError, EXIT_INTERRUPTED, os_error};
 
 /// A backup is a file of whole pages, followed by its SHA-256.
 const PAGE_BYTES_MIN: u64 = 512;
@@ -29,7 +29,7 @@ pub(super) fn command() -> Command {
         .subcommand(save)
 }
 
-pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
+pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let (_, given) = chosen(given);
     let args = given.args();
     let path = only(&args, "snapshot save expects one argument <filename>")?;
@@ -62,8 +62,8 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
     Ok(())
 }
 
-fn interrupted(why: String) -> Failure {
-    Failure::from(why).with_code(EXIT_INTERRUPTED)
+fn interrupted(why: String) -> CommandError {
+    CommandError::from(why).with_code(EXIT_INTERRUPTED)
 }
 
 /// Removes the unfinished file, whatever happens.
@@ -77,7 +77,7 @@ impl Drop for Unfinished {
 
 /// Receives the backup beside its final name, and renames it when it is complete and on disk.
 /// Returns the version of the server.
-async fn save(session: &Session, path: &Path) -> Result<String, Failure> {
+async fn save(session: &Session, path: &Path) -> Result<String, CommandError> {
     let channel = session.channel().await?;
     let mut part = path.as_os_str().to_owned();
     part.push(".part");

@@ -3,14 +3,14 @@
 use std::io;
 
 use bytes::Bytes;
+use client::concurrency::{Lost, Waiter};
 use client::lease::KeepAlive;
-use client::turns::{Lost, Place};
 use client::{Channel, Error};
 use proto::etcdserverpb::{LeaseGrantRequest, LeaseGrantResponse, RangeRequest, RangeResponse};
 use proto::methods::Method;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::Failure;
+use crate::CommandError;
 
 /// The signals that end a wait or a turn, and not the program.
 pub(super) struct Signals {
@@ -20,8 +20,9 @@ pub(super) struct Signals {
 
 impl Signals {
     /// From now on these signals do not end the program.
-    pub(super) fn catch() -> Result<Signals, Failure> {
-        let catch = |kind| signal(kind).map_err(|why: io::Error| Failure::from(why.to_string()));
+    pub(super) fn catch() -> Result<Signals, CommandError> {
+        let catch =
+            |kind| signal(kind).map_err(|why: io::Error| CommandError::from(why.to_string()));
         Ok(Signals {
             interrupt: catch(SignalKind::interrupt())?,
             terminate: catch(SignalKind::terminate())?,
@@ -54,19 +55,19 @@ pub(super) async fn keep(channel: &Channel, lease: i64) {
 /// Unless the turn comes, the place is given up.
 pub(super) async fn wait(
     channel: &Channel,
-    place: &mut Place,
+    place: &mut Waiter,
     kept: impl Future<Output = ()>,
     signals: &mut Signals,
     expired: &str,
-) -> Result<(), Failure> {
+) -> Result<(), CommandError> {
     let outcome = tokio::select! {
         outcome = place.wait(&channel) => match outcome {
             Ok(()) => return Ok(()),
-            Err(Lost::Expired) => Err(Failure::from(expired.to_owned())),
+            Err(Lost::Expired) => Err(CommandError::from(expired.to_owned())),
             Err(Lost::Failed(why)) => Err(why.into()),
         },
-        () = kept => Err(Failure::from(expired.to_owned())),
-        () = signals.next() => Err(Failure::from("context canceled".to_owned())),
+        () = kept => Err(CommandError::from(expired.to_owned())),
+        () = signals.next() => Err(CommandError::from("context canceled".to_owned())),
     };
     // The lease ends soon, and with it the place, if this fails.
     let _ = place.leave(&channel).await;

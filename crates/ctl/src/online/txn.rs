@@ -16,7 +16,7 @@ use super::{del, get, put};
 use crate::flags::{Given as _, rest, switch};
 use crate::line::{Line, Syntax};
 use crate::print::say;
-use crate::{Failure, go};
+use crate::{CommandError, go};
 
 pub(super) fn command() -> Command {
     Command::new("txn")
@@ -31,9 +31,11 @@ pub(super) fn command() -> Command {
         .arg(switch("interactive", "Input transaction in interactive mode").short('i'))
 }
 
-pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
+pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
     if !given.args().is_empty() {
-        return Err(Failure::bad_args("txn command does not accept argument"));
+        return Err(CommandError::bad_args(
+            "txn command does not accept argument",
+        ));
     }
     let session = Session::new(given)?;
     let prompt = |text: &str| {
@@ -61,15 +63,15 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
 /// Reads lines up to an empty one.
 fn block<T>(
     input: &mut impl BufRead,
-    read: impl Fn(&str) -> Result<T, Failure>,
-) -> Result<Vec<T>, Failure> {
+    read: impl Fn(&str) -> Result<T, CommandError>,
+) -> Result<Vec<T>, CommandError> {
     let mut items = Vec::new();
     loop {
         let mut line = String::new();
         let length = input.read_line(&mut line);
-        let length = length.map_err(|why| Failure::bad_input(why.to_string()))?;
+        let length = length.map_err(|why| CommandError::bad_input(why.to_string()))?;
         if length == 0 || !line.ends_with('\n') {
-            return Err(Failure::bad_input("EOF"));
+            return Err(CommandError::bad_input("EOF"));
         }
         match line.trim() {
             "" => return Ok(items),
@@ -80,14 +82,14 @@ fn block<T>(
 
 /// Reads `version("key") = "1"`. Source: upstream `etcdctl/ctlv3/command/txn_command.go`,
 /// `ParseCompare`.
-fn comparison(line: &str) -> Result<Compare, Failure> {
-    let malformed = || Failure::bad_input(format!("malformed comparison: {line}"));
+fn comparison(line: &str) -> Result<Compare, CommandError> {
+    let malformed = || CommandError::bad_input(format!("malformed comparison: {line}"));
     let (target, rest) = line.split_once('(').ok_or_else(malformed)?;
     // The message shows the parts that could be read.
     let only = |key: &[u8], result: &str| {
         let key = go::quote(key);
         let why = format!("malformed comparison: {line}; got {target}({key}) {result} \"\"");
-        Failure::bad_input(why)
+        CommandError::bad_input(why)
     };
     let (key, rest) = go::unquote(rest).ok_or_else(|| only(b"", ""))?;
     let rest = rest
@@ -104,7 +106,7 @@ fn comparison(line: &str) -> Result<Compare, Failure> {
         _ => return Err(malformed()),
     };
     let text = String::from_utf8_lossy(&value);
-    let invalid = |_| Failure::bad_input(format!("invalid txn compare request: {line}"));
+    let invalid = |_| CommandError::bad_input(format!("invalid txn compare request: {line}"));
     let number = || go::decimal(&text).map_err(invalid);
     let (target, value) = match target {
         "ver" | "version" => (CompareTarget::Version, TargetUnion::Version(number()?)),
@@ -120,7 +122,7 @@ fn comparison(line: &str) -> Result<Compare, Failure> {
         }
         other => {
             let why = format!("malformed comparison: {line} (unknown target {other})");
-            return Err(Failure::bad_input(why));
+            return Err(CommandError::bad_input(why));
         }
     };
     Ok(Compare {
@@ -133,14 +135,14 @@ fn comparison(line: &str) -> Result<Compare, Failure> {
 }
 
 /// Reads a request, written as the command of that name with its flags.
-fn operation(line: &str) -> Result<RequestOp, Failure> {
+fn operation(line: &str) -> Result<RequestOp, CommandError> {
     let words = words(line)?;
     if words.len() < 2 {
         let why = format!("invalid txn compare request: {line}");
-        return Err(Failure::bad_input(why));
+        return Err(CommandError::bad_input(why));
     }
     let table = Command::new("txn").subcommands([put::command(), get::command(), del::command()]);
-    let invalid = || Failure::bad_input(format!("invalid txn request: {line}"));
+    let invalid = || CommandError::bad_input(format!("invalid txn request: {line}"));
     let mut read = Line::read(table, Syntax::Cobra, &words);
     let given = read.matches().ok().filter(|_| !read.wants_help);
     let given = given.ok_or_else(invalid)?;
@@ -159,7 +161,7 @@ fn operation(line: &str) -> Result<RequestOp, Failure> {
 }
 
 /// Splits a line at blanks, except inside `'…'` and `"…"`.
-pub(super) fn words(line: &str) -> Result<Vec<OsString>, Failure> {
+pub(super) fn words(line: &str) -> Result<Vec<OsString>, CommandError> {
     let mut words = Vec::new();
     let mut rest = line;
     while let Some(first) = rest.chars().next() {
@@ -180,7 +182,7 @@ pub(super) fn words(line: &str) -> Result<Vec<OsString>, Failure> {
         words.push(match first {
             '\'' => OsString::from(&word[1..end - 1]),
             '"' => {
-                let invalid = || Failure::bad_input("invalid syntax");
+                let invalid = || CommandError::bad_input("invalid syntax");
                 let (word, _) = go::unquote(word).ok_or_else(invalid)?;
                 std::os::unix::ffi::OsStringExt::from_vec(word)
             }

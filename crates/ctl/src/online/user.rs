@@ -15,7 +15,7 @@ use super::session::Session;
 use super::{chosen, in_group, only, words};
 use crate::flags::{Given as _, switch, text};
 use crate::print::{AuthChanged, RoleOf, UserOf, say};
-use crate::{Failure, terminal};
+use crate::{CommandError, terminal};
 
 pub(super) fn command() -> Command {
     let command = |name, about, usage| in_group("user", name, about, usage);
@@ -71,7 +71,7 @@ pub(super) fn command() -> Command {
         ])
 }
 
-pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
+pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let (name, given) = chosen(given);
     match name {
         "add" => add(given).await,
@@ -85,13 +85,13 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
 }
 
 /// The one user that a command is about.
-fn name(given: &ArgMatches, command: &str) -> Result<String, Failure> {
+fn name(given: &ArgMatches, command: &str) -> Result<String, CommandError> {
     let args = given.args();
     let why = format!("user {command} command requires user name as its argument");
     Ok(String::from_utf8_lossy(only(&args, &why)?).into_owned())
 }
 
-async fn add(given: &ArgMatches) -> Result<(), Failure> {
+async fn add(given: &ArgMatches) -> Result<(), CommandError> {
     let mut name = name(given, "add")?;
     let no_password = given.is_on("no-password");
     let mut password = given.text("new-user-password").to_owned();
@@ -99,7 +99,7 @@ async fn add(given: &ArgMatches) -> Result<(), Failure> {
         password.clear();
     } else if password.is_empty() {
         match name.split_once(':') {
-            Some(("", _)) => return Err(Failure::bad_args("empty user name is not allowed")),
+            Some(("", _)) => return Err(CommandError::bad_args("empty user name is not allowed")),
             Some((user, given)) => (name, password) = (user.to_owned(), given.to_owned()),
             None => password = ask_password(given, &name)?,
         }
@@ -116,7 +116,7 @@ async fn add(given: &ArgMatches) -> Result<(), Failure> {
     session.printer.print(&AuthChanged(said, answer.header))
 }
 
-async fn delete(given: &ArgMatches) -> Result<(), Failure> {
+async fn delete(given: &ArgMatches) -> Result<(), CommandError> {
     let name = name(given, "delete")?;
     let session = Session::new(given)?;
     let request = AuthUserDeleteRequest { name: name.clone() };
@@ -125,7 +125,7 @@ async fn delete(given: &ArgMatches) -> Result<(), Failure> {
     session.printer.print(&AuthChanged(said, answer.header))
 }
 
-async fn get(given: &ArgMatches) -> Result<(), Failure> {
+async fn get(given: &ArgMatches) -> Result<(), CommandError> {
     let name = name(given, "get")?;
     let session = Session::new(given)?;
     let request = AuthUserGetRequest { name: name.clone() };
@@ -143,10 +143,10 @@ async fn get(given: &ArgMatches) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn list(given: &ArgMatches) -> Result<(), Failure> {
+async fn list(given: &ArgMatches) -> Result<(), CommandError> {
     if !given.args().is_empty() {
         let why = "user list command requires no arguments";
-        return Err(Failure::bad_args(why));
+        return Err(CommandError::bad_args(why));
     }
     let session = Session::new(given)?;
     let request = AuthUserListRequest {};
@@ -154,7 +154,7 @@ async fn list(given: &ArgMatches) -> Result<(), Failure> {
     session.printer.print(&answer)
 }
 
-async fn change_password(given: &ArgMatches) -> Result<(), Failure> {
+async fn change_password(given: &ArgMatches) -> Result<(), CommandError> {
     let name = name(given, "passwd")?;
     let password = ask_password(given, &name)?;
     let session = Session::new(given)?;
@@ -170,7 +170,7 @@ async fn change_password(given: &ArgMatches) -> Result<(), Failure> {
     session.printer.print(&AuthChanged(said, answer.header))
 }
 
-async fn grant_role(given: &ArgMatches) -> Result<(), Failure> {
+async fn grant_role(given: &ArgMatches) -> Result<(), CommandError> {
     let why = "user grant command requires user name and role name as its argument";
     let [user, role] = words(given, why)?;
     let session = Session::new(given)?;
@@ -181,7 +181,7 @@ async fn grant_role(given: &ArgMatches) -> Result<(), Failure> {
     session.printer.print(&AuthChanged(said, answer.header))
 }
 
-async fn revoke_role(given: &ArgMatches) -> Result<(), Failure> {
+async fn revoke_role(given: &ArgMatches) -> Result<(), CommandError> {
     let why = "user revoke-role requires user name and role name as its argument";
     let [name, role] = words(given, why)?;
     let session = Session::new(given)?;
@@ -193,7 +193,7 @@ async fn revoke_role(given: &ArgMatches) -> Result<(), Failure> {
 }
 
 /// Asks for a new password: twice, or with `--interactive=false` once and without a prompt.
-fn ask_password(given: &ArgMatches, name: &str) -> Result<String, Failure> {
+fn ask_password(given: &ArgMatches, name: &str) -> Result<String, CommandError> {
     if !given.is_on("interactive") {
         let line = terminal::ask_password("")?;
         // etcd's tool reads one word.
@@ -205,15 +205,16 @@ fn ask_password(given: &ArgMatches, name: &str) -> Result<String, Failure> {
     }
     let ask = |prompt: String| {
         let answer = terminal::ask_password(&prompt);
-        answer.map_err(|why| Failure::bad_args(format!("failed to ask password: {}", why.text)))
+        answer
+            .map_err(|why| CommandError::bad_args(format!("failed to ask password: {}", why.text)))
     };
     let password = ask(format!("Password of {name}: "))?;
     if password.is_empty() {
-        return Err(Failure::bad_args("empty password"));
+        return Err(CommandError::bad_args("empty password"));
     }
     let again = format!("Type password of {name} again for confirmation: ");
     if ask(again)? != password {
-        return Err(Failure::bad_args("given passwords are different"));
+        return Err(CommandError::bad_args("given passwords are different"));
     }
     Ok(password)
 }

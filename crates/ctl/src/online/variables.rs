@@ -4,7 +4,7 @@
 
 use std::ffi::{OsStr, OsString};
 
-use crate::Failure;
+use crate::CommandError;
 use crate::flags::Kind;
 use crate::line::Line;
 
@@ -29,7 +29,7 @@ pub(super) fn name_of(flag: &str) -> String {
 pub(super) fn apply(
     line: &mut Line,
     variables: impl Iterator<Item = (OsString, OsString)>,
-) -> Result<Vec<String>, Failure> {
+) -> Result<Vec<String>, CommandError> {
     let mut warnings = Vec::new();
     for (name, value) in variables {
         let is_ours = |name: &&str| name.starts_with(PREFIX) && !OTHERS.contains(name);
@@ -55,7 +55,7 @@ fn set(
     flag: String,
     kind: Kind,
     value: OsString,
-) -> Result<Option<String>, Failure> {
+) -> Result<Option<String>, CommandError> {
     let name = name_of(&flag);
     let given = line.values(&flag);
     if let Some(&last) = given.last() {

@@ -16,7 +16,7 @@ use super::{end_of_prefix, txn};
 use crate::flags::{Given as _, number, rest, switch};
 use crate::line::{Line, Syntax};
 use crate::print::{Printer, say};
-use crate::{EXIT_INTERRUPTED, Failure, go};
+use crate::{CommandError, EXIT_INTERRUPTED, go};
 
 /// Lines and requests for progress that wait. The reader of standard input waits when it is full.
 const WAITING_MAX: usize = 16;
@@ -53,7 +53,7 @@ struct Wanted {
 /// Keys given by variables, for watches whose arguments name none.
 struct FromVariables(Vec<Vec<u8>>);
 
-pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
+pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let variables = FromVariables::read()?;
     let session = Session::new(given)?;
     if given.is_on("interactive") {
@@ -64,7 +64,7 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
         .next_back()
         .is_some_and(|last| last == "--")
     {
-        return Err(Failure::bad_args(
+        return Err(CommandError::bad_args(
             "bad number of arguments (found separator --, but no commands)",
         ));
     }
@@ -72,11 +72,11 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
     let channel = session.channel().await?;
     follow(&channel, session.printer, wanted, None).await?;
     let why = "watch is canceled by the server".to_owned();
-    Err(Failure::from(why).with_code(EXIT_INTERRUPTED))
+    Err(CommandError::from(why).with_code(EXIT_INTERRUPTED))
 }
 
 impl FromVariables {
-    fn read() -> Result<Self, Failure> {
+    fn read() -> Result<Self, CommandError> {
         let read = |name| {
             std::env::var_os(name)
                 .unwrap_or_default()
@@ -85,7 +85,7 @@ impl FromVariables {
         let (key, end) = (read("ETCDCTL_WATCH_KEY"), read("ETCDCTL_WATCH_RANGE_END"));
         match (key.is_empty(), end.is_empty()) {
             (true, true) => Ok(FromVariables(Vec::new())),
-            (true, false) => Err(Failure::bad_args(format!(
+            (true, false) => Err(CommandError::bad_args(format!(
                 "ETCDCTL_WATCH_KEY is empty but got ETCDCTL_WATCH_RANGE_END={}",
                 go::quote(&end)
             ))),
@@ -96,11 +96,11 @@ impl FromVariables {
 }
 
 /// The watch that the flags describe.
-fn wanted(given: &ArgMatches, variables: &FromVariables) -> Result<Wanted, Failure> {
+fn wanted(given: &ArgMatches, variables: &FromVariables) -> Result<Wanted, CommandError> {
     let mut args = given.args();
     if !variables.0.is_empty() {
         if !args.is_empty() {
-            return Err(Failure::bad_args(
+            return Err(CommandError::bad_args(
                 "bad number of arguments (found conflicting environment key)",
             ));
         }
@@ -113,10 +113,10 @@ fn wanted(given: &ArgMatches, variables: &FromVariables) -> Result<Wanted, Failu
         [key] => (key.clone(), Vec::new()),
         [_, _] if is_prefix => {
             let why = "`range_end` and `--prefix` are mutually exclusive";
-            return Err(Failure::bad_args(why));
+            return Err(CommandError::bad_args(why));
         }
         [key, end] => (key.clone(), end.clone()),
-        _ => return Err(Failure::bad_args("bad number of arguments")),
+        _ => return Err(CommandError::bad_args("bad number of arguments")),
     };
     let exec = given.get_many::<OsString>("exec").unwrap_or_default();
     Ok(Wanted {
@@ -138,7 +138,7 @@ async fn follow(
     printer: Printer,
     Wanted { request, exec }: Wanted,
     mut progress: Option<broadcast::Receiver<()>>,
-) -> Result<(), Failure> {
+) -> Result<(), CommandError> {
     let mut watch = Watch::new(channel, request);
     loop {
         let asked = async {
@@ -184,7 +184,7 @@ pub(super) fn reason(answer: &WatchResponse) -> String {
 }
 
 /// Runs the command once for each event.
-fn execute(exec: &[OsString], answer: &WatchResponse, revision: i64) -> Result<(), Failure> {
+fn execute(exec: &[OsString], answer: &WatchResponse, revision: i64) -> Result<(), CommandError> {
     for event in &answer.events {
         let pair = event.kv.clone().unwrap_or_default();
         let mut program = client::command(&exec[0]);
@@ -207,13 +207,13 @@ fn execute(exec: &[OsString], answer: &WatchResponse, revision: i64) -> Result<(
             .map(|word| go::quote(word.as_encoded_bytes()))
             .collect();
         let why = format!("command [{}] error ({why})", words.join(" "));
-        return Err(Failure::bare(why, 1));
+        return Err(CommandError::bare(why, 1));
     }
     Ok(())
 }
 
 /// Reads commands from standard input: `watch` with its flags, and `progress`.
-async fn interactive(session: &Session, variables: &FromVariables) -> Result<(), Failure> {
+async fn interactive(session: &Session, variables: &FromVariables) -> Result<(), CommandError> {
     let channel = Arc::new(session.channel().await?);
     let (progress, _) = broadcast::channel(WAITING_MAX);
     let (sender, mut lines) = mpsc::channel(WAITING_MAX);
@@ -226,7 +226,7 @@ async fn interactive(session: &Session, variables: &FromVariables) -> Result<(),
     });
     while let Some(line) = lines.recv().await {
         let failed = |why: &dyn std::fmt::Display| {
-            Failure::bad_input(format!("error reading watch request line: {why}"))
+            CommandError::bad_input(format!("error reading watch request line: {why}"))
         };
         let line = line.map_err(|why| failed(&why))?;
         let words = txn::words(&line)?;
@@ -236,7 +236,7 @@ async fn interactive(session: &Session, variables: &FromVariables) -> Result<(),
             }
             Some("watch") => {
                 let given = Line::read(command(), Syntax::Cobra, &words[1..]).matches();
-                let given = given.map_err(Failure::bad_args)?;
+                let given = given.map_err(CommandError::bad_args)?;
                 match self::wanted(&given, variables) {
                     Ok(wanted) => {
                         let (channel, printer) = (channel.clone(), session.printer);
@@ -257,5 +257,7 @@ async fn interactive(session: &Session, variables: &FromVariables) -> Result<(),
             None => eprintln!("Invalid command: {line} (watch and progress supported)"),
         }
     }
-    Err(Failure::bad_input("error reading watch request line: EOF"))
+    Err(CommandError::bad_input(
+        "error reading watch request line: EOF",
+    ))
 }

@@ -8,14 +8,14 @@ use proto::etcdserverpb::{
 };
 
 use super::json::{self, Object};
-use super::{Answer, Out, Printer, line, quoted};
+use super::{Out, Printable, Printer, line, quoted};
 use crate::go;
-use client::turns::end_of_prefix;
+use client::concurrency::end_of_prefix;
 
 /// A change: its description, and the header of the answer, which has nothing else.
 pub(crate) struct AuthChanged(pub(crate) String, pub(crate) Option<ResponseHeader>);
 
-impl Answer for AuthChanged {
+impl Printable for AuthChanged {
     fn simple(&self, _printer: Printer, out: &mut Out) {
         out.line(self.0.as_bytes());
     }
@@ -42,7 +42,7 @@ impl Answer for AuthChanged {
 /// A user with the names of its roles.
 pub(crate) struct UserOf(pub(crate) String, pub(crate) AuthUserGetResponse);
 
-impl Answer for UserOf {
+impl Printable for UserOf {
     fn simple(&self, _printer: Printer, out: &mut Out) {
         line!(out, "User: {}", self.0);
         let roles = self.1.roles.iter().map(|role| format!(" {role}"));
@@ -59,7 +59,7 @@ impl Answer for UserOf {
     }
 }
 
-impl Answer for AuthUserListResponse {
+impl Printable for AuthUserListResponse {
     fn simple(&self, _printer: Printer, out: &mut Out) {
         self.users.iter().for_each(|user| out.line(user.as_bytes()));
     }
@@ -77,7 +77,7 @@ impl Answer for AuthUserListResponse {
 /// A role with its permissions.
 pub(crate) struct RoleOf(pub(crate) String, pub(crate) AuthRoleGetResponse);
 
-impl Answer for RoleOf {
+impl Printable for RoleOf {
     fn simple(&self, _printer: Printer, out: &mut Out) {
         line!(out, "Role {}", self.0);
         for (title, kind) in [("KV Read:", Type::Read), ("KV Write:", Type::Write)] {
@@ -148,7 +148,7 @@ fn shown(perm: &Permission) -> Vec<u8> {
     line
 }
 
-impl Answer for AuthRoleListResponse {
+impl Printable for AuthRoleListResponse {
     fn simple(&self, _printer: Printer, out: &mut Out) {
         self.roles.iter().for_each(|role| out.line(role.as_bytes()));
     }
@@ -170,7 +170,7 @@ impl Answer for AuthRoleListResponse {
     }
 }
 
-impl Answer for AuthStatusResponse {
+impl Printable for AuthStatusResponse {
     fn simple(&self, _printer: Printer, out: &mut Out) {
         line!(out, "Authentication Status: {}", self.enabled);
         line!(out, "AuthRevision: {}", self.auth_revision);

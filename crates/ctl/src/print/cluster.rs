@@ -9,7 +9,7 @@ use storage::human;
 
 use super::json::{self, Object};
 use super::table::table;
-use super::{Answer, Out, Printer, line, quoted};
+use super::{Out, Printable, Printer, line, quoted};
 
 /// A changed member: what was done, to which one, and the members afterwards.
 pub(crate) struct MemberChanged {
@@ -92,7 +92,7 @@ fn members_json(
     object.always("members", json::list(&members)).end()
 }
 
-impl Answer for MemberChanged {
+impl Printable for MemberChanged {
     fn simple(&self, _printer: Printer, out: &mut Out) {
         let cluster = self.header.as_ref().map_or(0, |header| header.cluster_id);
         let (id, change) = (self.id, self.change);
@@ -125,7 +125,7 @@ fn member_row(member: &Member) -> Vec<String> {
     ]
 }
 
-impl Answer for MemberListResponse {
+impl Printable for MemberListResponse {
     fn simple(&self, _printer: Printer, out: &mut Out) {
         for member in &self.members {
             line!(out, "{}", member_row(member).join(", "));
@@ -171,7 +171,7 @@ impl Answer for MemberListResponse {
     }
 }
 
-impl Answer for Downgraded {
+impl Printable for Downgraded {
     fn simple(&self, _printer: Printer, out: &mut Out) {
         let (name, version) = (self.name, &self.answer.version);
         line!(out, "Downgrade {name} success, cluster version {version}");
@@ -187,7 +187,7 @@ impl Answer for Downgraded {
     }
 }
 
-impl Answer for LeaderMoved {
+impl Printable for LeaderMoved {
     fn simple(&self, _printer: Printer, out: &mut Out) {
         let (from, to) = (self.from, self.to);
         line!(out, "Leadership transferred from {from:x} to {to:x}");
@@ -202,7 +202,7 @@ impl Answer for LeaderMoved {
     }
 }
 
-impl Answer for Vec<Health> {
+impl Printable for Vec<Health> {
     fn simple(&self, _printer: Printer, out: &mut Out) {
         for Health {
             endpoint,
@@ -285,7 +285,7 @@ fn status_row(StatusOf(endpoint, status): &StatusOf) -> Vec<String> {
     ]
 }
 
-impl Answer for Vec<StatusOf> {
+impl Printable for Vec<StatusOf> {
     fn simple(&self, _printer: Printer, out: &mut Out) {
         for status in self {
             line!(out, "{}", status_row(status).join(", "));
@@ -374,7 +374,7 @@ impl Answer for Vec<StatusOf> {
     }
 }
 
-impl Answer for Vec<HashOf> {
+impl Printable for Vec<HashOf> {
     fn simple(&self, _printer: Printer, out: &mut Out) {
         for HashOf(endpoint, answer) in self {
             line!(out, "{endpoint}, {}, {}", answer.hash, answer.hash_revision);
@@ -416,7 +416,7 @@ impl Answer for Vec<HashOf> {
     }
 }
 
-impl Answer for AlarmResponse {
+impl Printable for AlarmResponse {
     fn simple(&self, _printer: Printer, out: &mut Out) {
         for alarm in &self.alarms {
             let kind = alarm.alarm().as_str_name();

@@ -1,7 +1,7 @@
 //! Results of the offline tools: one row of columns. Source: upstream `etcdutl/etcdutl/printer*.go`.
 
 use super::say;
-use crate::Failure;
+use crate::CommandError;
 
 /// One printed value, with its name for people, its names for programs, and its forms.
 pub(crate) struct Column {
@@ -53,24 +53,24 @@ pub(crate) enum Printer {
 
 impl Printer {
     /// The printer of `--write-out`.
-    pub(crate) fn new(name: &str) -> Result<Printer, Failure> {
+    pub(crate) fn new(name: &str) -> Result<Printer, CommandError> {
         Ok(match name {
             "simple" => Printer::Simple,
             "json" => Printer::Json,
             "fields" => Printer::Fields,
             "table" => Printer::Table,
             "protobuf" => Printer::Protobuf,
-            _ => return Err(Failure::bad_feature("unsupported output format")),
+            _ => return Err(CommandError::bad_feature("unsupported output format")),
         })
     }
 
     /// Prints one row.
-    pub(crate) fn print(self, columns: &[Column]) -> Result<(), Failure> {
+    pub(crate) fn print(self, columns: &[Column]) -> Result<(), CommandError> {
         say!("{}", self.text(columns)?);
         Ok(())
     }
 
-    fn text(self, columns: &[Column]) -> Result<String, Failure> {
+    fn text(self, columns: &[Column]) -> Result<String, CommandError> {
         let joined = |each: &dyn Fn(&Column) -> String, between: &str| {
             columns.iter().map(each).collect::<Vec<_>>().join(between)
         };
@@ -86,7 +86,7 @@ impl Printer {
             }
             Printer::Table => table(columns),
             Printer::Protobuf => {
-                return Err(Failure::bad_feature(
+                return Err(CommandError::bad_feature(
                     "protobuf not supported as output format",
                 ));
             }

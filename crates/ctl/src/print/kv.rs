@@ -9,7 +9,7 @@ use proto::mvccpb::event::EventType;
 use proto::mvccpb::{Event, KeyValue};
 
 use super::json::{self, Object};
-use super::{Answer, Out, Printer, hex, line};
+use super::{Out, Printable, Printer, hex, line};
 use crate::go;
 
 impl Printer {
@@ -49,7 +49,7 @@ fn pair_json(pair: &KeyValue) -> String {
         .end()
 }
 
-impl Answer for RangeResponse {
+impl Printable for RangeResponse {
     fn simple(&self, printer: Printer, out: &mut Out) {
         self.kvs.iter().for_each(|pair| printer.pair(pair, out));
     }
@@ -78,7 +78,7 @@ impl Answer for RangeResponse {
     }
 }
 
-impl Answer for PutResponse {
+impl Printable for PutResponse {
     fn simple(&self, printer: Printer, out: &mut Out) {
         line!(out, "OK");
         if let Some(previous) = &self.prev_kv {
@@ -106,7 +106,7 @@ impl Answer for PutResponse {
     }
 }
 
-impl Answer for DeleteRangeResponse {
+impl Printable for DeleteRangeResponse {
     fn simple(&self, printer: Printer, out: &mut Out) {
         line!(out, "{}", self.deleted);
         self.prev_kvs
@@ -136,7 +136,7 @@ impl Answer for DeleteRangeResponse {
     }
 }
 
-impl Answer for TxnResponse {
+impl Printable for TxnResponse {
     fn simple(&self, printer: Printer, out: &mut Out) {
         line!(
             out,
@@ -197,7 +197,7 @@ impl Answer for TxnResponse {
     }
 }
 
-impl Answer for WatchResponse {
+impl Printable for WatchResponse {
     fn simple(&self, printer: Printer, out: &mut Out) {
         for event in &self.events {
             line!(out, "{}", event.r#type().as_str_name());

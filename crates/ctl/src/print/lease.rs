@@ -7,7 +7,7 @@ use proto::etcdserverpb::{
 };
 
 use super::json::{self, Object};
-use super::{Answer, Out, Printer, line};
+use super::{Out, Printable, Printer, line};
 use crate::go;
 
 /// etcd's tool prints only the header of these answers: its client wraps the rest.
@@ -18,7 +18,7 @@ fn header_bytes(header: Option<&ResponseHeader>) -> Option<Vec<u8>> {
 /// The end of a lease, with its id.
 pub(crate) struct Revoked(pub(crate) i64, pub(crate) LeaseRevokeResponse);
 
-impl Answer for LeaseGrantResponse {
+impl Printable for LeaseGrantResponse {
     fn simple(&self, _printer: Printer, out: &mut Out) {
         line!(
             out,
@@ -49,7 +49,7 @@ impl Answer for LeaseGrantResponse {
     }
 }
 
-impl Answer for Revoked {
+impl Printable for Revoked {
     fn simple(&self, _printer: Printer, out: &mut Out) {
         line!(out, "lease {:016x} revoked", self.0);
     }
@@ -64,7 +64,7 @@ impl Answer for Revoked {
     }
 }
 
-impl Answer for LeaseKeepAliveResponse {
+impl Printable for LeaseKeepAliveResponse {
     fn simple(&self, _printer: Printer, out: &mut Out) {
         line!(
             out,
@@ -95,7 +95,7 @@ impl Answer for LeaseKeepAliveResponse {
 }
 
 /// Keys are there only if they were asked for.
-impl Answer for (LeaseTimeToLiveResponse, bool) {
+impl Printable for (LeaseTimeToLiveResponse, bool) {
     fn simple(&self, _printer: Printer, out: &mut Out) {
         let (lease, with_keys) = self;
         let id = format!("lease {:016x}", lease.id);
@@ -143,7 +143,7 @@ impl Answer for (LeaseTimeToLiveResponse, bool) {
     }
 }
 
-impl Answer for LeaseLeasesResponse {
+impl Printable for LeaseLeasesResponse {
     fn simple(&self, _printer: Printer, out: &mut Out) {
         line!(out, "found {} leases", self.leases.len());
         for lease in &self.leases {

@@ -1,6 +1,6 @@
 //! Results in the formats of etcd's tools: `simple`, `fields`, `json`, `table` and `protobuf`.
 //!
-//! Each kind of result implements [`Answer`], beside its siblings: `kv`, `lease`,
+//! Each kind of result implements [`Printable`], beside its siblings: `kv`, `lease`,
 //! `cluster`, `auth`.
 //! [`columns`] prints the results of the offline tools, which are one row each. Source: upstream
 //! `etcdctl/ctlv3/command/printer*.go`.
@@ -17,7 +17,7 @@ use std::io::Write;
 
 use proto::etcdserverpb::ResponseHeader;
 
-use crate::{Failure, go};
+use crate::{CommandError, go};
 
 pub(crate) use auth::{AuthChanged, RoleOf, UserOf};
 pub(crate) use cluster::{Downgraded, HashOf, Health, LeaderMoved, MemberChanged, StatusOf};
@@ -104,7 +104,7 @@ fn written(outcome: std::io::Result<()>) {
 }
 
 /// A result that can be printed. The formats without a method of the result are not supported.
-pub(crate) trait Answer {
+pub(crate) trait Printable {
     fn simple(&self, printer: Printer, out: &mut Out);
 
     /// Returns whether the format is supported.
@@ -127,14 +127,14 @@ pub(crate) trait Answer {
 
 impl Printer {
     /// The printer of `--write-out` and `--hex`.
-    pub(crate) fn new(format: &str, is_hex: bool) -> Result<Printer, Failure> {
+    pub(crate) fn new(format: &str, is_hex: bool) -> Result<Printer, CommandError> {
         let format = match format {
             "simple" => Format::Simple,
             "fields" => Format::Fields,
             "json" => Format::Json,
             "table" => Format::Table,
             "protobuf" => Format::Protobuf,
-            _ => return Err(Failure::bad_feature("unsupported output format")),
+            _ => return Err(CommandError::bad_feature("unsupported output format")),
         };
         Ok(Printer {
             format,
@@ -144,14 +144,14 @@ impl Printer {
     }
 
     /// Prints an answer.
-    pub(crate) fn print(self, answer: &impl Answer) -> Result<(), Failure> {
+    pub(crate) fn print(self, answer: &impl Printable) -> Result<(), CommandError> {
         let text = self.text(answer)?;
         let mut out = std::io::stdout().lock();
         written(out.write_all(&text).and_then(|()| out.flush()));
         Ok(())
     }
 
-    fn text(self, answer: &impl Answer) -> Result<Vec<u8>, Failure> {
+    fn text(self, answer: &impl Printable) -> Result<Vec<u8>, CommandError> {
         let mut out = Out::default();
         let line = |text: String| text.into_bytes().into_iter().chain([b'\n']).collect();
         let (name, text) = match self.format {
@@ -167,7 +167,9 @@ impl Printer {
             Format::Table => ("table", answer.table().map(line)),
             Format::Protobuf => ("protobuf", answer.protobuf()),
         };
-        text.ok_or_else(|| Failure::bad_feature(format!("{name} not supported as output format")))
+        text.ok_or_else(|| {
+            CommandError::bad_feature(format!("{name} not supported as output format"))
+        })
     }
 
     /// An id of a member or cluster in `fields`.

@@ -293,7 +293,7 @@ impl Session {
             handled.is_over = true;
         } else {
             self.server.send(stream, data);
-            handled.is_waiting = !self.server.has_room(stream);
+            handled.is_waiting = !self.server.has_capacity(stream);
         }
     }
 

@@ -141,7 +141,7 @@ fn a_stream_without_room_is_named_when_it_has_room_again() {
     client.get(1);
     client.server.start(1, Start::Grpc, false);
     let mut parts = 0;
-    while client.server.has_room(1) {
+    while client.server.has_capacity(1) {
         client.server.send(1, vec![0; 10_000].into());
         parts += 1;
     }

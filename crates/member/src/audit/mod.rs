@@ -36,7 +36,7 @@ const BATCH_TIME: Duration = Duration::from_millis(5);
 /// Empty batches that are kept for later.
 const SPARE_MAX: usize = 8;
 /// Time that the last lines have to reach the file when the member stops.
-const CLOSE_PATIENCE: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The way to the file. The threads that answer clients share it, each with a [`Batch`].
 #[derive(Debug)]
@@ -92,8 +92,8 @@ impl AuditLog {
         std::thread::sleep(2 * BATCH_TIME);
         let (written, all) = bounded(1);
         let close = Message::Close(written);
-        if self.messages.send_timeout(close, CLOSE_PATIENCE).is_ok() {
-            let _ = all.recv_timeout(CLOSE_PATIENCE);
+        if self.messages.send_timeout(close, CLOSE_TIMEOUT).is_ok() {
+            let _ = all.recv_timeout(CLOSE_TIMEOUT);
         }
     }
 }

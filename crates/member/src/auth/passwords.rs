@@ -16,12 +16,12 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use transport::listen::Remote;
 
-use crate::calls::shares::{Share, Shares};
+use crate::calls::fair_budget::{FairBudget, Reservation};
 
 /// Hashes computed at the same time.
 const AT_ONCE: usize = 2;
 /// Hashes computed or waiting. At the default cost, the last one waits about ten seconds. A single
-/// user of a single address gets a third of them, see [`Shares`].
+/// user of a single address gets a third of them, see [`FairBudget`].
 const PLACES: usize = 384;
 /// Passwords remembered. When there are more, all are forgotten.
 const REMEMBERED_MAX: usize = 10_000;
@@ -40,7 +40,7 @@ pub struct Client<'a> {
     pub user: &'a str,
 }
 
-/// An address, and one of its users or all of them. See [`Share::client`].
+/// An address, and one of its users or all of them. See [`Reservation::client`].
 type Lane = (Option<IpAddr>, Option<u64>);
 
 /// Shared by all connection threads.
@@ -49,7 +49,7 @@ pub struct Passwords {
     cost: u32,
     permits: Arc<Semaphore>,
     /// One place for each hash that is computed or waits for its turn.
-    places: Arc<Shares>,
+    places: Arc<FairBudget>,
     /// Queues before `permits`, for each address and each of its users that has a place. They let
     /// [`AT_ONCE`] hashes pass, so no client has more before those of another one.
     lanes: Mutex<BTreeMap<Lane, Weak<Semaphore>>>,
@@ -65,7 +65,7 @@ impl Passwords {
         Passwords {
             cost,
             permits: Arc::new(Semaphore::new(AT_ONCE)),
-            places: Shares::new(PLACES),
+            places: FairBudget::new(PLACES),
             lanes: Mutex::default(),
             key: random_key(),
             right: Mutex::default(),
@@ -156,7 +156,7 @@ impl Passwords {
     }
 
     /// The queues that a hash passes: of its user, of its address, and of all.
-    fn queues(&self, place: &Share) -> [Arc<Semaphore>; 3] {
+    fn queues(&self, place: &Reservation) -> [Arc<Semaphore>; 3] {
         let lanes = self.lanes.lock();
         let mut lanes = lanes.expect("no thread panics while it holds the lanes");
         lanes.retain(|_, lane| lane.strong_count() > 0);
@@ -198,7 +198,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use super::*;
-    use crate::calls::shares::tests::remote;
+    use crate::calls::fair_budget::tests::remote;
 
     fn user<'a>(remote: &'a Remote, user: &'a str) -> Client<'a> {
         Client { remote, user }

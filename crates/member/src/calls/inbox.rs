@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::sync::{Condvar, Mutex, MutexGuard};
 use std::time::Instant;
 
-use crate::reserves;
+use crate::allocator_trim;
 
 /// Queue of items for one owner.
 pub struct Inbox<T> {
@@ -131,7 +131,7 @@ impl<T> Inbox<T> {
     }
 
     fn sleep(&self, until: Option<Instant>, wakes_for: Urgency) {
-        reserves::give();
+        allocator_trim::give();
         let mut state = self.lock();
         while state.items.is_empty() && !state.is_closed {
             state.wakes_for = Some(wakes_for);
@@ -158,7 +158,7 @@ impl<T> Inbox<T> {
     }
 
     /// Whether an offer would be taken.
-    pub fn has_room(&self) -> bool {
+    pub fn has_capacity(&self) -> bool {
         self.lock().items.len() < self.bound
     }
 
@@ -209,7 +209,7 @@ mod tests {
     fn a_full_inbox_refuses_offers_and_takes_completions() {
         let inbox = Inbox::new(1);
         assert_eq!(inbox.offer('a'), Ok(()));
-        assert!(!inbox.has_room());
+        assert!(!inbox.has_capacity());
         assert_eq!(inbox.offer('b'), Err(Refused::Full));
         inbox.push('c');
         let mut taken = Vec::new();

@@ -12,11 +12,11 @@
 //! +-------+--------------+--------------+
 //! ```
 
+pub mod fair_budget;
 pub mod inbox;
 pub mod internal_calls;
 pub mod long_calls;
 pub mod mailbox;
-pub mod shares;
 pub mod watching;
 
 use std::cell::RefCell;

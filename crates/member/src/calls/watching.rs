@@ -267,7 +267,7 @@ pub struct Stream {
 impl Stream {
     /// Ready when the hub takes a request. Ask before each one.
     pub fn poll_room(&self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.streams.hubs.inboxes[self.hub].has_room() {
+        if self.streams.hubs.inboxes[self.hub].has_capacity() {
             return Poll::Ready(());
         }
         let state = &mut *self.streams.state.borrow_mut();
@@ -479,7 +479,7 @@ mod tests {
     async fn a_stream_waits_for_a_busy_hub_and_nobody_else_does() {
         let (streams, hub) = streams();
         let stream = streams.open();
-        while hub.has_room() {
+        while hub.has_capacity() {
             stream.cancel(0);
         }
         let room = std::future::poll_fn(|cx| stream.poll_room(cx));

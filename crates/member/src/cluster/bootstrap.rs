@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use config::Config;
-use replica::lost_log::{self, Past};
+use replica::lost_log::{self, PriorMembership};
 use replica::{Input, MemberId};
 use state::membership::{self, Member, id_to_hex};
 use state::version::Version;
@@ -29,16 +29,16 @@ use transport::url::Url;
 
 use super::discover;
 use crate::Member as Running;
-use crate::links::requests::{Asker, RemoteCluster, Versions};
+use crate::links::requests::{PeerClient, RemoteCluster, Versions};
 
 /// Time limit per peer URL when a founder asks the others whether it has started before. Source:
 /// upstream `BootstrapTimeoutEffective`.
-const PATIENCE_NEW: Duration = Duration::from_secs(1);
+const TIMEOUT_NEW: Duration = Duration::from_secs(1);
 /// Time limit per peer URL for the member list of the cluster to join. Source: upstream
 /// `GetClusterFromRemotePeers`.
-const PATIENCE_EXISTING: Duration = Duration::from_secs(10);
+const TIMEOUT_EXISTING: Duration = Duration::from_secs(10);
 /// Time limit per peer URL when a joining or running member asks whether it has started before.
-const PATIENCE_PAST: Duration = Duration::from_secs(2);
+const TIMEOUT_PAST: Duration = Duration::from_secs(2);
 /// Time for the names in `--initial-cluster` to appear in DNS. Source: upstream
 /// `ValidateClusterAndAssignIDs`.
 const RESOLVE: Duration = Duration::from_secs(30);
@@ -50,7 +50,7 @@ const SERVER_VERSION_MIN: Version = Version::new(3, 4, 0);
 
 /// The identity of a starting member, and its view of the cluster.
 #[derive(Debug)]
-pub struct Beginning {
+pub struct Bootstrapped {
     pub identity: Identity,
     /// All founders of a new cluster, including this member. Otherwise empty.
     pub founders: Vec<Member>,
@@ -58,21 +58,21 @@ pub struct Beginning {
     pub remotes: Vec<Member>,
     /// Answer of the other members to whether this one has started before. `Unknown` if this member
     /// has a data directory, because then it does not ask them.
-    pub past: Past,
+    pub past: PriorMembership,
 }
 
 /// Why a member does not begin.
 #[derive(Debug)]
-pub enum NotBegun {
+pub enum BootstrapError {
     /// The reason, for the log.
     Failed(String),
     /// The cluster behind a discovery URL has all its members. This one becomes a proxy instead.
     ClusterFull(String),
 }
 
-impl From<String> for NotBegun {
+impl From<String> for BootstrapError {
     fn from(why: String) -> Self {
-        NotBegun::Failed(why)
+        BootstrapError::Failed(why)
     }
 }
 
@@ -80,7 +80,11 @@ impl From<String> for NotBegun {
 ///
 /// # Errors
 /// The configuration is wrong, or contradicts the data directory or the other members.
-pub async fn begin(config: &Config, disk: &dyn Disk, asker: &Asker) -> Result<Beginning, NotBegun> {
+pub async fn begin(
+    config: &Config,
+    disk: &dyn Disk,
+    peer_client: &PeerClient,
+) -> Result<Bootstrapped, BootstrapError> {
     let layout = Layout::new(&config.data_dir, config.wal_dir.clone());
     // To open a directory that can't be read will fail for the same reason, and report it.
     if layout.has_member(disk).unwrap_or(true) {
@@ -100,9 +104,9 @@ pub async fn begin(config: &Config, disk: &dyn Disk, asker: &Asker) -> Result<Be
         return Err(mistakes.join("\n").into());
     }
     let beginning = if config.bootstrap.existing {
-        joining(config, asker).await
+        joining(config, peer_client).await
     } else {
-        founding(config, asker).await
+        founding(config, peer_client).await
     };
     Ok(beginning?)
 }
@@ -110,7 +114,7 @@ pub async fn begin(config: &Config, disk: &dyn Disk, asker: &Asker) -> Result<Be
 /// The beginning of a member with data. Its log determines the identity, whatever the flags say: a
 /// restored directory has a cluster id of its own, and addresses change. Source: upstream
 /// `bootstrapClusterWithWAL`.
-fn returning(config: &Config, disk: &dyn Disk, layout: &Layout) -> Beginning {
+fn returning(config: &Config, disk: &dyn Disk, layout: &Layout) -> Bootstrapped {
     let identity = match Wal::identity_of(disk, &layout.wal_dir()) {
         Ok(stored) => {
             log_difference(config, stored);
@@ -122,11 +126,11 @@ fn returning(config: &Config, disk: &dyn Disk, layout: &Layout) -> Beginning {
             member_id: 0,
         },
     };
-    Beginning {
+    Bootstrapped {
         identity,
         founders: Vec::new(),
         remotes: Vec::new(),
-        past: Past::Unknown,
+        past: PriorMembership::Unknown,
     }
 }
 
@@ -135,14 +139,20 @@ fn returning(config: &Config, disk: &dyn Disk, layout: &Layout) -> Beginning {
 ///
 /// # Errors
 /// As when it first began: no member in the configuration answers.
-pub async fn cluster_to_join(config: &Config, asker: &Asker) -> Result<Vec<Member>, NotBegun> {
+pub async fn cluster_to_join(
+    config: &Config,
+    peer_client: &PeerClient,
+) -> Result<Vec<Member>, BootstrapError> {
     let config = &*discover::complete(config).await?;
-    Ok(running_cluster(config, asker).await?.members)
+    Ok(running_cluster(config, peer_client).await?.members)
 }
 
 /// The running cluster that `--initial-cluster` names.
-async fn running_cluster(config: &Config, asker: &Asker) -> Result<RemoteCluster, String> {
-    let cluster = cluster_of(asker, &remote_urls(config)).await;
+async fn running_cluster(
+    config: &Config,
+    peer_client: &PeerClient,
+) -> Result<RemoteCluster, String> {
+    let cluster = cluster_of(peer_client, &remote_urls(config)).await;
     cluster.map_err(|why| format!("cannot fetch cluster info from peer urls: {why}"))
 }
 
@@ -174,11 +184,11 @@ fn log_difference(config: &Config, stored: Identity) {
 }
 
 /// The beginning of a member of a new cluster.
-async fn founding(config: &Config, asker: &Asker) -> Result<Beginning, String> {
+async fn founding(config: &Config, peer_client: &PeerClient) -> Result<Bootstrapped, String> {
     let founders = founders(config)?;
     let identity = identity_of(config, &founders)?;
-    let past = past_of(asker, identity, &founders, PATIENCE_NEW).await;
-    if past == Past::Started {
+    let past = past_of(peer_client, identity, &founders, TIMEOUT_NEW).await;
+    if past == PriorMembership::Started {
         let id = id_to_hex(identity.member_id);
         return Err(format!(
             "member {id} has already been bootstrapped (the other members know it, and the data directory {} is empty). If its data is \
@@ -187,7 +197,7 @@ async fn founding(config: &Config, asker: &Asker) -> Result<Beginning, String> {
             config.data_dir.display()
         ));
     }
-    Ok(Beginning {
+    Ok(Bootstrapped {
         identity,
         founders,
         remotes: Vec::new(),
@@ -196,8 +206,8 @@ async fn founding(config: &Config, asker: &Asker) -> Result<Beginning, String> {
 }
 
 /// The beginning of a member that was added to a running cluster.
-async fn joining(config: &Config, asker: &Asker) -> Result<Beginning, String> {
-    let cluster = running_cluster(config, asker).await?;
+async fn joining(config: &Config, peer_client: &PeerClient) -> Result<Bootstrapped, String> {
+    let cluster = running_cluster(config, peer_client).await?;
     // In etcd's order: by the ids that these members would have as founders. It decides which
     // resolver error is reported.
     let founders = founders(config)?;
@@ -220,7 +230,7 @@ async fn joining(config: &Config, asker: &Asker) -> Result<Beginning, String> {
     if !is_version_compatible(
         &cluster.members,
         member_id,
-        asker,
+        peer_client,
         config.raft.request_timeout(),
     )
     .await
@@ -236,8 +246,8 @@ async fn joining(config: &Config, asker: &Asker) -> Result<Beginning, String> {
         member_id,
     };
     // If this member has started before, `replica::boot::start` rejects it.
-    let past = past_of(asker, identity, &cluster.members, PATIENCE_PAST).await;
-    Ok(Beginning {
+    let past = past_of(peer_client, identity, &cluster.members, TIMEOUT_PAST).await;
+    Ok(Bootstrapped {
         identity,
         founders: Vec::new(),
         remotes: cluster.members,
@@ -251,17 +261,17 @@ async fn joining(config: &Config, asker: &Asker) -> Result<Beginning, String> {
 /// of another cluster also counts if it knows that this one has started: its id is made of its
 /// addresses. Otherwise members that lost their data could found an empty cluster beside the others.
 async fn past_of(
-    asker: &Asker,
+    peer_client: &PeerClient,
     identity: Identity,
     members: &[Member],
-    patience: Duration,
-) -> Past {
+    timeout: Duration,
+) -> PriorMembership {
     let others = members
         .iter()
         .filter(|member| member.id != identity.member_id);
     let asked = others.map(async |other| {
         for url in other.peer_urls() {
-            let Ok(cluster) = asker.members(url, patience).await else {
+            let Ok(cluster) = peer_client.members(url, timeout).await else {
                 continue;
             };
             let has_started = |m: &Member| m.id == identity.member_id && !m.client_urls.is_empty();
@@ -278,21 +288,21 @@ async fn past_of(
 
 /// Asks the other members again whenever the replica requests it, for as long as this member runs.
 /// They are `remotes` until a membership is applied.
-pub async fn answer_for_past(member: Arc<Running>, remotes: Vec<Member>) {
+pub async fn answer_prior_membership(member: Arc<Running>, remotes: Vec<Member>) {
     let identity = Identity {
         cluster_id: member.cluster_id,
         member_id: member.member_id,
     };
     loop {
-        member.past_wanted.notified().await;
+        member.prior_membership_wanted.notified().await;
         let applied = member.view.load().members().list();
         let members = if applied.is_empty() {
             &remotes
         } else {
             &applied
         };
-        let past = past_of(&member.asker, identity, members, PATIENCE_PAST).await;
-        member.report(Input::Past(past));
+        let past = past_of(&member.peer_client, identity, members, TIMEOUT_PAST).await;
+        member.report(Input::PriorMembership(past));
     }
 }
 
@@ -357,9 +367,9 @@ fn remote_urls(config: &Config) -> Vec<String> {
 }
 
 /// The cluster, as the first member that answers describes it.
-async fn cluster_of(asker: &Asker, urls: &[String]) -> Result<RemoteCluster, String> {
+async fn cluster_of(peer_client: &PeerClient, urls: &[String]) -> Result<RemoteCluster, String> {
     for url in urls {
-        match asker.members(url, PATIENCE_EXISTING).await {
+        match peer_client.members(url, TIMEOUT_EXISTING).await {
             Ok(cluster) if cluster.members.is_empty() => {
                 let why = "failed to get raft cluster member(s) from the given URLs";
                 return Err(why.to_owned());
@@ -421,13 +431,13 @@ fn parse_all(urls: &[String]) -> Result<Vec<Url>, String> {
 async fn is_version_compatible(
     members: &[Member],
     own: u64,
-    asker: &Asker,
-    patience: Duration,
+    peer_client: &PeerClient,
+    timeout: Duration,
 ) -> bool {
     let others: Vec<_> = members.iter().filter(|member| member.id != own).collect();
     let mut reported = Vec::new();
     for member in &others {
-        match asker.version(member.peer_urls(), patience).await {
+        match peer_client.version(member.peer_urls(), timeout).await {
             Ok(versions) => reported.push((member.id, versions)),
             Err(why) => {
                 let id = id_to_hex(member.id);
@@ -437,7 +447,10 @@ async fn is_version_compatible(
     }
     let mut is_downgrading = false;
     for member in &others {
-        if let Ok(enabled) = asker.downgrade_enabled(member.peer_urls(), patience).await {
+        if let Ok(enabled) = peer_client
+            .downgrade_enabled(member.peer_urls(), timeout)
+            .await
+        {
             is_downgrading = enabled;
             break;
         }

@@ -21,14 +21,14 @@ use super::forward;
 use crate::Member;
 
 /// The reason for rejecting a change.
-pub type Refusal = &'static RpcError;
+pub type ChangeError = &'static RpcError;
 
 /// Adds a learner or a voter. Returns the new member, and then all members.
 pub async fn add(
     member: &Arc<Member>,
     peer_urls: &[String],
     is_learner: bool,
-) -> Result<(ClusterMember, Vec<ClusterMember>), Refusal> {
+) -> Result<(ClusterMember, Vec<ClusterMember>), ChangeError> {
     let parsed: Result<Vec<Url>, _> = peer_urls.iter().map(|url| Url::parse(url)).collect();
     let mut urls = match parsed {
         Ok(urls) if !urls.is_empty() => urls,
@@ -62,7 +62,7 @@ pub async fn add(
 }
 
 /// Removes a member. Its id can't be used again.
-pub async fn remove(member: &Arc<Member>, id: u64) -> Result<Vec<ClusterMember>, Refusal> {
+pub async fn remove(member: &Arc<Member>, id: u64) -> Result<Vec<ClusterMember>, ChangeError> {
     change(member, ConfChangeType::ConfChangeRemoveNode, id, Vec::new()).await
 }
 
@@ -71,7 +71,7 @@ pub async fn update(
     member: &Arc<Member>,
     id: u64,
     peer_urls: Vec<String>,
-) -> Result<Vec<ClusterMember>, Refusal> {
+) -> Result<Vec<ClusterMember>, ChangeError> {
     let context = ClusterMember {
         id,
         peer_urls: Some(peer_urls),
@@ -87,7 +87,7 @@ pub async fn promote(
     member: &Arc<Member>,
     id: u64,
     token: Option<&HeaderValue>,
-) -> Result<Vec<ClusterMember>, Refusal> {
+) -> Result<Vec<ClusterMember>, ChangeError> {
     let deadline = Instant::now() + member.settings().request_timeout;
     loop {
         match promote_here(member, id).await {
@@ -97,8 +97,8 @@ pub async fn promote(
         let leader = forward::wait_for_leader(member, deadline).await?;
         if leader.id != member.member_id {
             for url in leader.peer_urls() {
-                let patience = deadline.saturating_duration_since(Instant::now());
-                match member.asker.promote(url, id, token, patience).await {
+                let timeout = deadline.saturating_duration_since(Instant::now());
+                match member.peer_client.promote(url, id, token, timeout).await {
                     Ok(members) => return Ok(members),
                     Err(why) => {
                         if let Some(refusal) = refusal_in(&why) {
@@ -121,7 +121,10 @@ pub async fn promote(
 /// # Errors
 /// [`error::NOT_LEADER`] or [`error::NO_LEADER`] if it is not; otherwise the
 /// reason for the rejection.
-pub async fn promote_here(member: &Arc<Member>, id: u64) -> Result<Vec<ClusterMember>, Refusal> {
+pub async fn promote_here(
+    member: &Arc<Member>,
+    id: u64,
+) -> Result<Vec<ClusterMember>, ChangeError> {
     let status = member.raft.get();
     if !status.is_leader {
         return Err(match status.leader {
@@ -148,7 +151,7 @@ pub async fn promote_here(member: &Arc<Member>, id: u64) -> Result<Vec<ClusterMe
 
 /// The reason why the leader rejected a promotion; `None` if a retry may help. Source:
 /// upstream `promoteMemberHTTP`.
-fn refusal_in(why: &crate::links::requests::AskError) -> Option<Refusal> {
+fn refusal_in(why: &crate::links::requests::AskError) -> Option<ChangeError> {
     if why.refused_with(StatusCode::NOT_FOUND).is_some() {
         return Some(&error::MEMBER_NOT_FOUND);
     }
@@ -165,7 +168,7 @@ async fn change(
     kind: ConfChangeType,
     id: u64,
     context: Vec<u8>,
-) -> Result<Vec<ClusterMember>, Refusal> {
+) -> Result<Vec<ClusterMember>, ChangeError> {
     let change = ConfChange {
         id: Some(member.ids.next()),
         r#type: Some(kind as i32),

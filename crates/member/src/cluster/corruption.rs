@@ -28,7 +28,7 @@ use storage::wal::Identity;
 use transport::grpc::status::Status;
 
 use crate::Member;
-use crate::links::requests::Asker;
+use crate::links::requests::PeerClient;
 use crate::reads::hash_of;
 
 /// Time before a member first compares its data with the others after its start, and between two
@@ -45,23 +45,22 @@ pub(super) const OWN_CHECKS_MAX: usize = 6;
 pub async fn check_start(
     view: &ReadView,
     identity: Identity,
-    asker: &Asker,
-    patience: Duration,
+    peer_client: &PeerClient,
+    timeout: Duration,
 ) -> Result<(), String> {
     if view.key_count() == 0 {
         return Ok(());
     }
     let me = id_to_hex(identity.member_id);
-    let timeout = format!("{patience:?}");
     tracing::info!(
         "local-member-id" = me,
-        timeout,
+        timeout = format!("{timeout:?}"),
         "starting initial corruption check"
     );
     let own = view
         .hash_kv(0)
         .map_err(|why| format!("{me} failed to fetch hash ({why})"))?;
-    let reported = ask_all(view, identity, asker, own.hash_revision, patience).await;
+    let reported = ask_all(view, identity, peer_client, own.hash_revision, timeout).await;
     let differing = corruption::differing(&own, &reported);
     let mut same = 0;
     for (peer, hash) in &reported {
@@ -325,23 +324,23 @@ async fn peer_hashes(member: &Member, revision: i64) -> Vec<Reported> {
         cluster_id: member.cluster_id,
         member_id: member.member_id,
     };
-    let (view, patience) = (member.view.load_full(), member.settings().request_timeout);
-    ask_all(&view, identity, &member.asker, revision, patience).await
+    let (view, timeout) = (member.view.load_full(), member.settings().request_timeout);
+    ask_all(&view, identity, &member.peer_client, revision, timeout).await
 }
 
 /// Hashes of all other members up to a revision, by ascending id.
 async fn ask_all(
     view: &ReadView,
     me: Identity,
-    asker: &Asker,
+    peer_client: &PeerClient,
     revision: i64,
-    patience: Duration,
+    timeout: Duration,
 ) -> Vec<Reported> {
     let members = view.members().members.values();
     let others = members.filter(|other| other.id != me.member_id);
     let asked = others.map(async |other| {
-        let answer = asker
-            .hash_kv(other.peer_urls(), me.cluster_id, revision, patience)
+        let answer = peer_client
+            .hash_kv(other.peer_urls(), me.cluster_id, revision, timeout)
             .await;
         let hash = answer.inspect_err(|why| {
             tracing::warn!(

@@ -144,7 +144,9 @@ async fn ask_others(member: &Member, mark: u64) -> Vec<(MemberId, Option<Digest>
         .filter(|other| other.id != member.member_id && !view.alarms().is_quarantined(other.id));
     let asked = others.map(async |other| {
         let (urls, timeout) = (other.peer_urls(), member.settings().request_timeout);
-        let digest = member.asker.digest(urls, member.cluster_id, mark, timeout);
+        let digest = member
+            .peer_client
+            .digest(urls, member.cluster_id, mark, timeout);
         let digest = digest.await.inspect_err(|why| {
             let peer = id_to_hex(other.id);
             tracing::warn!("remote-peer-id" = peer, error = %why, "failed digest request");

@@ -13,13 +13,13 @@ use discovery::registry::{self, Error, Members};
 use discovery::{srv, v2, v3};
 use state::membership::{self, id_to_hex};
 
-use super::bootstrap::NotBegun;
+use super::bootstrap::BootstrapError;
 
 /// The configuration with the members that were found.
 ///
 /// # Errors
 /// They were not found, or this member is not among them.
-pub async fn complete(config: &Config) -> Result<Cow<'_, Config>, NotBegun> {
+pub async fn complete(config: &Config) -> Result<Cow<'_, Config>, BootstrapError> {
     let Some(discovery) = &config.bootstrap.discovery else {
         return Ok(Cow::Borrowed(config));
     };
@@ -38,12 +38,12 @@ pub async fn complete(config: &Config) -> Result<Cow<'_, Config>, NotBegun> {
         } => {
             let list = v2::Url::new(url, proxy)?;
             join(config, &list).await.map_err(|why| match why {
-                Error::FullCluster if *falls_back => NotBegun::ClusterFull(explain(&why)),
-                Error::FullCluster => NotBegun::Failed(format!(
+                Error::FullCluster if *falls_back => BootstrapError::ClusterFull(explain(&why)),
+                Error::FullCluster => BootstrapError::Failed(format!(
                     "{}, or start it with --discovery-fallback=proxy",
                     explain(&why)
                 )),
-                why => NotBegun::Failed(explain(&why)),
+                why => BootstrapError::Failed(explain(&why)),
             })?
         }
         Discovery::V3(v3) => {

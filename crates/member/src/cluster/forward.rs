@@ -14,7 +14,7 @@ use replica::{Reply, Request};
 use state::membership::Member as ClusterMember;
 
 use crate::Member;
-use crate::links::requests::{AskError, Asker};
+use crate::links::requests::{AskError, PeerClient};
 
 /// Time between two attempts to reach the leader.
 pub const PAUSE: Duration = Duration::from_millis(50);
@@ -116,25 +116,25 @@ async fn leads_no_more(member: &Member, leader: u64) {
 
 /// A request about a lease, which this member answers if it is the leader, and else forwards.
 trait InternalCall {
-    type Answer: Send;
+    type Response: Send;
 
     fn here(
         &self,
         member: &Arc<Member>,
-    ) -> impl Future<Output = Result<Option<Self::Answer>, &'static RpcError>> + Send;
+    ) -> impl Future<Output = Result<Option<Self::Response>, &'static RpcError>> + Send;
 
     fn there(
         &self,
-        asker: &Asker,
+        peer_client: &PeerClient,
         url: &str,
-        patience: Duration,
-    ) -> impl Future<Output = Result<Option<Self::Answer>, AskError>> + Send;
+        timeout: Duration,
+    ) -> impl Future<Output = Result<Option<Self::Response>, AskError>> + Send;
 }
 
 struct Renewal(i64);
 
 impl InternalCall for Renewal {
-    type Answer = i64;
+    type Response = i64;
 
     async fn here(&self, member: &Arc<Member>) -> Result<Option<i64>, &'static RpcError> {
         match member.ask(Request::LeaseRenew { id: self.0 }).await? {
@@ -145,16 +145,16 @@ impl InternalCall for Renewal {
 
     async fn there(
         &self,
-        asker: &Asker,
+        peer_client: &PeerClient,
         url: &str,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Option<i64>, AskError> {
-        asker.renew(url, self.0, patience).await
+        peer_client.renew(url, self.0, timeout).await
     }
 }
 
 impl InternalCall for pb::LeaseTimeToLiveRequest {
-    type Answer = pb::LeaseTimeToLiveResponse;
+    type Response = pb::LeaseTimeToLiveResponse;
 
     async fn here(
         &self,
@@ -165,18 +165,18 @@ impl InternalCall for pb::LeaseTimeToLiveRequest {
 
     async fn there(
         &self,
-        asker: &Asker,
+        peer_client: &PeerClient,
         url: &str,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Option<pb::LeaseTimeToLiveResponse>, AskError> {
-        asker.time_to_live(url, *self, patience).await
+        peer_client.time_to_live(url, *self, timeout).await
     }
 }
 
 async fn by_the_leader<Q: InternalCall>(
     member: &Arc<Member>,
     question: &Q,
-) -> Result<Option<Q::Answer>, &'static RpcError> {
+) -> Result<Option<Q::Response>, &'static RpcError> {
     let deadline = Instant::now() + member.settings().request_timeout;
     loop {
         if member.raft.get().is_leader {
@@ -188,9 +188,9 @@ async fn by_the_leader<Q: InternalCall>(
         let leader = wait_for_leader(member, deadline).await?;
         if leader.id != member.member_id {
             for url in leader.peer_urls() {
-                let patience = deadline.saturating_duration_since(Instant::now());
+                let timeout = deadline.saturating_duration_since(Instant::now());
                 let answered = tokio::select! {
-                    answered = question.there(&member.asker, url, patience) => answered.ok(),
+                    answered = question.there(&member.peer_client, url, timeout) => answered.ok(),
                     () = leads_no_more(member, leader.id) => None,
                 };
                 if let Some(answer) = answered {

@@ -62,8 +62,8 @@ async fn versions(member: &Arc<Member>) -> Vec<Option<Version>> {
     let others = member.view.load().members().list();
     let mut reported = vec![Some(member.version_for_peers())];
     for other in others.iter().filter(|other| other.id != member.member_id) {
-        let patience = member.settings().request_timeout;
-        match member.asker.version(other.peer_urls(), patience).await {
+        let timeout = member.settings().request_timeout;
+        match member.peer_client.version(other.peer_urls(), timeout).await {
             Ok(versions) => reported.push(Version::parse(&versions.server)),
             Err(why) => {
                 let id = id_to_hex(other.id);

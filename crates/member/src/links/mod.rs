@@ -1,7 +1,7 @@
 //! Connections to other members for the rest of the server: message queues, requests, dialling.
 //!
 //! The connections and streams of the peer protocol are in `peer`. Start with
-//! [`queues::PeerQueues`] and [`requests::Asker`].
+//! [`queues::PeerQueues`] and [`requests::PeerClient`].
 
 pub mod codec;
 pub mod dial;

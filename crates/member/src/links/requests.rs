@@ -74,7 +74,7 @@ pub struct Versions {
 
 /// Sends requests to other members. Cheap to clone; all clones share the idle connections.
 #[derive(Clone, Debug)]
-pub struct Asker {
+pub struct PeerClient {
     dialer: Dialer,
     /// Idle connections by URL. Locked only to add or take one.
     idle: Arc<Mutex<BTreeMap<String, Vec<Sender>>>>,
@@ -89,7 +89,7 @@ struct InternalCall<'a> {
     path: &'a str,
     headers: HeaderMap,
     body: Bytes,
-    patience: Duration,
+    timeout: Duration,
     bytes_max: usize,
     /// Whether to use an idle connection, and keep it afterwards. The request
     /// may reach the member twice.
@@ -102,17 +102,17 @@ struct Answered {
     body: Bytes,
 }
 
-impl Asker {
+impl PeerClient {
     pub fn new(dialer: Dialer) -> Self {
-        Asker {
+        PeerClient {
             dialer,
             idle: Arc::default(),
         }
     }
 
     /// `GET /members` of one member.
-    pub async fn members(&self, url: &str, patience: Duration) -> Result<RemoteCluster, AskError> {
-        let mut question = InternalCall::get(url, "/members", patience);
+    pub async fn members(&self, url: &str, timeout: Duration) -> Result<RemoteCluster, AskError> {
+        let mut question = InternalCall::get(url, "/members", timeout);
         question.bytes_max = MEMBERS_MAX;
         let answered = self.ask(question).await?.ok()?;
         let nonsense = |why: String| answered.refusal(&why);
@@ -127,8 +127,8 @@ impl Asker {
     }
 
     /// `GET /version` of a member, at the first of its URLs that answers.
-    pub async fn version(&self, urls: &[String], patience: Duration) -> Result<Versions, AskError> {
-        let question = |url| InternalCall::get(url, "/version", patience);
+    pub async fn version(&self, urls: &[String], timeout: Duration) -> Result<Versions, AskError> {
+        let question = |url| InternalCall::get(url, "/version", timeout);
         let answered = self.first(urls, question).await?;
         let value: Value = serde_json::from_slice(&answered.body)
             .map_err(|why| answered.refusal(&why.to_string()))?;
@@ -146,9 +146,9 @@ impl Asker {
     pub async fn downgrade_enabled(
         &self,
         urls: &[String],
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<bool, AskError> {
-        let question = |url| InternalCall::get(url, "/downgrade/enabled", patience);
+        let question = |url| InternalCall::get(url, "/downgrade/enabled", timeout);
         let answered = self.first(urls, question).await?;
         match &answered.body[..] {
             b"true" => Ok(true),
@@ -163,10 +163,10 @@ impl Asker {
         url: &str,
         id: u64,
         token: Option<&HeaderValue>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Vec<Member>, AskError> {
         let path = format!("/members/promote/{id}");
-        let mut question = InternalCall::get(url, &path, patience);
+        let mut question = InternalCall::get(url, &path, timeout);
         question.method = Method::POST;
         question.bytes_max = MEMBERS_MAX;
         if let Some(token) = token {
@@ -183,10 +183,10 @@ impl Asker {
         &self,
         url: &str,
         id: i64,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Option<i64>, AskError> {
         let body = pb::LeaseKeepAliveRequest { id }.encode_to_vec();
-        let question = InternalCall::protobuf(url, "/leases", body, patience);
+        let question = InternalCall::protobuf(url, "/leases", body, timeout);
         let answered = self.ask(question).await?;
         if answered.status == StatusCode::NOT_FOUND {
             return Ok(None);
@@ -204,14 +204,14 @@ impl Asker {
         &self,
         url: &str,
         request: pb::LeaseTimeToLiveRequest,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Option<pb::LeaseTimeToLiveResponse>, AskError> {
         let id = request.id;
         let body = LeaseInternalRequest {
             lease_time_to_live_request: Some(request),
         };
         let mut question =
-            InternalCall::protobuf(url, "/leases/internal", body.encode_to_vec(), patience);
+            InternalCall::protobuf(url, "/leases/internal", body.encode_to_vec(), timeout);
         question.bytes_max = LEASE_MAX;
         let answered = self.ask(question).await?;
         if answered.status == StatusCode::NOT_FOUND {
@@ -234,11 +234,11 @@ impl Asker {
         urls: &[String],
         cluster_id: u64,
         revision: i64,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<KvHash, AskError> {
         let cluster = HeaderValue::from_str(&id_to_hex(cluster_id)).expect("hex is ASCII");
         let question = |url| {
-            let mut question = InternalCall::get(url, "/members/hashkv", patience);
+            let mut question = InternalCall::get(url, "/members/hashkv", timeout);
             question.body = json!({ "revision": revision }).to_string().into();
             let kind = HeaderValue::from_static("application/json");
             question.headers.insert(header::CONTENT_TYPE, kind);
@@ -261,10 +261,10 @@ impl Asker {
         urls: &[String],
         cluster_id: u64,
         mark: u64,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Digest, AskError> {
         let path = format!("/members/digest/{mark}");
-        let question = |url| InternalCall::get(url, &path, patience);
+        let question = |url| InternalCall::get(url, &path, timeout);
         let answered = self.first(urls, question).await?;
         let cluster = answered.headers.get(&CLUSTER_ID);
         if cluster.is_none_or(|cluster| *cluster != id_to_hex(cluster_id)) {
@@ -291,10 +291,10 @@ impl Asker {
     }
 
     async fn ask(&self, question: InternalCall<'_>) -> Result<Answered, AskError> {
-        let patience = question.patience;
-        tokio::time::timeout(patience, self.ask_on_some_connection(question))
+        let timeout = question.timeout;
+        tokio::time::timeout(timeout, self.ask_on_some_connection(question))
             .await
-            .unwrap_or(Err(AskError::Late(patience)))
+            .unwrap_or(Err(AskError::Late(timeout)))
     }
 
     async fn ask_on_some_connection(
@@ -365,21 +365,21 @@ async fn ask_on(sender: &mut Sender, question: &InternalCall<'_>) -> Result<Answ
 }
 
 impl<'a> InternalCall<'a> {
-    fn get(url: &'a str, path: &'a str, patience: Duration) -> Self {
+    fn get(url: &'a str, path: &'a str, timeout: Duration) -> Self {
         InternalCall {
             method: Method::GET,
             url,
             path,
             headers: HeaderMap::new(),
             body: Bytes::new(),
-            patience,
+            timeout,
             bytes_max: SMALL_MAX,
             keep: false,
         }
     }
 
-    fn protobuf(url: &'a str, path: &'a str, body: Vec<u8>, patience: Duration) -> Self {
-        let mut question = InternalCall::get(url, path, patience);
+    fn protobuf(url: &'a str, path: &'a str, body: Vec<u8>, timeout: Duration) -> Self {
+        let mut question = InternalCall::get(url, path, timeout);
         question.method = Method::POST;
         let kind = HeaderValue::from_static("application/protobuf");
         question.headers.insert(header::CONTENT_TYPE, kind);
@@ -491,21 +491,24 @@ mod tests {
         format!("HTTP/1.1 200 OK\r\n{header}Content-Length: {length}\r\n\r\n{body}")
     }
 
-    fn asker() -> Asker {
+    fn peer_client() -> PeerClient {
         let config = config::Config::default();
         let (clients, members) = (config.tls(Role::Clients), config.tls(Role::Members));
         let (tls, _) = TlsIdentities::load(&clients, &members).expect("no files");
-        Asker::new(crate::links::dial::to_members(&config, tls.members.clone()))
+        PeerClient::new(crate::links::dial::to_members(&config, tls.members.clone()))
     }
 
-    const PATIENCE: Duration = Duration::from_secs(5);
+    const TIMEOUT: Duration = Duration::from_secs(5);
 
     #[tokio::test]
     async fn members_come_with_the_id_of_their_cluster() {
         let list =
             r#"[{"id":9,"peerURLs":["http://a:1"],"name":"a"},{"id":2,"peerURLs":["http://b:1"]}]"#;
         let url = member(&[ok("X-Etcd-Cluster-Id: ebb44d8d1f09e651\r\n", list)]).await;
-        let cluster = asker().members(&url, PATIENCE).await.expect("an answer");
+        let cluster = peer_client()
+            .members(&url, TIMEOUT)
+            .await
+            .expect("an answer");
         assert_eq!(cluster.id, 0xebb4_4d8d_1f09_e651);
         let ids: Vec<u64> = cluster.members.iter().map(|member| member.id).collect();
         assert_eq!(ids, [2, 9]);
@@ -514,7 +517,10 @@ mod tests {
     #[tokio::test]
     async fn a_member_that_knows_nobody_yet_says_null() {
         let url = member(&[ok("X-Etcd-Cluster-Id: 1\r\n", "null\n")]).await;
-        let cluster = asker().members(&url, PATIENCE).await.expect("an answer");
+        let cluster = peer_client()
+            .members(&url, TIMEOUT)
+            .await
+            .expect("an answer");
         assert_eq!(cluster.members, []);
     }
 
@@ -532,8 +538,8 @@ mod tests {
             refused,
         ])
         .await;
-        let (asker, urls) = (asker(), [url]);
-        let ask = async || asker.hash_kv(&urls, 10, 7, PATIENCE).await;
+        let (peer_client, urls) = (peer_client(), [url]);
+        let ask = async || peer_client.hash_kv(&urls, 10, 7, TIMEOUT).await;
         let known = KvHash {
             hash: u32::MAX,
             compact_revision: -1,
@@ -561,11 +567,15 @@ mod tests {
         );
         let url = member(&[endless, chunked]).await;
         for _ in 0..2 {
-            let outcome = asker().version(std::slice::from_ref(&url), PATIENCE).await;
+            let outcome = peer_client()
+                .version(std::slice::from_ref(&url), TIMEOUT)
+                .await;
             assert!(matches!(outcome, Err(AskError::TooLarge(_))), "{outcome:?}");
         }
         let url = member(&[String::new()]).await;
-        let outcome = asker().version(&[url], Duration::from_millis(50)).await;
+        let outcome = peer_client()
+            .version(&[url], Duration::from_millis(50))
+            .await;
         assert!(matches!(outcome, Err(AskError::Late(_))), "{outcome:?}");
     }
 
@@ -573,10 +583,13 @@ mod tests {
     async fn a_kept_connection_that_was_closed_is_replaced() {
         let gone = "HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n".to_owned();
         let url = member(&[ok("", "\x10\x07\x18\x3c"), gone]).await;
-        let asker = asker();
-        let first = asker.renew(&url, 7, PATIENCE).await.expect("an answer");
+        let peer_client = peer_client();
+        let first = peer_client
+            .renew(&url, 7, TIMEOUT)
+            .await
+            .expect("an answer");
         assert_eq!(first, Some(60));
-        let second = asker.renew(&url, 7, PATIENCE).await;
+        let second = peer_client.renew(&url, 7, TIMEOUT).await;
         assert_eq!(second.expect("another connection"), None);
     }
 

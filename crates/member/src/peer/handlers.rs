@@ -26,21 +26,21 @@ use crate::reads;
 /// Largest body of a request, in bytes. Source: upstream `maxLeaseHTTPRequestSize`.
 const QUESTION_MAX: usize = 64 << 10;
 /// Time limit for the body of a request.
-const QUESTION_PATIENCE: Duration = Duration::from_secs(5);
+const QUESTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for an answer about a lease, for which this member may have to catch up first.
 /// Source: upstream `applyTimeout`.
-const LEASE_PATIENCE: Duration = Duration::from_secs(1);
+const LEASE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time limit for reaching a mark and hashing the data. The member that asks waits a little longer.
 const DIGEST_TIMEOUT: Duration = Duration::from_secs(5);
-const LEASE_TIMEOUT: &str = "waiting for node to catch up its applied index has timed out";
+const LEASE_TIMED_OUT: &str = "waiting for node to catch up its applied index has timed out";
 const LEASE_NOT_FOUND: &str = "lease not found";
 
-type Answer = Response<OurBody>;
+type PeerResponse = Response<OurBody>;
 /// A rejection is an answer, too.
-type Outcome = Result<Answer, Box<Answer>>;
+type Outcome = Result<PeerResponse, Box<PeerResponse>>;
 
 /// Answers every path of the peer port outside of `/raft`.
-pub async fn answer<B>(member: &Arc<Member>, request: Request<B>) -> Answer
+pub async fn answer<B>(member: &Arc<Member>, request: Request<B>) -> PeerResponse
 where
     B: Body<Data = Bytes> + Send,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -92,7 +92,7 @@ where
     outcome.unwrap_or_else(|refusal| *refusal)
 }
 
-fn members(member: &Member) -> Answer {
+fn members(member: &Member) -> PeerResponse {
     let list = member.view.load().members().list();
     with_cluster(member, json(list_of(&list)))
 }
@@ -157,7 +157,7 @@ fn may_promote(member: &Member, token: Option<&HeaderValue>) -> Result<(), &'sta
 
 /// The texts are those of etcd's internal errors, because its members compare them. Source:
 /// upstream `api/etcdhttp/peer.go`, `utils.go`.
-fn promotion_refusal(why: &'static RpcError) -> Box<Answer> {
+fn promotion_refusal(why: &'static RpcError) -> Box<PeerResponse> {
     match *why {
         error::MEMBER_NOT_FOUND => refuse(StatusCode::NOT_FOUND, "membership: ID not found"),
         error::MEMBER_NOT_LEARNER => refuse(
@@ -276,12 +276,12 @@ where
     }
 }
 
-/// Waits for an answer about a lease, at most [`LEASE_PATIENCE`].
+/// Waits for an answer about a lease, at most [`LEASE_TIMEOUT`].
 async fn up_to_date<T>(
     question: impl Future<Output = Result<T, &'static RpcError>>,
-) -> Result<Result<T, &'static RpcError>, Box<Answer>> {
-    let late = |_| refuse(StatusCode::REQUEST_TIMEOUT, LEASE_TIMEOUT);
-    tokio::time::timeout(LEASE_PATIENCE, question)
+) -> Result<Result<T, &'static RpcError>, Box<PeerResponse>> {
+    let late = |_| refuse(StatusCode::REQUEST_TIMEOUT, LEASE_TIMED_OUT);
+    tokio::time::timeout(LEASE_TIMEOUT, question)
         .await
         .map_err(late)
 }
@@ -294,14 +294,14 @@ fn lease_refusal(why: &'static RpcError) -> &'static str {
     }
 }
 
-async fn whole<B>(body: B) -> Result<Bytes, Box<Answer>>
+async fn whole<B>(body: B) -> Result<Bytes, Box<PeerResponse>>
 where
     B: Body<Data = Bytes> + Send,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
     let body = std::pin::pin!(body);
     let body = Limited::new(body, QUESTION_MAX).collect();
-    match tokio::time::timeout(QUESTION_PATIENCE, body).await {
+    match tokio::time::timeout(QUESTION_TIMEOUT, body).await {
         Ok(Ok(body)) => Ok(body.to_bytes()),
         Ok(Err(why)) if why.is::<http_body_util::LengthLimitError>() => Err(refuse(
             StatusCode::PAYLOAD_TOO_LARGE,
@@ -311,29 +311,29 @@ where
     }
 }
 
-fn json(body: impl Into<Bytes>) -> Answer {
+fn json(body: impl Into<Bytes>) -> PeerResponse {
     with_type("application/json", body)
 }
 
-fn protobuf(body: Vec<u8>) -> Answer {
+fn protobuf(body: Vec<u8>) -> PeerResponse {
     with_type("application/protobuf", body)
 }
 
-fn with_type(kind: &'static str, body: impl Into<Bytes>) -> Answer {
+fn with_type(kind: &'static str, body: impl Into<Bytes>) -> PeerResponse {
     let mut answer = Response::new(OurBody::from(body.into()));
     let kind = HeaderValue::from_static(kind);
     answer.headers_mut().insert(header::CONTENT_TYPE, kind);
     answer
 }
 
-fn with_cluster(member: &Member, mut answer: Answer) -> Answer {
+fn with_cluster(member: &Member, mut answer: PeerResponse) -> PeerResponse {
     let id = HeaderValue::from_str(&id_to_hex(member.cluster_id)).expect("hex is ASCII");
     answer.headers_mut().insert(CLUSTER_ID, id);
     answer
 }
 
 /// The same answer as Go's `http.Error`: the text and a newline.
-fn refuse(status: StatusCode, text: &str) -> Box<Answer> {
+fn refuse(status: StatusCode, text: &str) -> Box<PeerResponse> {
     let mut answer = with_type("text/plain; charset=utf-8", format!("{text}\n"));
     let nosniff = HeaderValue::from_static("nosniff");
     answer
@@ -343,7 +343,7 @@ fn refuse(status: StatusCode, text: &str) -> Box<Answer> {
     Box::new(answer)
 }
 
-fn not_allowed(method: &Method) -> Box<Answer> {
+fn not_allowed(method: &Method) -> Box<PeerResponse> {
     let mut answer = refuse(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
     let allow = HeaderValue::from_str(method.as_str()).expect("a method is a token");
     answer.headers_mut().insert(header::ALLOW, allow);

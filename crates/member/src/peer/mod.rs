@@ -49,7 +49,7 @@ use tokio::sync::oneshot;
 use tokio::task::LocalSet;
 
 use crate::Member;
-use crate::threads::snapshots::SnapshotDoor;
+use crate::threads::snapshots::SnapshotReceiver;
 use config::Config;
 use transport::dial::Dialer;
 use transport::listen::{Listener, Security, SocketOptions};
@@ -150,7 +150,7 @@ impl Peers {
     pub fn start(
         options: Options,
         member: Arc<Member>,
-        snapshots: SnapshotDoor,
+        snapshots: SnapshotReceiver,
         ports: Ports,
     ) -> io::Result<Peers> {
         let Ports { runtime, listeners } = ports;
@@ -159,7 +159,7 @@ impl Peers {
             .name("peers".into())
             .spawn(move || {
                 let local = LocalSet::new();
-                local.spawn_local(crate::reserves::give_when_asked());
+                local.spawn_local(crate::allocator_trim::give_when_asked());
                 local.block_on(
                     &runtime,
                     run(options, (member, snapshots), listeners, stopped),
@@ -180,7 +180,7 @@ impl Peers {
 
 async fn run(
     options: Options,
-    (member, snapshots): (Arc<Member>, SnapshotDoor),
+    (member, snapshots): (Arc<Member>, SnapshotReceiver),
     listeners: Vec<(Listener, Url)>,
     stopped: oneshot::Receiver<()>,
 ) {

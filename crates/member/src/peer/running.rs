@@ -18,13 +18,13 @@ use crate::Member;
 use crate::links::codec::Kind;
 use crate::links::metrics::PeerMetrics;
 use crate::links::queues::PeerQueues;
-use crate::threads::snapshots::SnapshotDoor;
+use crate::threads::snapshots::SnapshotReceiver;
 
 /// State shared by all peers.
 pub struct Context {
     pub member: Arc<Member>,
     /// Stores snapshots that other members send.
-    pub snapshots: Arc<SnapshotDoor>,
+    pub snapshots: Arc<SnapshotReceiver>,
     pub own: Own,
     pub dialer: Dialer,
     pub timeouts: Timeouts,

@@ -214,10 +214,10 @@ impl Port {
     }
 
     /// Handles `POST /raft`: one message.
-    async fn message(&self, request: Request<Incoming>) -> Result<Response<Body>, Refused> {
+    async fn message(&self, request: Request<Incoming>) -> Result<Response<Body>, Rejection> {
         let context = &self.context;
         allow(&request, Method::POST)?;
-        let cluster = |refused: Refused| with(refused, CLUSTER_ID, context.own.cluster());
+        let cluster = |refused: Rejection| with(refused, CLUSTER_ID, context.own.cluster());
         self.check(&request).map_err(cluster)?;
         let from = self.sender(&request);
         let unreadable = |text| {
@@ -255,10 +255,10 @@ impl Port {
     }
 
     /// Handles `POST /raft/snapshot`.
-    async fn snapshot(&self, request: Request<Incoming>) -> Result<Response<Body>, Refused> {
+    async fn snapshot(&self, request: Request<Incoming>) -> Result<Response<Body>, Rejection> {
         let context = &self.context;
         allow(&request, Method::POST)?;
-        let cluster = |refused: Refused| with(refused, CLUSTER_ID, context.own.cluster());
+        let cluster = |refused: Rejection| with(refused, CLUSTER_ID, context.own.cluster());
         self.check(&request).map_err(cluster)?;
         self.sender(&request);
         // Accept one snapshot at a time. The leader retries a rejected one.
@@ -294,11 +294,11 @@ impl Port {
     }
 
     /// Handles `GET /raft/stream/`: the peer reads our messages for it from the answer.
-    fn stream(&self, request: &Request<Incoming>) -> Result<Response<Body>, Refused> {
+    fn stream(&self, request: &Request<Incoming>) -> Result<Response<Body>, Rejection> {
         let (context, own) = (&self.context, &self.context.own);
         let version = context.member.version_for_peers();
         allow(request, Method::GET)?;
-        let refused = |refused: Refused| {
+        let refused = |refused: Rejection| {
             let refused = with(refused, CLUSTER_ID, own.cluster());
             with(refused, SERVER_VERSION, version_value(version))
         };
@@ -355,7 +355,7 @@ impl Port {
 
     /// Rejects senders of another cluster and of an incompatible version. Also notes whether the
     /// sender accepts snapshots as rows.
-    fn check(&self, request: &Request<Incoming>) -> Result<(), Refused> {
+    fn check(&self, request: &Request<Incoming>) -> Result<(), Rejection> {
         let own = &self.context.own;
         let version = self.context.member.version_for_peers();
         own.check(request.headers(), version).map_err(|refusal| {
@@ -383,7 +383,7 @@ impl Port {
 
     /// Rejects a message that comes from a removed member, or is addressed to another member.
     /// Source: upstream `EtcdServer.Process`.
-    fn admit(&self, message: &Message) -> Result<(), Refused> {
+    fn admit(&self, message: &Message) -> Result<(), Rejection> {
         let local = self.context.own.member_id;
         let (from, to) = (message.from(), message.to());
         if self.is_removed(from) {
@@ -469,7 +469,7 @@ impl Port {
 }
 
 /// Boxed, because a response is large and rejections are rare.
-type Refused = Box<Response<Body>>;
+type Rejection = Box<Response<Body>>;
 
 const NOT_FOUND: &str = "404 page not found";
 
@@ -477,7 +477,7 @@ fn kind_named(name: &str) -> Option<Kind> {
     Kind::ALL.into_iter().find(|kind| kind.path() == name)
 }
 
-fn allow(request: &Request<Incoming>, method: Method) -> Result<(), Refused> {
+fn allow(request: &Request<Incoming>, method: Method) -> Result<(), Rejection> {
     if *request.method() == method {
         return Ok(());
     }
@@ -487,7 +487,7 @@ fn allow(request: &Request<Incoming>, method: Method) -> Result<(), Refused> {
     Err(Box::new(refusal))
 }
 
-fn with(mut refused: Refused, name: header::HeaderName, value: HeaderValue) -> Refused {
+fn with(mut refused: Rejection, name: header::HeaderName, value: HeaderValue) -> Rejection {
     refused.headers_mut().insert(name, value);
     refused
 }
@@ -505,7 +505,7 @@ pub fn error(code: StatusCode, text: &str) -> Response<Body> {
 }
 
 /// The same answer as etcd's `httptypes.HTTPError`, with status 403.
-fn forbid(text: &str) -> Refused {
+fn forbid(text: &str) -> Rejection {
     let mut answer = Response::new(Body::from(format!("{{\"message\":\"{text}\"}}")));
     *answer.status_mut() = StatusCode::FORBIDDEN;
     put_type(&mut answer, "application/json");

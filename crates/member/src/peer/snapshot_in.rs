@@ -28,7 +28,7 @@ use super::rows::{self, Rows};
 use super::running::Context;
 use crate::links::codec::{self, Malformed};
 use crate::programs::Program;
-use crate::threads::snapshots::SnapshotDoor;
+use crate::threads::snapshots::SnapshotReceiver;
 
 /// Pieces that may wait for the disk. One read from the connection makes one piece.
 const PIECES_AHEAD: usize = 16;
@@ -53,7 +53,7 @@ pub async fn receive(
     let mut body = Pieces {
         body: request.into_body(),
         rest: Bytes::new(),
-        patience: context.timeouts.read,
+        timeout: context.timeouts.read,
     };
     let message = body.message(room).await.map_err(|why| {
         tracing::warn!(
@@ -119,7 +119,7 @@ pub fn index_of(message: &Message) -> u64 {
 struct Pieces {
     body: Incoming,
     rest: Bytes,
-    patience: Duration,
+    timeout: Duration,
 }
 
 impl Pieces {
@@ -129,7 +129,7 @@ impl Pieces {
             return Ok(Some(std::mem::take(&mut self.rest)));
         }
         loop {
-            let frame = timeout(self.patience, self.body.frame()).await;
+            let frame = timeout(self.timeout, self.body.frame()).await;
             let frame = frame.map_err(|_| "the sender has stopped".to_owned())?;
             let Some(frame) = frame else {
                 return Ok(None);
@@ -230,7 +230,11 @@ impl Arriving {
 }
 
 /// Stores rows as they arrive.
-fn take_rows(door: &SnapshotDoor, arriving: &mut Arriving, message: Message) -> Result<(), String> {
+fn take_rows(
+    door: &SnapshotReceiver,
+    arriving: &mut Arriving,
+    message: Message,
+) -> Result<(), String> {
     let taken = door.take(message, true, |take| {
         let broken = |why: &dyn std::fmt::Display| {
             Fault::new(
@@ -257,7 +261,7 @@ fn take_rows(door: &SnapshotDoor, arriving: &mut Arriving, message: Message) -> 
 
 /// Collects a backend file, then stores its rows.
 fn take_file(
-    door: &SnapshotDoor,
+    door: &SnapshotReceiver,
     arriving: &mut Arriving,
     message: Message,
     has_v2: bool,

@@ -29,7 +29,7 @@ use crate::links::codec;
 
 /// Time limit for the peer to install a snapshot that was sent completely. Each write
 /// has its own, shorter limit.
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 const PATH: &str = "/raft/snapshot";
 /// Content type of a backend file.
 const FILE: &str = "application/octet-stream";
@@ -193,7 +193,7 @@ async fn post(
         tokio::pin!(feeding, answering);
         tokio::select! {
             answered = &mut answering => answered,
-            () = &mut feeding => timeout(PATIENCE, answering)
+            () = &mut feeding => timeout(TIMEOUT, answering)
                 .await
                 .unwrap_or(Err(Failure::Late("the peer did not answer in time"))),
         }

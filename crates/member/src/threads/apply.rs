@@ -11,7 +11,7 @@ use crossbeam_channel::Sender;
 use proto::raftpb;
 use replica::housekeeping::{self, Effect, Scheduler};
 use replica::snapshots::Incoming;
-use replica::workers::{Answer, ApplyJob, StoreJob};
+use replica::workers::{ApplyJob, Completion, StoreJob};
 use replica::{Input, Reply};
 use state::HashJob;
 use storage::fault::Fault;
@@ -317,7 +317,7 @@ impl Applier {
                     }
                     before = Some(replaced);
                 }
-                Effect::Answer(answers) => self.to.answer(answers),
+                Effect::Completion(answers) => self.to.answer(answers),
                 Effect::Feed(hub, input) => {
                     if self.to.hubs[hub].offer_quietly(input) == Err(Refused::Full) {
                         self.scheduler.hub_was_full(hub);
@@ -395,9 +395,9 @@ impl Outlets {
         }
     }
 
-    fn answer(&self, answers: Vec<Answer>) {
+    fn answer(&self, answers: Vec<Completion>) {
         let mut sorted = Answers::new(self.mailboxes.len());
-        for Answer { ticket, applied } in answers {
+        for Completion { ticket, applied } in answers {
             sorted.add(ticket, Ok(Reply::Applied(applied)));
         }
         sorted.post(&self.mailboxes, &self.member.internal_calls);

@@ -24,13 +24,13 @@ use state::membership::id_to_hex;
 use super::apply::{ApplyHandle, ApplyInput};
 use super::{Alarm, DRAIN_MAX, INBOX_MAX, LogInput, now_since};
 use crate::Member;
+use crate::allocator_trim::{self, Burst};
 use crate::calls::inbox::{Inbox, Refused};
 use crate::calls::internal_calls::{self, InternalCalls};
 use crate::calls::{self, Mailbox, shard_of};
 use crate::events;
 use crate::links::codec;
 use crate::metrics::Heartbeats;
-use crate::reserves::{self, Burst};
 use crate::stages::Stage;
 
 /// Most bytes of peers' messages that may wait. More are dropped, and raft sends them again.
@@ -62,7 +62,7 @@ impl ReplicaHandle {
     ///
     /// # Errors
     /// Too many inputs wait, or the member has stopped.
-    pub fn gather(&self, input: Input) -> Result<(), &'static RpcError> {
+    pub fn enqueue(&self, input: Input) -> Result<(), &'static RpcError> {
         self.inbox.offer_quietly(input).map_err(|why| match why {
             Refused::Full => &error::TOO_MANY_REQUESTS,
             Refused::Closed => &error::STOPPED,
@@ -188,7 +188,7 @@ impl ReplicaHandle {
         let Some((memory, apply)) = parts else { return };
         let used = memory.look();
         if used.is_some_and(|used| burst.is_over(used, Instant::now())) || memory.is_short() {
-            reserves::ask();
+            allocator_trim::ask();
             // It may have nothing else to do.
             apply.send(ApplyInput::Wake);
         }
@@ -367,7 +367,7 @@ impl ReplicaDriver {
                 }
                 Effect::MembersChanged => links.members_changed(),
                 // Ask the other members whether this one has started before.
-                Effect::AskPast => self.member.past_wanted.notify_one(),
+                Effect::AskPast => self.member.prior_membership_wanted.notify_one(),
                 Effect::Removed => self.member.was_removed(),
                 Effect::Stop(fault) => self.alarm.raise(fault),
             }

@@ -1,6 +1,6 @@
 //! Stores a snapshot from another member beside the state, which it may then replace.
 //!
-//! [`SnapshotDoor::take`] writes its rows, and reports to the replica. Only the sending peer
+//! [`SnapshotReceiver::take`] writes its rows, and reports to the replica. Only the sending peer
 //! waits for this. A Quorate member sends rows, which are written as they arrive. A member of
 //! etcd sends its backend file, which can be read only when it is complete. The peer port first
 //! collects it in an [`Arrival`].
@@ -41,7 +41,7 @@ pub enum NotTaken {
 pub type TakeRow<'a> = dyn FnMut(&str, &[u8], Bytes) -> ControlFlow<()> + 'a;
 
 /// Receives snapshots from other members.
-pub struct SnapshotDoor {
+pub struct SnapshotReceiver {
     pub(super) apply: Arc<ApplyHandle>,
     pub(super) replica: Arc<ReplicaHandle>,
     pub(super) alarm: Alarm,
@@ -54,12 +54,12 @@ pub struct SnapshotDoor {
     taking: Mutex<()>,
 }
 
-impl SnapshotDoor {
+impl SnapshotReceiver {
     pub(super) fn new(
         (apply, replica, alarm): (Arc<ApplyHandle>, Arc<ReplicaHandle>, Alarm),
         (disk, layout): (Arc<dyn Disk>, Layout),
     ) -> Self {
-        SnapshotDoor {
+        SnapshotReceiver {
             apply,
             replica,
             alarm,

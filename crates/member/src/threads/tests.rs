@@ -12,7 +12,7 @@ use super::*;
 use crate::testing::{Parts, parts};
 
 /// Far longer than stopping takes.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A running member, with one mailbox per caller. Also keeps the data directory locked.
 struct Running {
@@ -128,7 +128,7 @@ fn callers_from_many_threads_get_one_answer_each_and_their_own_order() {
     assert_eq!(seen.len() as i64, all, "no revision was given twice");
     assert_eq!((seen.first(), seen.last()), (Some(&2), Some(&(all + 1))));
     assert!(running.threads.faults().is_empty());
-    running.threads.stop(PATIENCE);
+    running.threads.stop(TIMEOUT);
 }
 
 #[test]
@@ -137,8 +137,8 @@ fn what_comes_after_the_end_is_told_that_the_member_has_stopped() {
     call(&running, 0, 0, put("a"));
     let member = running.member.clone();
     let began = Instant::now();
-    running.threads.stop(PATIENCE);
-    assert!(began.elapsed() < PATIENCE, "a thread did not end by itself");
+    running.threads.stop(TIMEOUT);
+    assert!(began.elapsed() < TIMEOUT, "a thread did not end by itself");
     let request = Request::LeaseRenew { id: 1 };
     let reported = member.send(Input::Client(Ticket(9), request));
     assert_eq!(reported, Err(&proto::error::STOPPED));
@@ -166,7 +166,7 @@ fn a_physical_compaction_is_answered_even_if_it_has_nothing_to_take_away() {
         let answered = call(&running, 0, number, compact(revision));
         assert!(answered.outcome.is_ok(), "{answered:?}");
     }
-    running.threads.stop(PATIENCE);
+    running.threads.stop(TIMEOUT);
 }
 
 #[test]
@@ -193,5 +193,5 @@ fn defragmentation_gives_back_the_space_of_a_store_smaller_than_one_segment() {
     assert!(after * 10 < before, "{after} bytes of {before} are left");
     call(&running, 0, 201, put("b"));
     assert_eq!(running.member.view.load().revision(), 202);
-    running.threads.stop(PATIENCE);
+    running.threads.stop(TIMEOUT);
 }

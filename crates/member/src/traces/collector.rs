@@ -22,7 +22,7 @@ use transport::grpc::status::Status;
 
 const PATH: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
 /// Time for one batch. The default of Go's library.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A collector. Each batch of spans has a connection of its own: there are few of them, and between
 /// them the connection would not be served.
@@ -113,8 +113,8 @@ impl SpanExporter for Collector {
             resource_spans: group_spans_by_resource_and_scope(batch, &self.resource),
         };
         let sent = async {
-            let sent = tokio::time::timeout(PATIENCE, self.send(frame::encode(&request))).await;
-            sent.unwrap_or_else(|_| Err(format!("no answer within {PATIENCE:?}")))
+            let sent = tokio::time::timeout(TIMEOUT, self.send(frame::encode(&request))).await;
+            sent.unwrap_or_else(|_| Err(format!("no answer within {TIMEOUT:?}")))
         };
         let outcome = self.runtime.block_on(sent);
         self.report(spans, &outcome);

@@ -1,7 +1,7 @@
 //! Answers of the proxy itself.
 
 use transport::gzip;
-use transport::origins::{NOSNIFF, Refusal};
+use transport::origins::{NOSNIFF, OriginError};
 
 use super::message::Headers;
 
@@ -64,7 +64,7 @@ impl Own {
     }
 
     /// The answer to a host name or an origin that is not listed.
-    pub fn no_access(refusal: Refusal) -> Self {
+    pub fn no_access(refusal: OriginError) -> Self {
         let status = refusal.status.as_u16();
         Own::new(status, refusal.content_type, refusal.body.into_owned())
     }

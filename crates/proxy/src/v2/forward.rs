@@ -22,7 +22,7 @@ use super::answer::Own;
 use super::endpoints::Endpoints;
 use super::message::{Chunks, Framing, Headers, Request};
 use super::metrics::{Dropped, Metrics};
-use super::upstream::{Answer, Upstream};
+use super::upstream::{Upstream, UpstreamResponse};
 use super::wire::Wire;
 
 /// Largest body of a request. Source: Go `net/http`, `parsePostForm`, which members read it with.
@@ -62,7 +62,7 @@ pub struct Forwarder {
 }
 
 /// What the answer needs of the request.
-struct Asked {
+struct RequestContext {
     method: String,
     is_http_1_1: bool,
     keeps_alive: bool,
@@ -106,7 +106,7 @@ impl Forwarder {
         remote: &Remote,
     ) -> Result<(), Ended> {
         let (path, query) = request.path.split_once('?').unwrap_or((&request.path, ""));
-        let asked = Asked {
+        let asked = RequestContext {
             is_watch: path.starts_with("/v2/keys") && query.split('&').any(waits),
             keeps_alive: request.keeps_alive(),
             is_http_1_1: request.is_http_1_1,
@@ -167,7 +167,7 @@ impl Forwarder {
     async fn forward(
         &self,
         client: &mut Wire<Stream>,
-        asked: &Asked,
+        asked: &RequestContext,
         request: &[u8],
     ) -> Result<Result<(), Own>, Ended> {
         let (begun, method) = (Instant::now(), asked.method.as_str());
@@ -208,9 +208,9 @@ impl Forwarder {
     async fn pass_on(
         &self,
         client: &mut Wire<Stream>,
-        asked: &Asked,
+        asked: &RequestContext,
         url: &Url,
-        mut answer: Answer,
+        mut answer: UpstreamResponse,
     ) -> Result<(), Ended> {
         let is_chunked = matches!(answer.body, Framing::Chunked(_));
         // Clients of HTTP/1.0 know no chunks: they get the content, and then the end.
@@ -271,7 +271,7 @@ fn waits(field: &str) -> bool {
 }
 
 /// Whether an answer is JSON values that arrive as things happen.
-fn is_json_stream(asked: &Asked, answer: &Headers) -> bool {
+fn is_json_stream(asked: &RequestContext, answer: &Headers) -> bool {
     (asked.is_watch || answer.has_word(UNBUFFERED.0, UNBUFFERED.1))
         && answer.has_word("content-type", "application/json")
 }
@@ -366,7 +366,7 @@ fn outgoing(request: Request, body: &[u8], remote: &Remote) -> Vec<u8> {
 }
 
 /// The head of an answer as the client gets it.
-fn head_for(answer: &Answer, asked: &Asked, keeps_alive: bool) -> Vec<u8> {
+fn head_for(answer: &UpstreamResponse, asked: &RequestContext, keeps_alive: bool) -> Vec<u8> {
     let mut headers = answer.head.headers.clone();
     remove_hop_headers(&mut headers);
     protect(&mut headers, &asked.access);

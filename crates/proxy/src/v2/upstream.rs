@@ -33,7 +33,7 @@ pub type Connection = Wire<Timed<Stream>>;
 
 /// Why a member gave no answer.
 #[derive(Debug)]
-pub struct Failure {
+pub struct UpstreamError {
     pub why: String,
     /// The member may have carried out the request.
     pub was_sent: bool,
@@ -41,7 +41,7 @@ pub struct Failure {
 
 /// An answer whose body is still to come. Dropped before its end, it closes the connection, and the
 /// member ends the request.
-pub struct Answer {
+pub struct UpstreamResponse {
     pub head: Response,
     pub body: Framing,
     pub connection: Connection,
@@ -60,7 +60,12 @@ impl Upstream {
     ///
     /// # Errors
     /// There is no connection, it broke before the answer, or the answer is no HTTP.
-    pub async fn send(&self, url: &Url, method: &str, request: &[u8]) -> Result<Answer, Failure> {
+    pub async fn send(
+        &self,
+        url: &Url,
+        method: &str,
+        request: &[u8],
+    ) -> Result<UpstreamResponse, UpstreamError> {
         while let Some(mut connection) = self.take_idle(url) {
             if !connection.is_quiet() {
                 // The member has closed it.
@@ -74,7 +79,7 @@ impl Upstream {
         }
         // On the heap, so that a request that waits does not keep the place of the handshake.
         let stream = Box::pin(self.dialer.dial(url)).await;
-        let stream = stream.map_err(|why| Failure {
+        let stream = stream.map_err(|why| UpstreamError {
             why: go_errors::of_io(&why),
             was_sent: false,
         })?;
@@ -113,7 +118,7 @@ impl Upstream {
     }
 
     /// Keeps the connection of an answer that has ended, if the member does.
-    pub fn put_back(&self, url: &Url, answer: Answer) {
+    pub fn put_back(&self, url: &Url, answer: UpstreamResponse) {
         let head = &answer.head;
         let is_kept = head.is_http_1_1 && !head.headers.has_word("connection", "close");
         if !is_kept || !answer.body.is_end() || !answer.connection.data().is_empty() {
@@ -142,8 +147,8 @@ async fn exchange(
     mut connection: Connection,
     method: &str,
     request: &[u8],
-) -> Result<Answer, Failure> {
-    let failed = |why: String| Failure {
+) -> Result<UpstreamResponse, UpstreamError> {
+    let failed = |why: String| UpstreamError {
         why,
         was_sent: true,
     };
@@ -156,7 +161,7 @@ async fn exchange(
             // Others than 101 only announce the answer, and nobody asks for 101.
             if head.status >= 200 {
                 let body = head.framing(method).map_err(|_| failed(malformed()))?;
-                return Ok(Answer {
+                return Ok(UpstreamResponse {
                     head,
                     body,
                     connection,

@@ -14,7 +14,7 @@ pub(super) const HANDED_OVER: Duration = Duration::from_millis(100);
 
 /// Time in which a starting member must reach another one to begin its first election early.
 /// Source: upstream `rafthttp.ConnReadTimeout`.
-pub(super) const PEERS_PATIENCE: Duration = Duration::from_secs(5);
+pub(super) const PEERS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Transfers the leadership to the voter that has been connected for the longest time, if
 /// this member is the leader. Gives up when that voter ends, too: otherwise a cluster whose members
@@ -93,7 +93,7 @@ async fn until_disconnected(member: &Member, peer: u64) {
 ///
 /// Source: upstream `server/etcdserver/server.go`, `adjustTicks`.
 pub(super) async fn elect_early(member: Arc<Member>, ticks: u64) {
-    let deadline = Instant::now() + PEERS_PATIENCE;
+    let deadline = Instant::now() + PEERS_TIMEOUT;
     while ticks > 0 && Instant::now() < deadline && !member.raft.has_leader() {
         tokio::time::sleep(Duration::from_millis(50)).await;
         let view = member.view.load_full();

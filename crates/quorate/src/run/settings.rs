@@ -7,7 +7,7 @@ use std::time::Duration;
 use config::Config;
 use member::Settings;
 use member::auth::{self, TokenKind};
-use member::cluster::bootstrap::Beginning;
+use member::cluster::bootstrap::Bootstrapped;
 use member::memory::Memory;
 use replica::boot;
 use replica::duties::{self, AutoCompaction};
@@ -22,7 +22,11 @@ pub(super) const FILES_RESERVED: u64 = 150;
 /// First version of a cluster with a single member. In larger clusters the leader asks the others.
 pub(super) const CLUSTER_VERSION: &str = "3.7.0";
 
-pub(super) fn boot_params(config: &Config, beginning: &Beginning, memory: &Memory) -> boot::Params {
+pub(super) fn boot_params(
+    config: &Config,
+    beginning: &Bootstrapped,
+    memory: &Memory,
+) -> boot::Params {
     let identity = beginning.identity;
     let member = MemberId(identity.member_id);
     let tick_us = config.raft.heartbeat_ms * 1_000;

@@ -77,7 +77,7 @@ impl Driver {
             assert!(!self.has_stopped, "an effect after the end");
             self.done.push(match effect {
                 Effect::Publish(_) => "publish",
-                Effect::Answer(answers) => {
+                Effect::Completion(answers) => {
                     self.answered.extend(answers.iter().map(|a| a.ticket));
                     "answer"
                 }

@@ -49,7 +49,7 @@ impl RaftCore {
                     p.matched.max(p.pending_snapshot)
                 }
                 ProgressState::Probe | ProgressState::Replicate => {
-                    // A follower that has caught up, or is away again, gets no more patience.
+                    // A follower that has caught up, or is away again, gets no more time.
                     if p.matched >= normal || !p.recent_active {
                         recovering.remove(id);
                     }

@@ -5,7 +5,7 @@ use proto::raftpb;
 use storage::planted;
 
 use super::Replica;
-use crate::lost_log::{self, Past};
+use crate::lost_log::{self, PriorMembership};
 use crate::{Effect, Now};
 
 /// A member that may have lost its log.
@@ -49,15 +49,15 @@ impl Replica {
         }
     }
 
-    pub(super) fn past_is(&mut self, past: Past, effects: &mut Vec<Effect>) {
+    pub(super) fn past_is(&mut self, past: PriorMembership, effects: &mut Vec<Effect>) {
         self.settle();
         match past {
-            Past::Nothing => self.suspect = None,
-            Past::Started if self.suspect.is_some() => {
+            PriorMembership::Nothing => self.suspect = None,
+            PriorMembership::Started if self.suspect.is_some() => {
                 let fault = lost_log::lost(self.config.member);
                 self.stop(fault, effects);
             }
-            Past::Started | Past::Unknown => {}
+            PriorMembership::Started | PriorMembership::Unknown => {}
         }
     }
 }

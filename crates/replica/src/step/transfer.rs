@@ -80,13 +80,13 @@ impl Replica {
             return;
         }
         self.disk_lag.ticks += 1;
-        let patience = self.config.election_ticks;
+        let timeout = self.config.election_ticks;
         if self.raft_state.is_leader
-            && self.disk_lag.ticks > self.disk_lag.gives_up_at + patience
+            && self.disk_lag.ticks > self.disk_lag.gives_up_at + timeout
             && !self.core.is_transferring()
             && let Some(successor) = self.core.successor()
         {
-            self.disk_lag.gives_up_at = self.disk_lag.ticks + patience;
+            self.disk_lag.gives_up_at = self.disk_lag.ticks + timeout;
             self.core.transfer_leader(successor);
             effects.push(Effect::HandsOver(MemberId(successor)));
         }

@@ -55,7 +55,7 @@ pub struct Published {
 
 /// The answer to a waiting call.
 #[derive(Debug)]
-pub struct Answer {
+pub struct Completion {
     pub ticket: Ticket,
     pub applied: Box<Applied>,
 }
@@ -65,7 +65,7 @@ pub struct Answer {
 /// for this index finds the effect too.
 pub struct ApplyOutput {
     pub published: Published,
-    pub answers: Vec<Answer>,
+    pub answers: Vec<Completion>,
     pub done: ApplyDone,
 }
 
@@ -87,7 +87,7 @@ pub struct Replaced {
     pub published: Published,
     /// Calls that waited for a physical compaction. The new state has nothing left to remove for
     /// them.
-    pub answers: Vec<Answer>,
+    pub answers: Vec<Completion>,
     pub done: Installed,
 }
 
@@ -111,7 +111,7 @@ pub struct ApplyWorker {
     is_hashing: bool,
     /// Physical compactions with waiting calls, and their revisions in ascending order. The calls
     /// are answered when the work is done. The replica limits their number.
-    physical: VecDeque<(i64, Answer)>,
+    physical: VecDeque<(i64, Completion)>,
 }
 
 /// Result of a slice of background work.
@@ -120,7 +120,7 @@ pub struct Maintained {
     /// Whether there is more to do.
     pub more: bool,
     /// Answers for physical compactions that are done.
-    pub answers: Vec<Answer>,
+    pub answers: Vec<Completion>,
 }
 
 impl ApplyWorker {
@@ -170,7 +170,7 @@ impl ApplyWorker {
             });
             done.facts.append(&mut applied.facts);
             if let Some(ticket) = ticket {
-                let answer = Answer {
+                let answer = Completion {
                     ticket,
                     applied: Box::new(applied),
                 };

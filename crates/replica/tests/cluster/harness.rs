@@ -10,7 +10,7 @@ use replica::boot::{self, Booted, Params};
 use replica::duties;
 use replica::housekeeping::{SWEEP_VERSIONS, Scheduler};
 use replica::ids::RequestIds;
-use replica::lost_log::Past;
+use replica::lost_log::PriorMembership;
 use replica::snapshots::Outgoing;
 use replica::workers::{LogWorker, StoreWorker};
 use replica::{
@@ -84,7 +84,7 @@ pub fn params(me: u64, size: u64, life: u64) -> Params {
         member_id: me,
     };
     Params {
-        past: Past::Nothing,
+        past: PriorMembership::Nothing,
         initial_members,
         config: Config {
             election_ticks: ELECTION_TICKS,
@@ -171,7 +171,7 @@ impl Node {
             for effect in effects {
                 match effect {
                     E::Publish(published) => self.view = published.view,
-                    E::Answer(answers) => {
+                    E::Completion(answers) => {
                         for answer in answers {
                             let applied = Ok(Reply::Applied(answer.applied));
                             self.answers.insert(answer.ticket, applied);

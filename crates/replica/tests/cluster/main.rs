@@ -13,7 +13,7 @@ use proto::error;
 use proto::etcdserverpb as pb;
 use proto::raftpb;
 use replica::boot::{self, Params};
-use replica::lost_log::Past;
+use replica::lost_log::PriorMembership;
 use replica::snapshots::Outgoing;
 use replica::{Effect, Input, MemberId, Now, Reply, Request, Ticket, housekeeping};
 use storage::disk::{Disk, MemDisk};
@@ -447,7 +447,7 @@ fn with_a_late_one() -> (Cluster, u64) {
     cluster.tick(3);
     cluster.put(leader, "a", "1", 0);
     let params = Params {
-        past: Past::Unknown,
+        past: PriorMembership::Unknown,
         ..params(3, 3, 2)
     };
     cluster.nodes.insert(3, open_with(&MemDisk::new(), params));
@@ -467,12 +467,12 @@ fn a_member_with_an_empty_log_asks_before_it_answers_anybody_with_a_past() {
         cluster.asked_past
     );
     // First too few members have answered. Then enough have, and the member is new.
-    for past in [Past::Unknown, Past::Nothing] {
+    for past in [PriorMembership::Unknown, PriorMembership::Nothing] {
         let node = cluster.nodes.get_mut(&3).expect("a member");
-        node.inbox.push_back(Input::Past(past));
+        node.inbox.push_back(Input::PriorMembership(past));
         cluster.tick(20);
         let knows = cluster.get(3, "a").is_some();
-        assert_eq!(knows, past == Past::Nothing);
+        assert_eq!(knows, past == PriorMembership::Nothing);
     }
     assert_eq!(cluster.leader(), Some(leader));
 }
@@ -482,7 +482,8 @@ fn a_member_with_an_empty_log_asks_before_it_answers_anybody_with_a_past() {
 fn a_member_that_has_lost_its_disk_stops_when_it_hears_of_its_past() {
     let (mut cluster, _) = with_a_late_one();
     let node = cluster.nodes.get_mut(&3).expect("a member");
-    node.inbox.push_back(Input::Past(Past::Started));
+    node.inbox
+        .push_back(Input::PriorMembership(PriorMembership::Started));
     cluster.tick(1);
 }
 
@@ -490,7 +491,7 @@ fn a_member_that_has_lost_its_disk_stops_when_it_hears_of_its_past() {
 fn a_member_that_has_lost_its_disk_does_not_start_if_it_is_known_before() {
     let disk = MemDisk::new();
     let params = Params {
-        past: Past::Started,
+        past: PriorMembership::Started,
         ..params(3, 3, 2)
     };
     let Err(refused) = boot::start(Arc::new(disk.clone()), params) else {

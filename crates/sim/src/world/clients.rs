@@ -16,7 +16,7 @@ use super::{Event, World, v2};
 use crate::checker::history::{Op, Outcome, Request};
 
 /// Longest time that a client waits for an answer.
-const PATIENCE_US: u64 = 9_000_000;
+const TIMEOUT_US: u64 = 9_000_000;
 /// One second in this many is a burst. Clients then pause this many times shorter.
 const BURST_EVERY: u64 = 20;
 /// Leases that clients remember.
@@ -168,7 +168,7 @@ impl World {
         self.clients[client].op = Some(op);
         let delay = self.dice.network.delay(20, 300);
         self.schedule(delay, Event::Call { member, op });
-        self.schedule(PATIENCE_US, Event::GiveUp { op });
+        self.schedule(TIMEOUT_US, Event::GiveUp { op });
     }
 
     pub(super) fn schedule_transfer(&mut self) {
@@ -197,7 +197,7 @@ impl World {
         self.input(leader, Input::Client(ticket, Ask::MoveLeader { target }));
     }
 
-    /// Records an answer, or the end of the client's patience.
+    /// Records an answer, or the client's timeout.
     pub(super) fn returned(&mut self, op: usize, outcome: Outcome) {
         let note = &mut self.workload.calls[op];
         if std::mem::replace(&mut note.done, true) {

@@ -185,9 +185,9 @@ impl World {
             return false;
         };
         let has_alarm = life.view.alarms().has(id, pb::AlarmType::Nospace);
-        let has_room = life.view.usage().is_healed(quota::healed_bytes(quota));
+        let has_capacity = life.view.usage().is_healed(quota::healed_bytes(quota));
         let state = life.scheduler.worker().state();
-        has_alarm && (has_room || state.is_blocked_by_dead_records())
+        has_alarm && (has_capacity || state.is_blocked_by_dead_records())
     }
 
     /// The machines that belong to the cluster.

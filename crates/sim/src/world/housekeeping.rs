@@ -141,7 +141,7 @@ impl World {
                     self.judge_members(member, judged);
                 }
             }
-            Effect::Answer(answers) => {
+            Effect::Completion(answers) => {
                 for answer in answers {
                     self.answered(member, answer.ticket, Ok(Reply::Applied(answer.applied)));
                 }

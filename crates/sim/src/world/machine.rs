@@ -405,7 +405,7 @@ impl World {
             Moment::Defragment => self.defragment(member),
             Moment::Hub => self.hub_step(member),
             Moment::HubClock => self.hub_clock(member),
-            Moment::Past => self.past_answered(member),
+            Moment::PriorMembership => self.past_answered(member),
             Moment::Unreachable(peer) => self.input(member, Input::PeerUnreachable(MemberId(peer))),
             Moment::Gone(peer) => self.input(member, Input::PeerGone(MemberId(peer))),
             Moment::PowerCut | Moment::Kill if !self.is_safety_phase => {}

@@ -6,7 +6,7 @@
 //! etcd's members do with "410 Gone".
 
 use proto::raftpb::{ConfChange, ConfChangeType};
-use replica::lost_log::{Past, judge};
+use replica::lost_log::{PriorMembership, judge};
 use replica::members::{self, HEALTHY_US};
 use replica::{Input, MemberId, Reply, Request as Ask, Ticket};
 use state::Response;
@@ -116,28 +116,28 @@ impl World {
 
     /// Answer of the other members to a server that asks before it starts with an empty directory.
     /// Half of the servers do not ask.
-    pub(super) fn past_at_start(&mut self, member: usize) -> Past {
+    pub(super) fn past_at_start(&mut self, member: usize) -> PriorMembership {
         if self.dice.members.chance(500) {
             self.past_of(member)
         } else {
-            Past::Unknown
+            PriorMembership::Unknown
         }
     }
 
     /// Asks the other members how they list this one.
     pub(super) fn ask_past(&mut self, member: usize) {
         let wait = self.dice.members.delay(1_000, 100_000);
-        self.after(member, wait, Moment::Past);
+        self.after(member, wait, Moment::PriorMembership);
     }
 
     pub(super) fn past_answered(&mut self, member: usize) {
         let past = self.past_of(member);
         self.note(member, "past", past as u64, 0);
-        self.input(member, Input::Past(past));
+        self.input(member, Input::PriorMembership(past));
     }
 
     /// Judges this member by the lists of the members that it can reach.
-    fn past_of(&self, member: usize) -> Past {
+    fn past_of(&self, member: usize) -> PriorMembership {
         let is_reached = |other: usize| {
             other != member
                 && self.links.is_open(member, other)

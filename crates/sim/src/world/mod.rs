@@ -120,7 +120,7 @@ enum Moment {
     Defragment,
     Hub,
     HubClock,
-    Past,
+    PriorMembership,
     /// The member notices that messages to this peer are lost.
     Unreachable(u64),
     /// The member notices that this peer's process has ended.

@@ -2,7 +2,7 @@
 //! does.
 //!
 //! The next slice is sent when the receiver has taken the one before it. A lost slice, or a
-//! receiver that is down, ends the stream. The sender notices after `PATIENCE_US`, the receiver
+//! receiver that is down, ends the stream. The sender notices after `TIMEOUT_US`, the receiver
 //! when the next stream begins.
 
 use bytes::Bytes;
@@ -16,7 +16,7 @@ use storage::fault::Fault;
 use super::{Event, World};
 
 /// Time that a sender waits until a slice is taken.
-const PATIENCE_US: u64 = 3_000_000;
+const TIMEOUT_US: u64 = 3_000_000;
 
 /// All streams that senders have open.
 #[derive(Default)]
@@ -87,7 +87,7 @@ impl World {
             .expect("the stream is open");
         stream.step += 1;
         let (from, to, step) = (stream.from, stream.to, stream.step);
-        self.schedule(PATIENCE_US, Event::SnapshotLate { stream: id, step });
+        self.schedule(TIMEOUT_US, Event::SnapshotLate { stream: id, step });
         if let Some(delay) = self.slice_delay(from, to) {
             self.schedule(delay, Event::SnapshotSlice { stream: id, slice });
         }

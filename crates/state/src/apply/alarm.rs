@@ -5,7 +5,7 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use storage::catalog::Table;
 
-use super::{Answer, Outputs};
+use super::{ApplyResult, Outputs};
 use crate::State;
 use crate::alarm::{QUARANTINE, row_key};
 use crate::outcome::{Fact, Response, reject};
@@ -17,7 +17,7 @@ pub(super) fn apply(
     state: &mut State,
     request: &pb::AlarmRequest,
     outputs: &mut Outputs,
-) -> Answer {
+) -> ApplyResult {
     let (member, kind) = (request.member_id, request.alarm);
     let none = kind == pb::AlarmType::None as i32;
     let is_nospace = kind == pb::AlarmType::Nospace as i32;

@@ -8,7 +8,7 @@ use proto::authpb::{Permission, permission};
 use proto::etcdserverpb as pb;
 use proto::raftpb::Entry;
 
-use super::{Answer, Outputs, not_understood};
+use super::{ApplyResult, Outputs, not_understood};
 use crate::State;
 use crate::auth::{Caller, Changes, ROOT};
 use crate::outcome::{Fact, Rejected, Response, Token, header};
@@ -37,7 +37,7 @@ pub(super) fn apply(
     request: &pb::InternalRaftRequest,
     entry: &Entry,
     outputs: &mut Outputs,
-) -> Answer {
+) -> ApplyResult {
     let header = header(state.store.revision);
     let index = entry.index();
     if let Some(request) = &request.authenticate {
@@ -102,7 +102,7 @@ fn roles(
     request: &pb::InternalRaftRequest,
     entry: &Entry,
     outputs: &mut Outputs,
-) -> Answer {
+) -> ApplyResult {
     let header = header(state.store.revision);
     if let Some(pb::AuthRoleAddRequest { name }) = &request.auth_role_add {
         change(state, outputs, None, |auth| auth.role_add(name))?;
@@ -193,7 +193,7 @@ fn authenticate(
     request: &pb::InternalAuthenticateRequest,
     index: u64,
     outputs: &mut Outputs,
-) -> Answer {
+) -> ApplyResult {
     state.small.auth.may_authenticate(&request.name)?;
     let token = format!("{}.{}", request.simple_token, index - 1);
     if !request.simple_token.is_empty() {
@@ -208,7 +208,7 @@ fn authenticate(
     }))
 }
 
-fn user_get(state: &State, caller: Caller<'_>, name: &str) -> Answer {
+fn user_get(state: &State, caller: Caller<'_>, name: &str) -> ApplyResult {
     let auth = &state.small.auth;
     auth.may_see_user(caller, name)?;
     let user = auth
@@ -222,7 +222,7 @@ fn user_get(state: &State, caller: Caller<'_>, name: &str) -> Answer {
 
 /// Returns the permissions of a role. For the role root it returns all keys, regardless of its
 /// stored permissions, as etcd does since 3.6.
-fn role_get(state: &State, caller: Caller<'_>, name: &str) -> Answer {
+fn role_get(state: &State, caller: Caller<'_>, name: &str) -> ApplyResult {
     let auth = &state.small.auth;
     auth.may_see_role(caller, name)?;
     let role = auth

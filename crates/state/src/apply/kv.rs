@@ -6,7 +6,7 @@ use storage::catalog::Table;
 use storage::planted;
 use storage::segments::Revision;
 
-use super::{Answer, Outputs};
+use super::{ApplyResult, Outputs};
 use crate::State;
 use crate::alarm::Effect;
 use crate::auth::{self, Caller};
@@ -20,7 +20,11 @@ use crate::tables::meta;
 
 /// Answers a range that went through the raft log. Old members propose such ranges when
 /// authentication is enabled.
-pub(super) fn range(state: &mut State, request: &pb::RangeRequest, caller: Caller<'_>) -> Answer {
+pub(super) fn range(
+    state: &mut State,
+    request: &pb::RangeRequest,
+    caller: Caller<'_>,
+) -> ApplyResult {
     state.small.alarms.refuses(Effect::Touches)?;
     let auth = &state.small.auth;
     auth.may_read(caller, &request.key, &request.range_end)?;
@@ -34,10 +38,10 @@ pub(super) fn put(
     request: &pb::PutRequest,
     caller: Caller<'_>,
     outputs: &mut Outputs,
-) -> Answer {
+) -> ApplyResult {
     state.small.alarms.refuses(Effect::Grows)?;
     auth::check_put(&state.small.auth, caller, state.leases.as_view(), request)?;
-    let room = quota::has_room(state, quota::put_cost(request));
+    let room = quota::fits_quota(state, quota::put_cost(request));
     let segments = state.store.segments.view();
     let checked = txn::check_put(&state.store.reader(&segments), &state.leases, request);
     if matches!(&checked, Err(ReadError::Rejected(why)) if *why.0 == error::KEY_NOT_FOUND) {
@@ -57,7 +61,7 @@ pub(super) fn delete_range(
     request: &pb::DeleteRangeRequest,
     caller: Caller<'_>,
     outputs: &mut Outputs,
-) -> Answer {
+) -> ApplyResult {
     state.small.alarms.refuses(Effect::Touches)?;
     state.small.auth.may_delete(caller, request)?;
     let mut writer = Writer::new(&mut state.store, &mut state.leases, outputs);
@@ -73,7 +77,7 @@ pub(super) fn txn(
     request: &pb::TxnRequest,
     caller: Caller<'_>,
     outputs: &mut Outputs,
-) -> Answer {
+) -> ApplyResult {
     let cost = quota::txn_cost(request);
     state.small.alarms.refuses(if cost > 0 {
         Effect::Grows
@@ -82,7 +86,7 @@ pub(super) fn txn(
     })?;
     let auth = &state.small.auth;
     auth.may_txn(caller, state.leases.as_view(), request)?;
-    let room = quota::has_room(state, cost);
+    let room = quota::fits_quota(state, cost);
     let segments = state.store.segments.view();
     let reader = state.store.reader(&segments);
     let plan = txn::decide(&reader, request)?;
@@ -109,7 +113,7 @@ pub(super) fn compaction(
     state: &mut State,
     request: &pb::CompactionRequest,
     outputs: &mut Outputs,
-) -> Answer {
+) -> ApplyResult {
     state.small.alarms.refuses(Effect::Touches)?;
     let revision = request.revision;
     state.store.compact(revision)?;

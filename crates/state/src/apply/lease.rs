@@ -6,7 +6,7 @@ use proto::etcdserverpb as pb;
 use storage::catalog::Table;
 use storage::planted;
 
-use super::{Answer, Outputs};
+use super::{ApplyResult, Outputs};
 use crate::State;
 use crate::alarm::Effect;
 use crate::auth::{self, Caller};
@@ -20,9 +20,9 @@ pub(super) fn grant(
     state: &mut State,
     request: &pb::LeaseGrantRequest,
     outputs: &mut Outputs,
-) -> Answer {
+) -> ApplyResult {
     state.small.alarms.refuses(Effect::Grows)?;
-    let room = quota::has_room(state, quota::LEASE_COST);
+    let room = quota::fits_quota(state, quota::LEASE_COST);
     let (id, lease) = (request.id, state.leases.grant(request.id, request.ttl)?);
     store(state, id, lease);
     outputs.facts.push(Fact::LeaseGranted {
@@ -45,7 +45,7 @@ pub(super) fn revoke(
     request: &pb::LeaseRevokeRequest,
     caller: Caller<'_>,
     outputs: &mut Outputs,
-) -> Answer {
+) -> ApplyResult {
     state.small.alarms.refuses(Effect::Touches)?;
     let id = request.id;
     let allowed = auth::check_lease(&state.small.auth, caller, state.leases.as_view(), id);
@@ -77,7 +77,7 @@ pub(super) fn checkpoint(
     state: &mut State,
     request: &pb::LeaseCheckpointRequest,
     outputs: &mut Outputs,
-) -> Answer {
+) -> ApplyResult {
     let persist = state.params.lease_checkpoint_persist || state.small.version.is_at_least(3, 6);
     for checkpoint in &request.checkpoints {
         let (id, remaining_s) = (checkpoint.id, checkpoint.remaining_ttl);

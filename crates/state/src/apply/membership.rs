@@ -5,7 +5,7 @@ use proto::membershippb::ClusterMemberAttrSetRequest;
 use proto::raftpb::ConfChange;
 use storage::catalog::Table;
 
-use super::{Answer, Outputs};
+use super::{ApplyResult, Outputs};
 use crate::State;
 use crate::membership::{self, Changed, Member, id_to_hex};
 use crate::outcome::{Fact, Response, reject};
@@ -14,7 +14,7 @@ use crate::v2::Action;
 
 /// Applies a configuration change. Raft must receive every change, so a rejected one is passed on
 /// with node id 0, which changes nothing.
-pub(super) fn change(state: &mut State, change: ConfChange, outputs: &mut Outputs) -> Answer {
+pub(super) fn change(state: &mut State, change: ConfChange, outputs: &mut Outputs) -> ApplyResult {
     // etcd before 3.6 always uses the default limit.
     let learners_max = if state.small.version.is_at_least(3, 6) {
         membership::learners_max_in(&change)
@@ -92,7 +92,7 @@ pub(super) fn set_attributes(
     state: &mut State,
     request: &ClusterMemberAttrSetRequest,
     outputs: &mut Outputs,
-) -> Answer {
+) -> ApplyResult {
     match &request.member_attributes {
         Some(attributes) => publish(
             state,
@@ -112,7 +112,7 @@ pub(super) fn publish(
     name: String,
     client_urls: Vec<String>,
     outputs: &mut Outputs,
-) -> Answer {
+) -> ApplyResult {
     if state.small.members.removed.contains(&id) {
         return Ok(Response::None);
     }

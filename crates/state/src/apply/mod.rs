@@ -49,7 +49,7 @@ pub(crate) struct Outputs {
 }
 
 /// An answer, a rejection, or a fault.
-type Answer = Result<Response, ReadError>;
+type ApplyResult = Result<Response, ReadError>;
 
 /// Applies an entry that follows the last one.
 pub(crate) fn entry(state: &mut State, entry: &Entry) -> Result<Applied, Fault> {
@@ -148,7 +148,7 @@ fn normal(
     request: &InternalRaftRequest,
     entry: &Entry,
     outputs: &mut Outputs,
-) -> (u64, Answer) {
+) -> (u64, ApplyResult) {
     let id = match request.id {
         0 => request.header.as_ref().map_or(0, |header| header.id),
         id => id,

@@ -7,7 +7,7 @@ use proto::error;
 use proto::etcdserverpb::Request;
 use proto::raftpb::Entry;
 
-use super::{Answer, Outputs, membership, not_understood, version};
+use super::{ApplyResult, Outputs, membership, not_understood, version};
 use crate::State;
 use crate::membership::{Member, id_from_hex};
 use crate::outcome::{Response, reject};
@@ -17,7 +17,7 @@ pub(super) fn apply(
     request: &Request,
     entry: &Entry,
     outputs: &mut Outputs,
-) -> Answer {
+) -> ApplyResult {
     if request.path().starts_with(b"/0/") && matches!(request.method(), "PUT" | "POST" | "DELETE") {
         return own(state, request, entry, outputs);
     }
@@ -34,7 +34,7 @@ pub(super) fn apply_of_etcd(
     request: &Request,
     entry: &Entry,
     outputs: &mut Outputs,
-) -> Answer {
+) -> ApplyResult {
     if state.small.version.is_at_least(3, 5) && state.v2.as_view().updates_dir(request) {
         return Ok(Response::None);
     }
@@ -42,7 +42,7 @@ pub(super) fn apply_of_etcd(
 }
 
 /// Applies a request of a member.
-fn own(state: &mut State, request: &Request, entry: &Entry, outputs: &mut Outputs) -> Answer {
+fn own(state: &mut State, request: &Request, entry: &Entry, outputs: &mut Outputs) -> ApplyResult {
     let path = text(request.path());
     let id = path
         .strip_prefix("/0/members/")

@@ -5,7 +5,7 @@ use proto::membershippb::DowngradeInfoSetRequest;
 use storage::catalog::Table;
 use storage::fault::{Fault, FaultKind};
 
-use super::{Answer, Outputs};
+use super::{ApplyResult, Outputs};
 use crate::State;
 use crate::membership::downgrade_to_json;
 use crate::outcome::{Fact, Response, reject};
@@ -17,7 +17,7 @@ use crate::version::Version;
 ///
 /// Also sets the storage version at once. In etcd each member writes its own some seconds later.
 /// The storage version is not part of any hash.
-pub(super) fn set(state: &mut State, text: &str, outputs: &mut Outputs) -> Answer {
+pub(super) fn set(state: &mut State, text: &str, outputs: &mut Outputs) -> ApplyResult {
     let Some(version) = Version::parse(text) else {
         return reject(&error::WRONG_DOWNGRADE_VERSION_FORMAT);
     };
@@ -48,7 +48,7 @@ pub(super) fn downgrade(
     state: &mut State,
     request: &DowngradeInfoSetRequest,
     outputs: &mut Outputs,
-) -> Answer {
+) -> ApplyResult {
     let target = request.enabled.then(|| request.ver.clone());
     state.tables.set(
         Table::Cluster,

@@ -14,17 +14,17 @@ use std::cmp::Ordering;
 use super::ranges::{Interval, affine};
 
 /// Index of a node; [`NONE`] means no node.
-type Place = usize;
+type NodeIndex = usize;
 
-const NONE: Place = usize::MAX;
+const NONE: NodeIndex = usize::MAX;
 
 struct Node<'a> {
     interval: &'a Interval,
     /// The largest end in this subtree.
     end_max: &'a [u8],
     /// Left and right child.
-    children: [Place; 2],
-    parent: Place,
+    children: [NodeIndex; 2],
+    parent: NodeIndex,
     is_red: bool,
 }
 
@@ -34,7 +34,7 @@ const RIGHT: usize = 1;
 /// A tree of intervals, ordered by their begin.
 pub(super) struct Tree<'a> {
     nodes: Vec<Node<'a>>,
-    root: Place,
+    root: NodeIndex,
 }
 
 impl<'a> Tree<'a> {
@@ -88,7 +88,7 @@ impl<'a> Tree<'a> {
         affine(end, &asked.end).is_ge() && affine(&first.begin, &asked.begin).is_le()
     }
 
-    fn visit(&self, at: Place, asked: &Interval, found: &mut Vec<&'a Interval>) {
+    fn visit(&self, at: NodeIndex, asked: &Interval, found: &mut Vec<&'a Interval>) {
         let Some(node) = self.nodes.get(at) else {
             return;
         };
@@ -147,7 +147,7 @@ impl<'a> Tree<'a> {
 
     /// Restores the red-black rules after an insertion: no red node has a red parent, and the root
     /// is black.
-    fn balance(&mut self, mut at: Place) {
+    fn balance(&mut self, mut at: NodeIndex) {
         while self.is_red(self.nodes[at].parent) {
             let parent = self.nodes[at].parent;
             // A red parent is not the root, so it has a parent.
@@ -175,7 +175,7 @@ impl<'a> Tree<'a> {
     }
 
     /// Rotates the node `at` down to `side`; its child on the other side takes its place.
-    fn rotate(&mut self, at: Place, side: usize) {
+    fn rotate(&mut self, at: NodeIndex, side: usize) {
         let up = self.nodes[at].children[1 - side];
         let middle = self.nodes[up].children[side];
         let parent = self.nodes[at].parent;
@@ -196,7 +196,7 @@ impl<'a> Tree<'a> {
         self.measure(up);
     }
 
-    fn measure(&mut self, at: Place) {
+    fn measure(&mut self, at: NodeIndex) {
         let mut end_max: &'a [u8] = &self.nodes[at].interval.end;
         for child in self.nodes[at].children {
             if child != NONE && affine(self.nodes[child].end_max, end_max).is_gt() {
@@ -206,11 +206,11 @@ impl<'a> Tree<'a> {
         self.nodes[at].end_max = end_max;
     }
 
-    fn is_red(&self, at: Place) -> bool {
+    fn is_red(&self, at: NodeIndex) -> bool {
         self.nodes.get(at).is_some_and(|node| node.is_red)
     }
 
-    fn side(&self, at: Place) -> usize {
+    fn side(&self, at: NodeIndex) -> usize {
         let parent = self.nodes[at].parent;
         usize::from(self.nodes[parent].children[RIGHT] == at)
     }

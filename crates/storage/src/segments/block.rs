@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::cache::{Cache, Place};
+use super::cache::{BlockKey, Cache};
 use super::format::{self, HEADER_BYTES, RECORD_HEADER_BYTES, SegmentId};
 use super::{Record, Revision};
 use crate::disk::{self, File};
@@ -97,7 +97,7 @@ pub(super) struct Block {
     /// The records as in the file, while the block is hot; `None` when cold.
     pub data: Option<Bytes>,
     /// The block's place in the cache, for when it is cold.
-    cached: Arc<Place>,
+    cached: Arc<BlockKey>,
 }
 
 impl Block {

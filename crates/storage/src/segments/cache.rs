@@ -26,12 +26,12 @@ struct Line {
     /// Sum of the sizes in `places`.
     bytes: u64,
     /// Each block with its size. A block of a segment that was replaced is gone.
-    places: VecDeque<(Weak<Place>, u64)>,
+    places: VecDeque<(Weak<BlockKey>, u64)>,
 }
 
 /// The record of one block in the cache.
 #[derive(Debug, Default)]
-pub(super) struct Place {
+pub(super) struct BlockKey {
     /// The checked records, if the block is in the cache.
     data: RwLock<Option<Bytes>>,
     /// Bytes that readers have taken from the file instead.
@@ -40,7 +40,7 @@ pub(super) struct Place {
     was_read: AtomicBool,
 }
 
-impl Place {
+impl BlockKey {
     /// The records, if they are here.
     pub(super) fn get(&self) -> Option<Bytes> {
         // A panic while the lock is held can't leave half a value.
@@ -68,7 +68,7 @@ impl Cache {
 
     /// Notes that a reader took `taken` bytes of a block from its file. Returns whether the whole
     /// block should now be passed to [`Cache::insert`].
-    pub(super) fn wants(&self, place: &Place, taken: usize, block_bytes: u32) -> bool {
+    pub(super) fn wants(&self, place: &BlockKey, taken: usize, block_bytes: u32) -> bool {
         let taken = taken as u64;
         let sum = taken + place.taken.fetch_add(taken, Ordering::Relaxed);
         let fits = u64::from(block_bytes) <= self.bytes_max;
@@ -76,7 +76,7 @@ impl Cache {
     }
 
     /// Adds a block, whose records are checked, and removes others if there are too many.
-    pub(super) fn insert(&self, place: &Arc<Place>, data: Bytes) {
+    pub(super) fn insert(&self, place: &Arc<BlockKey>, data: Bytes) {
         let bytes = data.len() as u64;
         let mut line = self.line.lock().unwrap_or_else(PoisonError::into_inner);
         place.taken.store(0, Ordering::Relaxed);
@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn a_block_is_wanted_once_readers_have_taken_twice_its_bytes() {
-        let (cache, place) = (Cache::new(100), Place::default());
+        let (cache, place) = (Cache::new(100), BlockKey::default());
         assert!(!cache.wants(&place, 50, 50), "it was read once");
         assert!(!cache.wants(&place, 30, 50));
         assert!(cache.wants(&place, 20, 50));
@@ -127,7 +127,7 @@ mod tests {
     #[test]
     fn the_oldest_block_leaves_unless_it_was_read() {
         let cache = Cache::new(100);
-        let places: Vec<Arc<Place>> = (0..4).map(|_| Arc::default()).collect();
+        let places: Vec<Arc<BlockKey>> = (0..4).map(|_| Arc::default()).collect();
         cache.insert(&places[0], block(50));
         cache.insert(&places[1], block(50));
         assert!(places[0].get().is_some());

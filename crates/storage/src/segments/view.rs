@@ -71,9 +71,9 @@ impl SegmentsView {
     /// A [`Fault`] that names file, offset and revision if the record cannot be read or is damaged.
     pub fn read(&self, revision: Revision) -> Result<Option<Record>, Fault> {
         match self.locate(revision) {
-            Place::Nowhere => Ok(None),
-            Place::Open(record) => Ok(Some(record.clone())),
-            Place::In(found) => {
+            Location::Nowhere => Ok(None),
+            Location::Open(record) => Ok(Some(record.clone())),
+            Location::In(found) => {
                 let read = || {
                     let piece = found.segment.piece(found.block, found.at..found.at + 1)?;
                     let record = found.segment.record(found.block, found.at, &piece)?;
@@ -101,9 +101,9 @@ impl SegmentsView {
     /// Length of a record's `kv`. Reads no file. `None` as in [`SegmentsView::read`].
     pub fn kv_bytes(&self, revision: Revision) -> Option<usize> {
         match self.locate(revision) {
-            Place::Nowhere => None,
-            Place::Open(record) => Some(record.kv.len()),
-            Place::In(found) => {
+            Location::Nowhere => None,
+            Location::Open(record) => Some(record.kv.len()),
+            Location::In(found) => {
                 let (start, end) = found.span;
                 Some(end - start - RECORD_HEADER_BYTES)
             }
@@ -192,40 +192,40 @@ impl SegmentsView {
         }
     }
 
-    fn locate(&self, revision: Revision) -> Place<'_> {
+    fn locate(&self, revision: Revision) -> Location<'_> {
         if self.open_len > 0 && self.open.get(0).revision <= revision {
             let at = self.open.lower_bound(self.open_len, revision);
             return match (at < self.open_len).then(|| self.open.get(at)) {
-                Some(record) if record.revision == revision => Place::Open(record),
-                _ => Place::Nowhere,
+                Some(record) if record.revision == revision => Location::Open(record),
+                _ => Location::Nowhere,
             };
         }
         let behind = self
             .frozen
             .partition_point(|segment| segment.first().is_some_and(|first| first <= revision));
         let Some(segment) = behind.checked_sub(1).map(|at| &self.frozen[at]) else {
-            return Place::Nowhere;
+            return Location::Nowhere;
         };
         let Some((block, at)) = segment.find(revision) else {
-            return Place::Nowhere;
+            return Location::Nowhere;
         };
-        Place::In(Found::new(segment, &segment.blocks[block], at))
+        Location::In(Found::new(segment, &segment.blocks[block], at))
     }
 
     /// Locates records without reading them. This counts no references, so the processor can wait
     /// for the memory of several records at once.
-    fn locate_all(&self, revisions: &[Revision]) -> Vec<Place<'_>> {
+    fn locate_all(&self, revisions: &[Revision]) -> Vec<Location<'_>> {
         let mut places = Vec::with_capacity(revisions.len());
         for &revision in revisions {
             // Neighbours are often in one block.
             let near = match places.last() {
-                Some(&Place::In(last)) => last
+                Some(&Location::In(last)) => last
                     .block
                     .quick_find(revision)
                     .map(|at| Found::new(last.segment, last.block, at)),
                 _ => None,
             };
-            places.push(near.map_or_else(|| self.locate(revision), Place::In));
+            places.push(near.map_or_else(|| self.locate(revision), Location::In));
         }
         places
     }
@@ -233,7 +233,7 @@ impl SegmentsView {
 
 /// Reads located records. `first` is the position of the first one in the caller's list.
 fn read_places(
-    places: &[Place<'_>],
+    places: &[Location<'_>],
     first: usize,
     each: &mut impl FnMut(usize, Option<Record>) -> ControlFlow<()>,
 ) -> Result<ControlFlow<()>, Fault> {
@@ -242,9 +242,9 @@ fn read_places(
     let mut at = 0;
     while let Some(place) = places.get(at) {
         let record = match *place {
-            Place::Nowhere => None,
-            Place::Open(record) => Some(record.clone()),
-            Place::In(found) => {
+            Location::Nowhere => None,
+            Location::Open(record) => Some(record.clone()),
+            Location::In(found) => {
                 if held
                     .as_ref()
                     .is_none_or(|(block, _)| !Arc::ptr_eq(block, found.block))
@@ -274,12 +274,12 @@ fn read_places(
 }
 
 /// The longest run that one read of one file can return: `first` and some of the `following`.
-fn cold_run<'a>(first: Found<'a>, following: &[Place<'a>]) -> Vec<Found<'a>> {
+fn cold_run<'a>(first: Found<'a>, following: &[Location<'a>]) -> Vec<Found<'a>> {
     let mut run = vec![first];
     for place in following {
         let end = run[run.len() - 1].end();
         match *place {
-            Place::In(found)
+            Location::In(found)
                 if Arc::ptr_eq(found.segment, first.segment)
                     && (end..=end + GAP_BYTES).contains(&found.start())
                     && found.end() - first.start() <= RUN_BYTES
@@ -294,7 +294,7 @@ fn cold_run<'a>(first: Found<'a>, following: &[Place<'a>]) -> Vec<Found<'a>> {
 }
 
 /// Location of a revision.
-enum Place<'a> {
+enum Location<'a> {
     Nowhere,
     Open(&'a Record),
     In(Found<'a>),

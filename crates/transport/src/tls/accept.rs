@@ -1,6 +1,6 @@
 //! Accepts TLS connections: those of all listeners pass through [`Acceptor::handshake`].
 //!
-//! The steps of a connection, which must all end within [`PATIENCE`] after it was accepted:
+//! The steps of a connection, which must all end within [`TIMEOUT`] after it was accepted:
 //!
 //! 1. The listener reads the first byte. If that is no TLS, it closes the connection without an
 //!    answer, as etcd does.
@@ -27,7 +27,7 @@ use crate::http2::linger;
 
 /// Time for a handshake, from the moment that the connection is accepted. Source: upstream
 /// `tlsHandshakeTimeout`.
-pub const PATIENCE: Duration = Duration::from_secs(10);
+pub const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Go's text for a timeout.
 const TIMED_OUT: &str = "i/o timeout";
@@ -87,7 +87,7 @@ impl Acceptor {
         pending
     }
 
-    /// Counts and logs a connection that was not secured within [`PATIENCE`].
+    /// Counts and logs a connection that was not secured within [`TIMEOUT`].
     pub fn was_late(&self, from: Option<SocketAddr>) {
         self.side.counts.timed_out.inc();
         self.side.log_rejected(from, None, TIMED_OUT);
@@ -110,7 +110,7 @@ impl Acceptor {
         pending: PendingHandshake,
         accepted: std::time::Instant,
     ) -> Option<(TlsStream<S>, Option<Names>)> {
-        let deadline = Instant::from_std(accepted) + PATIENCE;
+        let deadline = Instant::from_std(accepted) + TIMEOUT;
         let mut failed = None;
         let secured = self.secure(socket, from, &pending, &mut failed);
         let secured = timeout_at(deadline, secured).await;
@@ -119,7 +119,7 @@ impl Acceptor {
                 self.side.counts.succeeded.inc();
                 Some(secured)
             }
-            Ok(Err(Refusal { why, names })) => {
+            Ok(Err(HandshakeError { why, names })) => {
                 self.side.counts.failed.inc();
                 self.side.log_rejected(from, names.as_ref(), &why);
                 if let Some(mut socket) = failed {
@@ -143,7 +143,7 @@ impl Acceptor {
         from: Option<SocketAddr>,
         pending: &PendingHandshake,
         failed: &mut Option<S>,
-    ) -> Result<(TlsStream<S>, Option<Names>), Refusal> {
+    ) -> Result<(TlsStream<S>, Option<Names>), HandshakeError> {
         let permit = pending.enter().await;
         let loaded = self.side.fresh().await;
         let config = loaded.server.clone();
@@ -152,33 +152,37 @@ impl Acceptor {
         let (stream, refusal) = with_refusal(accept.into_fallible()).await;
         let stream = stream.map_err(|(why, socket)| {
             *failed = Some(socket);
-            Refusal::from(refusal.unwrap_or_else(|| go_errors::of_io(&why)))
+            HandshakeError::from(refusal.unwrap_or_else(|| go_errors::of_io(&why)))
         })?;
         let certificates = stream.get_ref().1.peer_certificates();
         let certificate = certificates.and_then(|certificates| certificates.first());
         let names = match certificate.map(|certificate| Names::of(certificate)) {
             None => None,
             Some(Some(names)) => Some(names),
-            Some(None) => return Err(Refusal::from("the certificate cannot be read".to_owned())),
+            Some(None) => {
+                return Err(HandshakeError::from(
+                    "the certificate cannot be read".to_owned(),
+                ));
+            }
         };
         if let (Address::Checked, Some(names), Some(from)) = (self.address, &names, from)
             && let Err(why) = names.check_address(from.ip()).await
         {
             let names = Some(names.clone());
-            return Err(Refusal { why, names });
+            return Err(HandshakeError { why, names });
         }
         drop(permit);
         Ok((stream.into(), names))
     }
 }
 
-struct Refusal {
+struct HandshakeError {
     why: String,
     names: Option<Names>,
 }
 
-impl From<String> for Refusal {
+impl From<String> for HandshakeError {
     fn from(why: String) -> Self {
-        Refusal { why, names: None }
+        HandshakeError { why, names: None }
     }
 }

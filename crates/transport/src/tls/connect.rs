@@ -27,7 +27,7 @@ use super::verify::with_refusal;
 use crate::url::Url;
 
 /// Time for a handshake. Source: upstream `NewTransport`, `TLSHandshakeTimeout`.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Secures connections that this process opened.
 #[derive(Clone, Debug)]
@@ -123,7 +123,7 @@ impl Connector {
                 (secured, _) => secured,
             }
         };
-        match tokio::time::timeout(PATIENCE, secure).await {
+        match tokio::time::timeout(TIMEOUT, secure).await {
             Ok(secured) => secured.map(TlsStream::from),
             Err(_) => Err(io::Error::new(
                 io::ErrorKind::TimedOut,

@@ -217,8 +217,8 @@ impl State {
     /// Gives a source a turn if it has a waiting connection and room in its share.
     fn give_turn(&mut self, source: Source, bounds: &Bounds) {
         let share = self.share(source);
-        let has_room = source == Source::Local || share.active < bounds.active_per_source;
-        if !share.has_turn && !share.waiting.is_empty() && has_room {
+        let has_capacity = source == Source::Local || share.active < bounds.active_per_source;
+        if !share.has_turn && !share.waiting.is_empty() && has_capacity {
             share.has_turn = true;
             self.turns.push_back(source);
         }

@@ -35,7 +35,7 @@ use std::sync::Arc;
 
 use logging::Note;
 
-pub use accept::{Acceptor, Address, PATIENCE};
+pub use accept::{Acceptor, Address, TIMEOUT};
 pub use connect::{Connector, ToolOptions};
 pub use hosts::Names;
 pub use identity::{Counts, TlsIdentity};

@@ -9,72 +9,76 @@ use http::header;
 use member::auth::passwords::Client;
 
 use super::accounts::{GUEST, ROOT, User};
-use super::asked::Asked;
 use super::auth;
+use super::context::RequestContext;
 
 /// Whether a client may read or write a key.
-pub async fn may_use_key(asked: &Asked<'_>, key: &[u8], is_recursive: bool) -> bool {
-    if !auth::is_enabled(asked.member()) {
+pub async fn may_use_key(context: &RequestContext<'_>, key: &[u8], is_recursive: bool) -> bool {
+    if !auth::is_enabled(context.member()) {
         return true;
     }
-    let is_write = !asked.is_read();
-    let role = |name| auth::role(asked.member(), name);
-    if !asked.headers.contains_key(header::AUTHORIZATION) {
-        let Some(user) = user_of_certificate(asked) else {
+    let is_write = !context.is_read();
+    let role = |name| auth::role(context.member(), name);
+    if !context.headers.contains_key(header::AUTHORIZATION) {
+        let Some(user) = user_of_certificate(context) else {
             // Also for recursive requests the key itself decides, as in etcd.
             let guest = role(GUEST);
             return guest.is_ok_and(|guest| guest.may_use(key, is_write, false));
         };
-        return has_role(asked, &user, |role| {
+        return has_role(context, &user, |role| {
             role.may_use(key, is_write, is_recursive)
         });
     }
-    let Some(user) = Box::pin(user_of_password(asked)).await else {
+    let Some(user) = Box::pin(user_of_password(context)).await else {
         return false;
     };
-    has_role(asked, &user, |role| {
+    has_role(context, &user, |role| {
         role.may_use(key, is_write, is_recursive)
     })
 }
 
 /// Whether a client may change members, users and roles.
-pub async fn is_root(asked: &Asked<'_>) -> bool {
-    if !auth::is_enabled(asked.member()) {
+pub async fn is_root(context: &RequestContext<'_>) -> bool {
+    if !auth::is_enabled(context.member()) {
         return true;
     }
-    let user = match asked.headers.contains_key(header::AUTHORIZATION) {
-        true => user_of_password(asked).await,
-        false => user_of_certificate(asked),
+    let user = match context.headers.contains_key(header::AUTHORIZATION) {
+        true => user_of_password(context).await,
+        false => user_of_certificate(context),
     };
     user.is_some_and(|user| user.roles().iter().any(|role| role == ROOT))
 }
 
-fn has_role(asked: &Asked, user: &User, fits: impl Fn(&super::accounts::Role) -> bool) -> bool {
+fn has_role(
+    context: &RequestContext,
+    user: &User,
+    fits: impl Fn(&super::accounts::Role) -> bool,
+) -> bool {
     let mut roles = user.roles().iter();
-    roles.any(|name| auth::role(asked.member(), name).is_ok_and(|role| fits(&role)))
+    roles.any(|name| auth::role(context.member(), name).is_ok_and(|role| fits(&role)))
 }
 
 /// The user that the common name of a verified certificate names.
-fn user_of_certificate(asked: &Asked) -> Option<User> {
-    let certificate = asked.caller.remote.certificate.as_ref()?;
-    auth::user(asked.member(), &certificate.common_name).ok()
+fn user_of_certificate(context: &RequestContext) -> Option<User> {
+    let certificate = context.caller.remote.certificate.as_ref()?;
+    auth::user(context.member(), &certificate.common_name).ok()
 }
 
-async fn user_of_password(asked: &Asked<'_>) -> Option<User> {
-    let credentials = asked.headers.get(header::AUTHORIZATION)?;
+async fn user_of_password(context: &RequestContext<'_>) -> Option<User> {
+    let credentials = context.headers.get(header::AUTHORIZATION)?;
     let (name, password) = credentials_in(credentials.as_bytes())?;
-    let user = auth::user(asked.member(), &name).ok();
+    let user = auth::user(context.member(), &name).ok();
     let hash = user.as_ref().map(|user| user.password.as_str());
     let client = Client {
-        remote: &asked.caller.remote,
+        remote: &context.caller.remote,
         user: &name,
     };
-    let is_right = asked.passwords.check(client, hash, &password).await == Ok(true);
+    let is_right = context.passwords.check(client, hash, &password).await == Ok(true);
     if !is_right {
         tracing::warn!("user-name" = name, "incorrect password");
     } else {
         // Checked again, it is the same user.
-        let _ = asked.user.set(name);
+        let _ = context.user.set(name);
     }
     user.filter(|_| is_right)
 }

@@ -19,14 +19,14 @@ pub const GUEST: &str = "guest";
 
 /// Rejection of a request about users or roles.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Refusal {
+pub struct AuthError {
     pub status: StatusCode,
     pub message: String,
 }
 
-impl Refusal {
+impl AuthError {
     pub fn new(status: StatusCode, message: impl fmt::Display) -> Self {
-        Refusal {
+        AuthError {
             status,
             message: format!("auth: {message}"),
         }
@@ -116,19 +116,19 @@ impl User {
     }
 
     /// This user after an update. `hash` is that of the new password, if there is one.
-    pub fn updated(&self, update: &User, hash: Option<String>) -> Result<User, Refusal> {
+    pub fn updated(&self, update: &User, hash: Option<String>) -> Result<User, AuthError> {
         let name = &self.name;
         let mut roles: BTreeSet<String> = self.roles().iter().cloned().collect();
         for role in update.grant.iter().flatten() {
             if !roles.insert(role.clone()) {
                 let why = format_args!("Granting duplicate role {role} for user {name}");
-                return Err(Refusal::new(StatusCode::CONFLICT, why));
+                return Err(AuthError::new(StatusCode::CONFLICT, why));
             }
         }
         for role in update.revoke.iter().flatten() {
             if !roles.remove(role) {
                 let why = format_args!("Revoking ungranted role {role} for user {name}");
-                return Err(Refusal::new(StatusCode::CONFLICT, why));
+                return Err(AuthError::new(StatusCode::CONFLICT, why));
             }
         }
         let user = User {
@@ -139,7 +139,7 @@ impl User {
         };
         if user == *self {
             let why = "User not updated. Use grant/revoke/password to update the user.";
-            return Err(Refusal::new(StatusCode::BAD_REQUEST, why));
+            return Err(AuthError::new(StatusCode::BAD_REQUEST, why));
         }
         Ok(user)
     }
@@ -178,13 +178,13 @@ impl Permissions {
         lists.all(Vec::is_empty)
     }
 
-    fn granted(&self, more: &Permissions) -> Result<Permissions, Refusal> {
+    fn granted(&self, more: &Permissions) -> Result<Permissions, AuthError> {
         let add = |kind, old: &List, new: &List| {
             let mut patterns: BTreeSet<String> = old.iter().flatten().cloned().collect();
             for pattern in new.iter().flatten() {
                 if !patterns.insert(pattern.clone()) {
                     let why = format_args!("Granting duplicate {kind} permission {pattern}");
-                    return Err(Refusal::new(StatusCode::CONFLICT, why));
+                    return Err(AuthError::new(StatusCode::CONFLICT, why));
                 }
             }
             Ok(Some(patterns.into_iter().collect()))
@@ -262,7 +262,7 @@ impl Role {
     }
 
     /// This role after an update.
-    pub fn updated(&self, update: &Role) -> Result<Role, Refusal> {
+    pub fn updated(&self, update: &Role) -> Result<Role, AuthError> {
         let mut permissions = self.permissions.clone();
         if let Some(more) = &update.grant {
             permissions = permissions.granted(more)?;
@@ -277,7 +277,7 @@ impl Role {
         };
         if role == *self {
             let why = "Role not updated. Use grant/revoke to update the role.";
-            return Err(Refusal::new(StatusCode::BAD_REQUEST, why));
+            return Err(AuthError::new(StatusCode::BAD_REQUEST, why));
         }
         Ok(role)
     }
@@ -398,7 +398,7 @@ mod tests {
     fn roles_of_a_user_are_granted_and_revoked_once() {
         let old = user(r#"{"user":"a","password":"h","roles":["r"]}"#);
         let update = |text| old.updated(&user(text), None);
-        let conflict = |why: &str| Err(Refusal::new(StatusCode::CONFLICT, why));
+        let conflict = |why: &str| Err(AuthError::new(StatusCode::CONFLICT, why));
         let new = update(r#"{"user":"a","grant":["q"],"revoke":["r"]}"#).expect("updated");
         assert_eq!((new.roles(), &*new.password), (&["q".to_owned()][..], "h"));
         assert_eq!(

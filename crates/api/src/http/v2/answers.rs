@@ -8,7 +8,7 @@ use state::membership::id_to_hex;
 use state::v2;
 use transport::grpc::body::Body;
 
-use super::store::Refusal;
+use super::store::StoreError;
 use crate::http::with_type;
 
 const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
@@ -22,7 +22,7 @@ pub fn json(body: impl Into<bytes::Bytes>) -> Response<Body> {
 }
 
 /// An error of `/v2/keys`.
-pub fn key_error(refusal: &Refusal) -> Response<Body> {
+pub fn key_error(refusal: &StoreError) -> Response<Body> {
     let error = refusal.to_error();
     let mut response = self::json(error_body(&error));
     *response.status_mut() = status(error.code.status);

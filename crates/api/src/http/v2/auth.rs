@@ -12,7 +12,7 @@ use state::v2::{self, error};
 use transport::grpc::body::Body;
 
 use super::accounts::{self, GUEST, ROOT, Role, User};
-use super::asked::Asked;
+use super::context::RequestContext;
 use super::{access, answers, store};
 use crate::http::wrong_method;
 
@@ -23,28 +23,28 @@ const ENABLED_PATH: &[u8] = b"/2/enabled";
 
 /// Failure of a request about users or roles.
 #[derive(Debug)]
-enum Failure {
+enum RequestError {
     /// By the rules for users and roles.
-    Refused(accounts::Refusal),
+    Refused(accounts::AuthError),
     /// A mistake in the request.
     Wrong(&'static str),
-    Store(store::Refusal),
+    Store(store::StoreError),
 }
 
-impl From<accounts::Refusal> for Failure {
-    fn from(refusal: accounts::Refusal) -> Self {
-        Failure::Refused(refusal)
+impl From<accounts::AuthError> for RequestError {
+    fn from(refusal: accounts::AuthError) -> Self {
+        RequestError::Refused(refusal)
     }
 }
 
-impl From<store::Refusal> for Failure {
-    fn from(refusal: store::Refusal) -> Self {
-        Failure::Store(refusal)
+impl From<store::StoreError> for RequestError {
+    fn from(refusal: store::StoreError) -> Self {
+        RequestError::Store(refusal)
     }
 }
 
-fn refused(status: StatusCode, why: impl std::fmt::Display) -> Failure {
-    Failure::Refused(accounts::Refusal::new(status, why))
+fn refused(status: StatusCode, why: impl std::fmt::Display) -> RequestError {
+    RequestError::Refused(accounts::AuthError::new(status, why))
 }
 
 /// Whether clients need credentials.
@@ -58,11 +58,11 @@ pub fn is_enabled(member: &Member) -> bool {
 ///
 /// # Errors
 /// There is none.
-pub fn user(member: &Member, name: &str) -> Result<User, accounts::Refusal> {
+pub fn user(member: &Member, name: &str) -> Result<User, accounts::AuthError> {
     let found = entry(member, "users", name).and_then(|value| User::parse(&value).ok());
     let missing = || {
         let why = format_args!("User {name} does not exist.");
-        accounts::Refusal::new(StatusCode::NOT_FOUND, why)
+        accounts::AuthError::new(StatusCode::NOT_FOUND, why)
     };
     found.map(User::with_root_role).ok_or_else(missing)
 }
@@ -71,14 +71,14 @@ pub fn user(member: &Member, name: &str) -> Result<User, accounts::Refusal> {
 ///
 /// # Errors
 /// There is none.
-pub fn role(member: &Member, name: &str) -> Result<Role, accounts::Refusal> {
+pub fn role(member: &Member, name: &str) -> Result<Role, accounts::AuthError> {
     if let Some(role) = Role::built_in(name) {
         return Ok(role);
     }
     let found = entry(member, "roles", name).and_then(|value| Role::parse(&value).ok());
     found.ok_or_else(|| {
         let why = format_args!("Role {name} does not exist.");
-        accounts::Refusal::new(StatusCode::NOT_FOUND, why)
+        accounts::AuthError::new(StatusCode::NOT_FOUND, why)
     })
 }
 
@@ -111,8 +111,8 @@ fn names(member: &Member, kind: &str) -> Vec<String> {
 }
 
 /// Answers a path below `/v2/auth`. `None`: there is no such path.
-pub async fn answer(asked: &Asked<'_>) -> Option<Response<Body>> {
-    let path = std::str::from_utf8(&asked.path[PREFIX.len()..]).ok()?;
+pub async fn answer(context: &RequestContext<'_>) -> Option<Response<Body>> {
+    let path = std::str::from_utf8(&context.path[PREFIX.len()..]).ok()?;
     let parts: Vec<&str> = path.split('/').skip(1).collect();
     let (allowed, kind) = match parts[..] {
         ["enable"] => ("GET,PUT,DELETE", "enable"),
@@ -124,11 +124,11 @@ pub async fn answer(asked: &Asked<'_>) -> Option<Response<Body>> {
         }
         _ => return None,
     };
-    if !allowed.split(',').any(|known| known == asked.method) {
+    if !allowed.split(',').any(|known| known == context.method) {
         return Some(wrong_method(allowed));
     }
-    let is_open = kind == "enable" && asked.is_read();
-    if !is_open && !access::is_root(asked).await {
+    let is_open = kind == "enable" && context.is_read();
+    if !is_open && !access::is_root(context).await {
         return Some(answers::no_credentials());
     }
     let (group, name) = (
@@ -136,53 +136,53 @@ pub async fn answer(asked: &Asked<'_>) -> Option<Response<Body>> {
         parts.get(1).copied().unwrap_or_default().to_owned(),
     );
     let outcome = match (kind, group) {
-        ("enable", _) => switch(asked).await,
-        ("users", _) => Ok(all_users(asked.member())),
-        ("roles", _) => Ok(all_roles(asked.member())),
-        (_, "users") => for_user(asked, &name).await,
-        _ => for_role(asked, &name).await,
+        ("enable", _) => switch(context).await,
+        ("users", _) => Ok(all_users(context.member())),
+        ("roles", _) => Ok(all_roles(context.member())),
+        (_, "users") => for_user(context, &name).await,
+        _ => for_role(context, &name).await,
     };
     let mut response = outcome.unwrap_or_else(failed);
-    answers::add_cluster_id(&mut response, asked.member());
+    answers::add_cluster_id(&mut response, context.member());
     Some(response)
 }
 
-fn failed(failure: Failure) -> Response<Body> {
+fn failed(failure: RequestError) -> Response<Body> {
     match failure {
-        Failure::Refused(refusal) => answers::message(refusal.status, &refusal.message),
-        Failure::Wrong(why) => answers::message(StatusCode::BAD_REQUEST, why),
-        Failure::Store(store::Refusal::Rejected(error)) => {
-            answers::key_error(&store::Refusal::Rejected(error))
+        RequestError::Refused(refusal) => answers::message(refusal.status, &refusal.message),
+        RequestError::Wrong(why) => answers::message(StatusCode::BAD_REQUEST, why),
+        RequestError::Store(store::StoreError::Rejected(error)) => {
+            answers::key_error(&store::StoreError::Rejected(error))
         }
-        Failure::Store(store::Refusal::Unavailable(why)) => answers::unavailable(why.text),
+        RequestError::Store(store::StoreError::Unavailable(why)) => answers::unavailable(why.text),
     }
 }
 
 /// `/v2/auth/enable`.
-async fn switch(asked: &Asked<'_>) -> Result<Response<Body>, Failure> {
-    let member = asked.member();
+async fn switch(context: &RequestContext<'_>) -> Result<Response<Body>, RequestError> {
+    let member = context.member();
     let was_enabled = is_enabled(member);
-    match *asked.method {
+    match *context.method {
         Method::PUT => {
             if was_enabled {
                 return Err(refused(StatusCode::CONFLICT, "already enabled"));
             }
-            asked.session.view(false).await.map_err(unavailable)?;
+            context.shard.view(false).await.map_err(unavailable)?;
             if user(member, ROOT).is_err() {
                 let why = "No root user available, please create one";
                 return Err(refused(StatusCode::CONFLICT, why));
             }
             if role(member, GUEST).is_err() {
-                create_role(asked, &Role::with_all(GUEST)).await?;
+                create_role(context, &Role::with_all(GUEST)).await?;
             }
-            write(asked, ENABLED, b"true".to_vec(), true).await?;
+            write(context, ENABLED, b"true".to_vec(), true).await?;
             tracing::info!("enabled auth");
         }
         Method::DELETE => {
             if !was_enabled {
                 return Err(refused(StatusCode::CONFLICT, "already disabled"));
             }
-            write(asked, ENABLED, b"false".to_vec(), true).await?;
+            write(context, ENABLED, b"false".to_vec(), true).await?;
             tracing::info!("disabled auth");
         }
         _ => return Ok(answers::json(format!("{{\"enabled\":{was_enabled}}}\n"))),
@@ -257,15 +257,18 @@ fn line(mut json: Vec<u8>) -> Response<Body> {
 }
 
 /// `/v2/auth/users/NAME`.
-async fn for_user(asked: &Asked<'_>, name: &str) -> Result<Response<Body>, Failure> {
-    match *asked.method {
-        Method::PUT => put_user(asked, name).await,
+async fn for_user(
+    context: &RequestContext<'_>,
+    name: &str,
+) -> Result<Response<Body>, RequestError> {
+    match *context.method {
+        Method::PUT => put_user(context, name).await,
         Method::DELETE => {
-            if name == ROOT && is_enabled(asked.member()) {
+            if name == ROOT && is_enabled(context.member()) {
                 let why = "Cannot delete root user while auth is enabled.";
                 return Err(refused(StatusCode::FORBIDDEN, why));
             }
-            delete(asked, "users", name).await.map_err(|why| {
+            delete(context, "users", name).await.map_err(|why| {
                 let missing = format_args!("User {name} does not exist");
                 instead(why, error::KEY_NOT_FOUND, StatusCode::NOT_FOUND, missing)
             })?;
@@ -273,37 +276,40 @@ async fn for_user(asked: &Asked<'_>, name: &str) -> Result<Response<Body>, Failu
             Ok(answers::json(""))
         }
         _ => {
-            let user = user(asked.member(), name)?;
-            let roles = user.roles().iter().map(|name| role(asked.member(), name));
+            let user = user(context.member(), name)?;
+            let roles = user.roles().iter().map(|name| role(context.member(), name));
             let roles = roles.collect::<Result<Vec<Role>, _>>()?;
             Ok(line(write_user(&user.name, &roles)))
         }
     }
 }
 
-async fn put_user(asked: &Asked<'_>, name: &str) -> Result<Response<Body>, Failure> {
-    let change = User::parse(&asked.body).map_err(|_| MALFORMED)?;
+async fn put_user(
+    context: &RequestContext<'_>,
+    name: &str,
+) -> Result<Response<Body>, RequestError> {
+    let change = User::parse(&context.body).map_err(|_| MALFORMED)?;
     if change.name != name {
         let why = "User JSON name does not match the name in the URL";
-        return Err(Failure::Wrong(why));
+        return Err(RequestError::Wrong(why));
     }
     let is_update = change.grant.is_some() || change.revoke.is_some();
     if is_update && !change.roles().is_empty() {
-        return Err(Failure::Wrong(
+        return Err(RequestError::Wrong(
             "User JSON contains both roles and grant/revoke",
         ));
     }
-    asked.session.view(false).await.map_err(unavailable)?;
-    let known = user(asked.member(), name);
+    context.shard.view(false).await.map_err(unavailable)?;
+    let known = user(context.member(), name);
     let (user, is_new) = match known {
         Ok(known) if change.roles().is_empty() => {
             let hash = match change.password.is_empty() {
                 true => None,
-                false => Some(hash(asked, name, &change.password).await?),
+                false => Some(hash(context, name, &change.password).await?),
             };
             let user = known.updated(&change, hash)?;
             let stored = written(|out| user.write(out, true));
-            write(asked, &format!("users/{name}"), stored, true).await?;
+            write(context, &format!("users/{name}"), stored, true).await?;
             tracing::info!("user-name" = name, "updated a user");
             (user, false)
         }
@@ -311,7 +317,7 @@ async fn put_user(asked: &Asked<'_>, name: &str) -> Result<Response<Body>, Failu
         _ => {
             // With roles it can only be a new one, but then etcd answers 200.
             let is_new = change.roles().is_empty();
-            (create_user(asked, change).await?, is_new)
+            (create_user(context, change).await?, is_new)
         }
     };
     let mut response = line(written(|out| user.write(out, false)));
@@ -321,16 +327,16 @@ async fn put_user(asked: &Asked<'_>, name: &str) -> Result<Response<Body>, Failu
     Ok(response)
 }
 
-async fn create_user(asked: &Asked<'_>, user: User) -> Result<User, Failure> {
+async fn create_user(context: &RequestContext<'_>, user: User) -> Result<User, RequestError> {
     let mut user = user.with_root_role();
     let name = user.name.clone();
     if user.password.is_empty() {
         let why = format_args!("Cannot create user {name} with an empty password");
         return Err(refused(StatusCode::BAD_REQUEST, why));
     }
-    user.password = hash(asked, &name, &user.password).await?;
+    user.password = hash(context, &name, &user.password).await?;
     let stored = written(|out| user.write(out, true));
-    let created = write(asked, &format!("users/{name}"), stored, false).await;
+    let created = write(context, &format!("users/{name}"), stored, false).await;
     created.map_err(|why| {
         let exists = format_args!("User {name} already exists.");
         instead(why, error::NODE_EXIST, StatusCode::CONFLICT, exists)
@@ -339,13 +345,17 @@ async fn create_user(asked: &Asked<'_>, user: User) -> Result<User, Failure> {
     Ok(user)
 }
 
-async fn hash(asked: &Asked<'_>, user: &str, password: &str) -> Result<String, Failure> {
-    let remote = &asked.caller.remote;
-    let hash = asked
+async fn hash(
+    context: &RequestContext<'_>,
+    user: &str,
+    password: &str,
+) -> Result<String, RequestError> {
+    let remote = &context.caller.remote;
+    let hash = context
         .passwords
         .hash(Client { remote, user }, password.to_owned());
     let hash = hash.await;
-    let hash = hash.map_err(|why| Failure::Store(store::Refusal::Unavailable(why)))?;
+    let hash = hash.map_err(|why| RequestError::Store(store::StoreError::Unavailable(why)))?;
     hash.ok_or_else(|| {
         let why = "the password is longer than 72 bytes";
         refused(StatusCode::BAD_REQUEST, why)
@@ -353,12 +363,15 @@ async fn hash(asked: &Asked<'_>, user: &str, password: &str) -> Result<String, F
 }
 
 /// `/v2/auth/roles/NAME`.
-async fn for_role(asked: &Asked<'_>, name: &str) -> Result<Response<Body>, Failure> {
-    match *asked.method {
-        Method::PUT => put_role(asked, name).await,
+async fn for_role(
+    context: &RequestContext<'_>,
+    name: &str,
+) -> Result<Response<Body>, RequestError> {
+    match *context.method {
+        Method::PUT => put_role(context, name).await,
         Method::DELETE => {
             need_changeable(name)?;
-            delete(asked, "roles", name).await.map_err(|why| {
+            delete(context, "roles", name).await.map_err(|why| {
                 let missing = format_args!("Role {name} doesn't exist.");
                 instead(why, error::KEY_NOT_FOUND, StatusCode::NOT_FOUND, missing)
             })?;
@@ -366,43 +379,46 @@ async fn for_role(asked: &Asked<'_>, name: &str) -> Result<Response<Body>, Failu
             Ok(answers::json(""))
         }
         _ => {
-            let role = role(asked.member(), name)?;
+            let role = role(context.member(), name)?;
             Ok(line(written(|out| role.write(out))))
         }
     }
 }
 
-async fn put_role(asked: &Asked<'_>, name: &str) -> Result<Response<Body>, Failure> {
-    let change = Role::parse(&asked.body).map_err(|_| MALFORMED)?;
+async fn put_role(
+    context: &RequestContext<'_>,
+    name: &str,
+) -> Result<Response<Body>, RequestError> {
+    let change = Role::parse(&context.body).map_err(|_| MALFORMED)?;
     if change.name != name {
         let why = "Role JSON name does not match the name in the URL";
-        return Err(Failure::Wrong(why));
+        return Err(RequestError::Wrong(why));
     }
     if !change.is_update() {
-        create_role(asked, &change).await?;
+        create_role(context, &change).await?;
         let mut response = line(written(|out| change.write(out)));
         *response.status_mut() = StatusCode::CREATED;
         return Ok(response);
     }
     if !change.permissions.is_empty() {
         let why = "Role JSON contains both permissions and grant/revoke";
-        return Err(Failure::Wrong(why));
+        return Err(RequestError::Wrong(why));
     }
     need_changeable(name)?;
-    asked.session.view(false).await.map_err(unavailable)?;
-    let old = role(asked.member(), name)?;
+    context.shard.view(false).await.map_err(unavailable)?;
+    let old = role(context.member(), name)?;
     let role = old.updated(&change)?;
     let stored = written(|out| role.write(out));
-    write(asked, &format!("roles/{name}"), stored.clone(), true).await?;
+    write(context, &format!("roles/{name}"), stored.clone(), true).await?;
     tracing::info!("role-name" = name, "updated a role");
     Ok(line(stored))
 }
 
-async fn create_role(asked: &Asked<'_>, role: &Role) -> Result<(), Failure> {
+async fn create_role(context: &RequestContext<'_>, role: &Role) -> Result<(), RequestError> {
     let name = &role.name;
     need_changeable(name)?;
     let stored = written(|out| role.write(out));
-    let created = write(asked, &format!("roles/{name}"), stored, false).await;
+    let created = write(context, &format!("roles/{name}"), stored, false).await;
     created.map_err(|why| {
         let exists = format_args!("Role {name} already exists.");
         instead(why, error::NODE_EXIST, StatusCode::CONFLICT, exists)
@@ -411,7 +427,7 @@ async fn create_role(asked: &Asked<'_>, role: &Role) -> Result<(), Failure> {
     Ok(())
 }
 
-fn need_changeable(role: &str) -> Result<(), Failure> {
+fn need_changeable(role: &str) -> Result<(), RequestError> {
     if role != ROOT {
         return Ok(());
     }
@@ -419,49 +435,53 @@ fn need_changeable(role: &str) -> Result<(), Failure> {
     Err(refused(StatusCode::FORBIDDEN, why))
 }
 
-const MALFORMED: Failure = Failure::Wrong("Invalid JSON in request body.");
+const MALFORMED: RequestError = RequestError::Wrong("Invalid JSON in request body.");
 
 /// The store's refusal, or etcd's words for it if it has this code.
 fn instead(
-    why: store::Refusal,
+    why: store::StoreError,
     code: error::Code,
     status: StatusCode,
     text: impl std::fmt::Display,
-) -> Failure {
+) -> RequestError {
     match why.is(code) {
         true => refused(status, text),
-        false => Failure::Store(why),
+        false => RequestError::Store(why),
     }
 }
 
-fn unavailable(status: transport::grpc::status::Status) -> Failure {
-    Failure::Store(store::Refusal::from(status))
+fn unavailable(status: transport::grpc::status::Status) -> RequestError {
+    RequestError::Store(store::StoreError::from(status))
 }
 
 /// Writes a key that must exist, or must not.
 async fn write(
-    asked: &Asked<'_>,
+    context: &RequestContext<'_>,
     path: &str,
     value: Vec<u8>,
     exists: bool,
-) -> Result<(), store::Refusal> {
-    make_dirs(asked).await?;
+) -> Result<(), store::StoreError> {
+    make_dirs(context).await?;
     let request = pb::Request {
         val: Some(value.into()),
         ..request("PUT", &format!("{DIR}/{path}"), exists)
     };
-    store::run(asked.session, request).await.map(drop)
+    store::run(context.shard, request).await.map(drop)
 }
 
-async fn delete(asked: &Asked<'_>, kind: &str, name: &str) -> Result<(), store::Refusal> {
-    make_dirs(asked).await?;
+async fn delete(
+    context: &RequestContext<'_>,
+    kind: &str,
+    name: &str,
+) -> Result<(), store::StoreError> {
+    make_dirs(context).await?;
     let request = request("DELETE", &format!("{DIR}/{kind}/{name}"), true);
-    store::run(asked.session, request).await.map(drop)
+    store::run(context.shard, request).await.map(drop)
 }
 
 /// Creates the directories and the switch before the first change.
-async fn make_dirs(asked: &Asked<'_>) -> Result<(), store::Refusal> {
-    if read(asked.member(), ENABLED).is_some() {
+async fn make_dirs(context: &RequestContext<'_>) -> Result<(), store::StoreError> {
+    if read(context.member(), ENABLED).is_some() {
         return Ok(());
     }
     for dir in ["", "/users", "/roles"] {
@@ -469,17 +489,19 @@ async fn make_dirs(asked: &Asked<'_>) -> Result<(), store::Refusal> {
             dir: Some(true),
             ..request("PUT", &format!("{DIR}{dir}"), false)
         };
-        need_created(store::run(asked.session, request).await)?;
+        need_created(store::run(context.shard, request).await)?;
     }
     let request = pb::Request {
         val: Some("false".into()),
         ..request("PUT", &format!("{DIR}/{ENABLED}"), false)
     };
-    need_created(store::run(asked.session, request).await)
+    need_created(store::run(context.shard, request).await)
 }
 
 /// Another client may have been faster.
-fn need_created(outcome: Result<Arc<v2::Event>, store::Refusal>) -> Result<(), store::Refusal> {
+fn need_created(
+    outcome: Result<Arc<v2::Event>, store::StoreError>,
+) -> Result<(), store::StoreError> {
     match outcome {
         Err(why) if !why.is(error::NODE_EXIST) => Err(why),
         _ => Ok(()),

@@ -13,13 +13,13 @@ use state::v2::error::{self, Code};
 use state::v2::{self, Error, Event};
 use transport::grpc::body::Body;
 
-use super::asked::Asked;
+use super::context::RequestContext;
 use super::form::{self, Form};
-use super::store::{self, Refusal};
+use super::store::{self, StoreError};
 use super::{access, answers, watch};
 use crate::access::need_service;
 use crate::http::wrong_method;
-use crate::session::Session;
+use crate::shard::Shard;
 
 pub const PREFIX: &[u8] = b"/v2/keys";
 const METHODS: [&str; 5] = ["HEAD", "GET", "PUT", "POST", "DELETE"];
@@ -32,16 +32,16 @@ pub struct KeyRequest {
     pub with_nodes: bool,
 }
 
-pub async fn answer(asked: &Asked<'_>) -> Response<Body> {
-    if !METHODS.contains(&asked.method.as_str()) {
+pub async fn answer(context: &RequestContext<'_>) -> Response<Body> {
+    if !METHODS.contains(&context.method.as_str()) {
         return wrong_method("HEAD,GET,PUT,POST,DELETE");
     }
-    if let Err(refusal) = need_service(asked.member()) {
+    if let Err(refusal) = need_service(context.member()) {
         return answers::message(StatusCode::SERVICE_UNAVAILABLE, &refusal.message);
     }
-    let outcome = respond(asked).await;
+    let outcome = respond(context).await;
     let mut response = outcome.unwrap_or_else(|refusal| answers::key_error(&refusal));
-    answers::add_cluster_id(&mut response, asked.member());
+    answers::add_cluster_id(&mut response, context.member());
     response
 }
 
@@ -52,32 +52,32 @@ pub fn unreadable(member: &Member, why: String) -> Response<Body> {
     response
 }
 
-async fn respond(asked: &Asked<'_>) -> Result<Response<Body>, Refusal> {
-    let form = read_form(asked)?;
-    let key = &asked.path[PREFIX.len()..];
+async fn respond(context: &RequestContext<'_>) -> Result<Response<Body>, StoreError> {
+    let form = read_form(context)?;
+    let key = &context.path[PREFIX.len()..];
     let KeyRequest {
         request,
         with_nodes,
-    } = parse(asked.method, key, form, store::now_ns())?;
-    if !access::may_use_key(asked, key, request.recursive()).await {
+    } = parse(context.method, key, form, store::now_ns())?;
+    if !access::may_use_key(context, key, request.recursive()).await {
         return Err(rejected(error::UNAUTHORIZED, "Insufficient credentials"));
     }
     // A read with `quorum` does not wait, as in etcd.
     if request.wait() && !request.quorum() {
-        return watch::answer(asked, &request);
+        return watch::answer(context, &request);
     }
-    let event = run(asked.session, request).await?;
+    let event = run(context.shard, request).await?;
     let mut response = answers::json(body(&event, with_nodes));
     if event.is_creation() {
         *response.status_mut() = StatusCode::CREATED;
     }
-    answers::add_indexes(&mut response, asked.member(), event.index);
+    answers::add_indexes(&mut response, context.member(), event.index);
     Ok(response)
 }
 
 /// Carries out a request that does not wait, and counts it.
-pub async fn run(session: &Session, request: pb::Request) -> Result<Arc<Event>, Refusal> {
-    let metrics = &session.metrics.v2;
+pub async fn run(shard: &Shard, request: pb::Request) -> Result<Arc<Event>, StoreError> {
+    let metrics = &shard.metrics.v2;
     let label = match request.method() {
         "GET" if request.quorum() => "QGET",
         method => METHODS
@@ -88,7 +88,7 @@ pub async fn run(session: &Session, request: pb::Request) -> Result<Arc<Event>, 
     let begun = Instant::now();
     metrics.received(label);
     let given_up = GivenUp::new(|| metrics.failed(label, v2::error::RAFT_INTERNAL.status));
-    let outcome = store::run(session, request).await;
+    let outcome = store::run(shard, request).await;
     given_up.disarm();
     match &outcome {
         Ok(_) => metrics.succeeded(label, begun.elapsed()),
@@ -118,17 +118,17 @@ pub fn body(event: &Event, with_nodes: bool) -> Vec<u8> {
 }
 
 /// Reads query and body.
-fn read_form(asked: &Asked<'_>) -> Result<Form, Refusal> {
+fn read_form(context: &RequestContext<'_>) -> Result<Form, StoreError> {
     let mut form = Form::default();
     let mut outcome = Ok(());
-    if matches!(*asked.method, Method::PUT | Method::POST) {
-        match form::has_form(asked.headers) {
-            Ok(true) => outcome = form.add(&asked.body),
+    if matches!(*context.method, Method::PUT | Method::POST) {
+        match form::has_form(context.headers) {
+            Ok(true) => outcome = form.add(&context.body),
             Ok(false) => {}
             Err(why) => outcome = Err(why.to_owned()),
         }
     }
-    let query = form.add(asked.query.as_bytes());
+    let query = form.add(context.query.as_bytes());
     outcome
         .and(query)
         .map_err(|why| rejected(error::INVALID_FORM, why))?;
@@ -136,8 +136,8 @@ fn read_form(asked: &Asked<'_>) -> Result<Form, Refusal> {
 }
 
 /// An error of the request itself. Its index is 0.
-fn rejected(code: Code, cause: impl Into<Vec<u8>>) -> Refusal {
-    Refusal::Rejected(Error::new(code, cause, 0))
+fn rejected(code: Code, cause: impl Into<Vec<u8>>) -> StoreError {
+    StoreError::Rejected(Error::new(code, cause, 0))
 }
 
 /// Turns parameters into a request to the store. The first wrong one in etcd's order gives the
@@ -147,7 +147,7 @@ pub fn parse(
     key: &[u8],
     mut form: Form,
     now_ns: i64,
-) -> Result<KeyRequest, Refusal> {
+) -> Result<KeyRequest, StoreError> {
     let number = |name| {
         let wrong = || rejected(error::INDEX_NAN, format!("invalid value for \"{name}\""));
         form.number(name).ok_or_else(wrong)
@@ -250,12 +250,12 @@ mod tests {
         let mut form = Form::default();
         form.add(query.as_bytes()).expect("a query");
         parse(&method, b"/a//b/", form, 1_000).map_err(|refusal| match refusal {
-            Refusal::Rejected(error) => {
+            StoreError::Rejected(error) => {
                 let mut text = Vec::new();
                 v2::write_error(&mut text, &error, b"");
                 String::from_utf8(text).expect("JSON is UTF-8")
             }
-            Refusal::Unavailable(why) => why.text.to_owned(),
+            StoreError::Unavailable(why) => why.text.to_owned(),
         })
     }
 

@@ -19,7 +19,7 @@ use transport::grpc::status::Status;
 use transport::url::Url;
 
 use super::accounts::{list, write_list};
-use super::asked::Asked;
+use super::context::RequestContext;
 use super::{access, answers};
 use crate::call::Call;
 use crate::http::{error as plain_error, with_type, wrong_method};
@@ -29,43 +29,43 @@ pub const PREFIX: &[u8] = b"/v2/members";
 const METHODS: &str = "GET,POST,DELETE,PUT";
 
 /// Client URLs of all members.
-pub fn machines(asked: &Asked) -> Response<Body> {
-    if !asked.is_read() {
+pub fn machines(context: &RequestContext) -> Response<Body> {
+    if !context.is_read() {
         return wrong_method("GET,HEAD");
     }
-    let members = asked.member().view.load().members().list().into_iter();
+    let members = context.member().view.load().members().list().into_iter();
     let mut urls: Vec<String> = members.flat_map(|member| member.client_urls).collect();
     urls.sort();
     with_type("text/plain; charset=utf-8", urls.join(", "))
 }
 
-pub async fn answer(asked: &Asked<'_>) -> Response<Body> {
-    if !METHODS.split(',').any(|known| known == asked.method) {
+pub async fn answer(context: &RequestContext<'_>) -> Response<Body> {
+    if !METHODS.split(',').any(|known| known == context.method) {
         return wrong_method(METHODS);
     }
-    if !asked.is_read() && !access::is_root(asked).await {
+    if !context.is_read() && !access::is_root(context).await {
         return answers::no_credentials();
     }
-    let rest = &asked.path[PREFIX.len()..];
+    let rest = &context.path[PREFIX.len()..];
     let name = String::from_utf8_lossy(rest.strip_prefix(b"/").unwrap_or(rest)).into_owned();
-    let outcome = match *asked.method {
-        HttpMethod::GET => show(asked.member(), &name),
-        HttpMethod::POST => add(asked).await,
-        HttpMethod::PUT => update(asked, &name).await,
-        _ => remove(asked, &name).await,
+    let outcome = match *context.method {
+        HttpMethod::GET => show(context.member(), &name),
+        HttpMethod::POST => add(context).await,
+        HttpMethod::PUT => update(context, &name).await,
+        _ => remove(context, &name).await,
     };
     let mut response = outcome.unwrap_or_else(|refusal| *refusal);
-    answers::add_cluster_id(&mut response, asked.member());
+    answers::add_cluster_id(&mut response, context.member());
     response
 }
 
-type Answer = Result<Response<Body>, Box<Response<Body>>>;
+type Outcome = Result<Response<Body>, Box<Response<Body>>>;
 
 fn refused(status: StatusCode, why: &str) -> Box<Response<Body>> {
     Box::new(answers::message(status, why))
 }
 
-fn show(member: &Member, name: &str) -> Answer {
+fn show(member: &Member, name: &str) -> Outcome {
     let view = member.view.load();
     let mut body = Vec::new();
     match name {
@@ -102,13 +102,13 @@ fn write(out: &mut Vec<u8>, member: &ClusterMember) {
     out.push(b'}');
 }
 
-async fn add(asked: &Asked<'_>) -> Answer {
-    let peer_ur_ls = read_urls(asked)?;
+async fn add(context: &RequestContext<'_>) -> Outcome {
+    let peer_ur_ls = read_urls(context)?;
     let request = pb::MemberAddRequest {
         peer_ur_ls,
         is_learner: false,
     };
-    let response: pb::MemberAddResponse = call(asked, Method::MemberAdd, &request)
+    let response: pb::MemberAddResponse = call(context, Method::MemberAdd, &request)
         .await
         .map_err(|why| explain(why, ""))?;
     let added = response.member.unwrap_or_default();
@@ -125,26 +125,26 @@ async fn add(asked: &Asked<'_>) -> Answer {
     Ok(response)
 }
 
-async fn remove(asked: &Asked<'_>, name: &str) -> Answer {
+async fn remove(context: &RequestContext<'_>, name: &str) -> Outcome {
     let id = need_id(name)?;
-    let was_removed = asked.member().view.load().members().removed.contains(&id);
+    let was_removed = context.member().view.load().members().removed.contains(&id);
     if was_removed {
         let why = format!("Member permanently removed: {}", id_to_hex(id));
         return Err(refused(StatusCode::GONE, &why));
     }
     let request = pb::MemberRemoveRequest { id };
     let removed: Result<pb::MemberRemoveResponse, _> =
-        call(asked, Method::MemberRemove, &request).await;
+        call(context, Method::MemberRemove, &request).await;
     removed.map_err(|why| explain(why, &id_to_hex(id)))?;
     Ok(done())
 }
 
-async fn update(asked: &Asked<'_>, name: &str) -> Answer {
+async fn update(context: &RequestContext<'_>, name: &str) -> Outcome {
     let id = need_id(name)?;
-    let peer_ur_ls = read_urls(asked)?;
+    let peer_ur_ls = read_urls(context)?;
     let request = pb::MemberUpdateRequest { id, peer_ur_ls };
     let updated: Result<pb::MemberUpdateResponse, _> =
-        call(asked, Method::MemberUpdate, &request).await;
+        call(context, Method::MemberUpdate, &request).await;
     updated.map_err(|why| explain(why, &id_to_hex(id)))?;
     Ok(done())
 }
@@ -166,13 +166,13 @@ fn need_id(name: &str) -> Result<u64, Box<Response<Body>>> {
 
 /// Calls a method of the cluster on behalf of the client.
 async fn call<R: Message + Default>(
-    asked: &Asked<'_>,
+    context: &RequestContext<'_>,
     method: Method,
     request: &impl Message,
 ) -> Result<R, Status> {
     let metadata = Metadata::default();
-    let (session, caller) = (asked.session.clone(), asked.caller.clone());
-    let call = Call::new(session, caller, method, metadata);
+    let (shard, caller) = (context.shard.clone(), context.caller.clone());
+    let call = Call::new(shard, caller, method, metadata);
     let response = invoke::unary(&call, request.encode_to_vec().into()).await?;
     let response = R::decode(&response[PREFIX_BYTES..]);
     Ok(response.expect("our own response can be decoded"))
@@ -195,8 +195,8 @@ fn explain(why: Status, name: &str) -> Box<Response<Body>> {
 }
 
 /// Reads `{"peerURLs":[..]}`.
-fn read_urls(asked: &Asked<'_>) -> Result<Vec<String>, Box<Response<Body>>> {
-    let kind = asked.headers.get(header::CONTENT_TYPE);
+fn read_urls(context: &RequestContext<'_>) -> Result<Vec<String>, Box<Response<Body>>> {
+    let kind = context.headers.get(header::CONTENT_TYPE);
     let kind = kind.map_or_else(String::new, |kind| {
         String::from_utf8_lossy(kind.as_bytes()).into_owned()
     });
@@ -208,7 +208,7 @@ fn read_urls(asked: &Asked<'_>) -> Result<Vec<String>, Box<Response<Body>>> {
         let why = format!("Bad Content-Type {kind}, accept application/json");
         return Err(refused(StatusCode::UNSUPPORTED_MEDIA_TYPE, &why));
     }
-    urls_in(&asked.body).map_err(|why| refused(StatusCode::BAD_REQUEST, &why))
+    urls_in(&context.body).map_err(|why| refused(StatusCode::BAD_REQUEST, &why))
 }
 
 fn urls_in(body: &Bytes) -> Result<Vec<String>, String> {

@@ -8,8 +8,8 @@
 mod access;
 mod accounts;
 mod answers;
-mod asked;
 mod auth;
+mod context;
 mod form;
 mod keys;
 mod members;
@@ -33,29 +33,29 @@ use transport::Caller;
 use transport::Incoming;
 use transport::grpc::body::Body;
 
-use crate::admission::arriving;
+use crate::admission::body_limit;
 use crate::observe::audit;
-use crate::session::Session;
-use asked::Asked;
+use crate::shard::Shard;
+use context::RequestContext;
 
 pub use form::unescape;
 
 /// Answers a request for `path`, which is decoded and clean. `None`: this path leads nowhere, or the
 /// API is off.
 pub async fn answer(
-    session: &Rc<Session>,
+    shard: &Rc<Shard>,
     caller: &Rc<Caller>,
     passwords: &Passwords,
     request: &Request<()>,
     path: &[u8],
     body: &mut Incoming,
 ) -> Option<Response<Body>> {
-    let member = &session.member;
+    let member = &shard.member;
     if !is_served(member) {
         return None;
     }
-    let mut asked = Asked {
-        session,
+    let mut context = RequestContext {
+        shard,
         caller,
         passwords,
         method: request.method(),
@@ -66,17 +66,17 @@ pub async fn answer(
         body: Bytes::new(),
         user: OnceCell::new(),
     };
-    let line = audit::begin_http(session, caller, Api::V2, request.method(), path);
+    let line = audit::begin_http(shard, caller, Api::V2, request.method(), path);
     let response = match read_body(member, caller, body).await {
         Ok(body) => {
-            asked.body = body;
-            route(&asked).await
+            context.body = body;
+            route(&context).await
         }
         Err(why) if is_below(path, keys::PREFIX) => Some(keys::unreadable(member, why)),
         Err(why) => Some(answers::message(StatusCode::BAD_REQUEST, &why)),
     };
     if let Some(mut line) = line {
-        if let Some(user) = asked.user.get() {
+        if let Some(user) = context.user.get() {
             line.user(user);
         }
         let status = response
@@ -95,7 +95,7 @@ fn is_served(member: &Member) -> bool {
 /// The whole body, up to the size of a request that the log takes.
 async fn read_body(member: &Member, caller: &Caller, body: &mut Incoming) -> Result<Bytes, String> {
     let bytes_max = member.limits.request_bytes_max;
-    match arriving::read(body, member, &caller.remote, bytes_max).await {
+    match body_limit::read(body, member, &caller.remote, bytes_max).await {
         Ok(Some(body)) => Ok(body),
         Ok(None) => Err("http: POST too large".to_owned()),
         Err(status) => Err(status.message.into_owned()),
@@ -107,21 +107,21 @@ fn is_below(path: &[u8], prefix: &[u8]) -> bool {
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(b"/"))
 }
 
-async fn route(asked: &Asked<'_>) -> Option<Response<Body>> {
-    let path = asked.path;
+async fn route(context: &RequestContext<'_>) -> Option<Response<Body>> {
+    let path = context.path;
     if is_below(path, keys::PREFIX) {
-        return Some(keys::answer(asked).await);
+        return Some(keys::answer(context).await);
     }
     // The others are rare. On the heap, their futures do not make those of the frequent ones larger.
     if is_below(path, members::PREFIX) {
-        Some(Box::pin(members::answer(asked)).await)
+        Some(Box::pin(members::answer(context)).await)
     } else if path == new_list::PATH {
-        Some(Box::pin(new_list::answer(asked)).await)
+        Some(Box::pin(new_list::answer(context)).await)
     } else if path == b"/v2/machines" {
-        Some(members::machines(asked))
+        Some(members::machines(context))
     } else if is_below(path, auth::PREFIX) {
-        Box::pin(auth::answer(asked)).await
+        Box::pin(auth::answer(context)).await
     } else {
-        Box::pin(stats::answer(asked)).await
+        Box::pin(stats::answer(context)).await
     }
 }

@@ -9,7 +9,7 @@ use http::{Method, Response, StatusCode, header};
 use state::v2;
 use transport::grpc::body::Body;
 
-use super::asked::Asked;
+use super::context::RequestContext;
 use super::form::Form;
 use super::{access, answers, store};
 use crate::http::{with_type, wrong_method};
@@ -20,15 +20,15 @@ const REGISTRY: &str = "/_etcd/registry";
 /// Members of a cluster whose size is not given.
 const SIZE_DEFAULT: u64 = 3;
 
-pub async fn answer(asked: &Asked<'_>) -> Response<Body> {
-    if asked.method != Method::GET {
+pub async fn answer(context: &RequestContext<'_>) -> Response<Body> {
+    if context.method != Method::GET {
         return wrong_method("GET");
     }
-    if !access::is_root(asked).await {
+    if !access::is_root(context).await {
         return answers::no_credentials();
     }
     let mut form = Form::default();
-    let size = match form.add(asked.query.as_bytes()) {
+    let size = match form.add(context.query.as_bytes()) {
         Ok(()) if form.get("size").is_none() => Some(SIZE_DEFAULT),
         Ok(()) => form.number("size").filter(|size| *size > 0),
         Err(_) => None,
@@ -42,15 +42,15 @@ pub async fn answer(asked: &Asked<'_>) -> Response<Body> {
     let mut request = store::request("PUT", path.into_bytes());
     request.val = Some(size.to_string().into());
     request.prev_exist = Some(false);
-    if let Err(refusal) = store::run(asked.session, request).await {
+    if let Err(refusal) = store::run(context.shard, request).await {
         return answers::key_error(&refusal);
     }
-    let scheme = if asked.caller.remote.is_tls {
+    let scheme = if context.caller.remote.is_tls {
         "https"
     } else {
         "http"
     };
-    let host = asked.headers.get(header::HOST);
+    let host = context.headers.get(header::HOST);
     let host = host.and_then(|host| host.to_str().ok()).unwrap_or_default();
     let url = format!("{scheme}://{host}/v2/keys{REGISTRY}/{token}");
     with_type("text/plain; charset=utf-8", url)

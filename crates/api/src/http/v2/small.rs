@@ -17,20 +17,20 @@ use transport::{Caller, Protocols, origins};
 
 use super::form::Form;
 use super::keys::{self, KeyRequest};
-use super::store::{self, Refusal};
+use super::store::{self, StoreError};
 use super::{answers, auth};
 use crate::access::need_service;
 use crate::http::access;
-use crate::session::Session;
+use crate::shard::Shard;
 
 /// Answers a request for a key. `None`: it needs the long way.
 pub fn answer(
-    session: &Rc<Session>,
+    shard: &Rc<Shard>,
     caller: &Caller,
     request: SmallRequest<'_>,
 ) -> Option<SmallAnswer> {
     let key = request.path.as_bytes().strip_prefix(keys::PREFIX)?;
-    if !key.starts_with(b"/") || !is_plain(&session.member, caller) {
+    if !key.starts_with(b"/") || !is_plain(&shard.member, caller) {
         return None;
     }
     let method = match request.method {
@@ -40,7 +40,7 @@ pub fn answer(
         "DELETE" => Method::DELETE,
         _ => return None,
     };
-    if request.form.len() > session.member.limits.request_bytes_max {
+    if request.form.len() > shard.member.limits.request_bytes_max {
         return None;
     }
     let mut form = Form::default();
@@ -53,10 +53,10 @@ pub fn answer(
     if request.wait() {
         return None;
     }
-    let session = session.clone();
+    let shard = shard.clone();
     Some(Box::pin(async move {
-        let outcome = keys::run(&session, request).await;
-        write(&session.member, &outcome, with_nodes)
+        let outcome = keys::run(&shard, request).await;
+        write(&shard.member, &outcome, with_nodes)
     }))
 }
 
@@ -70,7 +70,7 @@ fn is_plain(member: &Member, caller: &Caller) -> bool {
         && need_service(member).is_ok()
 }
 
-fn write(member: &Member, outcome: &Result<Arc<Event>, Refusal>, with_nodes: bool) -> Vec<u8> {
+fn write(member: &Member, outcome: &Result<Arc<Event>, StoreError>, with_nodes: bool) -> Vec<u8> {
     let (status, index, body) = match outcome {
         Ok(event) => {
             let status = match event.is_creation() {
@@ -117,7 +117,7 @@ mod tests {
                 query,
                 form: b"",
             };
-            answer(&call.session, &call.caller, request).is_some()
+            answer(&call.shard, &call.caller, request).is_some()
         };
         for method in ["GET", "PUT", "POST", "DELETE"] {
             assert!(takes(method, "/v2/keys/a/b", "recursive=true"));

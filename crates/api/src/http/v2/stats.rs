@@ -12,22 +12,22 @@ use state::v2;
 use transport::grpc::body::Body;
 
 use super::answers;
-use super::asked::Asked;
+use super::context::RequestContext;
 use crate::http::wrong_method;
 
 /// Rates are measured for so long, while the client waits.
 const SAMPLE: Duration = Duration::from_millis(200);
 
 /// Answers a path below `/v2/stats`. `None`: there is no such path.
-pub async fn answer(asked: &Asked<'_>) -> Option<Response<Body>> {
-    let kind = asked.path.strip_prefix(b"/v2/stats/")?;
+pub async fn answer(context: &RequestContext<'_>) -> Option<Response<Body>> {
+    let kind = context.path.strip_prefix(b"/v2/stats/")?;
     if !matches!(kind, b"self" | b"leader" | b"store") {
         return None;
     }
-    if asked.method != Method::GET {
+    if context.method != Method::GET {
         return Some(wrong_method("GET"));
     }
-    let member = asked.member();
+    let member = context.member();
     Some(match kind {
         b"self" => answers::json(own(member).await),
         b"store" => answers::json(store(member)),

@@ -9,37 +9,37 @@ use state::Response;
 use state::v2::{self, Error, Event, error};
 use transport::grpc::status::Status;
 
-use crate::session::Session;
+use crate::shard::Shard;
 
 /// Reason for a request without a result.
 #[derive(Debug)]
-pub enum Refusal {
+pub enum StoreError {
     /// The store says no.
     Rejected(Error),
     /// This member cannot answer now.
     Unavailable(&'static RpcError),
 }
 
-impl Refusal {
+impl StoreError {
     /// The error as clients of `/v2/keys` see it.
     pub fn to_error(&self) -> Error {
         match self {
-            Refusal::Rejected(error) => error.clone(),
-            Refusal::Unavailable(why) => Error::new(error::RAFT_INTERNAL, why.text, 0),
+            StoreError::Rejected(error) => error.clone(),
+            StoreError::Unavailable(why) => Error::new(error::RAFT_INTERNAL, why.text, 0),
         }
     }
 
     /// Status of the response to it.
     pub fn status(&self) -> u16 {
         match self {
-            Refusal::Rejected(error) => error.code.status,
-            Refusal::Unavailable(_) => error::RAFT_INTERNAL.status,
+            StoreError::Rejected(error) => error.code.status,
+            StoreError::Unavailable(_) => error::RAFT_INTERNAL.status,
         }
     }
 
     /// Whether the store refused for this reason.
     pub fn is(&self, code: error::Code) -> bool {
-        matches!(self, Refusal::Rejected(error) if error.code == code)
+        matches!(self, StoreError::Rejected(error) if error.code == code)
     }
 }
 
@@ -49,12 +49,12 @@ pub fn now_ns() -> i64 {
     i64::try_from(now.unwrap_or_default().as_nanos()).unwrap_or(i64::MAX)
 }
 
-impl From<Status> for Refusal {
+impl From<Status> for StoreError {
     fn from(status: Status) -> Self {
         let known = proto::error::ALL
             .iter()
             .find(|known| known.text == status.message);
-        Refusal::Unavailable(known.unwrap_or(&proto::error::STOPPED))
+        StoreError::Unavailable(known.unwrap_or(&proto::error::STOPPED))
     }
 }
 
@@ -82,36 +82,36 @@ pub fn request(method: &str, path: Vec<u8>) -> pb::Request {
 }
 
 /// Carries a request out.
-pub async fn run(session: &Session, request: pb::Request) -> Result<Arc<Event>, Refusal> {
+pub async fn run(shard: &Shard, request: pb::Request) -> Result<Arc<Event>, StoreError> {
     match request.method() {
-        "GET" | "HEAD" => read(session, &request).await.map(Arc::new),
-        _ => write(session, request).await,
+        "GET" | "HEAD" => read(shard, &request).await.map(Arc::new),
+        _ => write(shard, request).await,
     }
 }
 
 /// Puts a request through the log. The result is the same on every member.
-async fn write(session: &Session, request: pb::Request) -> Result<Arc<Event>, Refusal> {
-    session.member.may_write_v2().map_err(Refusal::Rejected)?;
-    let checked = session.member.check_v2_update(&request);
-    checked.map_err(Refusal::Rejected)?;
+async fn write(shard: &Shard, request: pb::Request) -> Result<Arc<Event>, StoreError> {
+    shard.member.may_write_v2().map_err(StoreError::Rejected)?;
+    let checked = shard.member.check_v2_update(&request);
+    checked.map_err(StoreError::Rejected)?;
     let mut request = v2::propose(request);
-    request.v2_renumber = session.member.v2_settlement();
-    let applied = session.propose(request).await;
-    let applied = applied.map_err(Refusal::Unavailable)?;
+    request.v2_renumber = shard.member.v2_settlement();
+    let applied = shard.propose(request).await;
+    let applied = applied.map_err(StoreError::Unavailable)?;
     match applied.outcome {
         Ok(Response::V2(Ok(event))) => Ok(event),
-        Ok(Response::V2(Err(error))) => Err(Refusal::Rejected(error)),
-        Err(rejected) => Err(Refusal::Unavailable(rejected.0)),
-        Ok(_) => Err(Refusal::Unavailable(&proto::error::UNKNOWN_METHOD)),
+        Ok(Response::V2(Err(error))) => Err(StoreError::Rejected(error)),
+        Err(rejected) => Err(StoreError::Unavailable(rejected.0)),
+        Ok(_) => Err(StoreError::Unavailable(&proto::error::UNKNOWN_METHOD)),
     }
 }
 
 /// Reads from the published view. `quorum` asks for one that has everything acknowledged before.
-async fn read(session: &Session, request: &pb::Request) -> Result<Event, Refusal> {
+async fn read(shard: &Shard, request: &pb::Request) -> Result<Event, StoreError> {
     let is_quorum = request.quorum() && request.method() == "GET";
-    let view = session.view(!is_quorum).await?;
+    let view = shard.view(!is_quorum).await?;
     let event = view.v2().get(request.path(), request.recursive());
-    let metrics = &session.metrics.v2;
+    let metrics = &shard.metrics.v2;
     metrics.read(request.recursive(), event.is_ok());
-    event.map_err(Refusal::Rejected)
+    event.map_err(StoreError::Rejected)
 }

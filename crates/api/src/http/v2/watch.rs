@@ -20,12 +20,15 @@ use transport::grpc::body::Body;
 use transport::streams;
 
 use super::answers;
-use super::asked::Asked;
-use super::store::{self, Refusal};
+use super::context::RequestContext;
+use super::store::{self, StoreError};
 
-pub fn answer(asked: &Asked, request: &pb::Request) -> Result<Response<Body>, Refusal> {
-    let member = asked.member();
-    let metrics = &asked.session.metrics.v2;
+pub fn answer(
+    context: &RequestContext,
+    request: &pb::Request,
+) -> Result<Response<Body>, StoreError> {
+    let member = context.member();
+    let metrics = &context.shard.metrics.v2;
     metrics.watch_requests.inc();
     let wanted = Wanted {
         path: request.path(),
@@ -33,10 +36,10 @@ pub fn answer(asked: &Asked, request: &pb::Request) -> Result<Response<Body>, Re
         is_stream: request.stream(),
         from: request.since(),
     };
-    let room = if wanted.is_stream { BUFFERED_MAX } else { 1 };
-    let (sender, events) = mpsc::channel(room);
+    let response_budget = if wanted.is_stream { BUFFERED_MAX } else { 1 };
+    let (sender, events) = mpsc::channel(response_budget);
     let started = member.v2_watchers().watch(&wanted, V2Outlet(sender));
-    let started = started.map_err(Refusal::Rejected);
+    let started = started.map_err(StoreError::Rejected);
     let started = started.inspect_err(|refusal| metrics.failed("GET", refusal.status()))?;
     let body = Events {
         member: member.clone(),
@@ -50,7 +53,7 @@ pub fn answer(asked: &Asked, request: &pb::Request) -> Result<Response<Body>, Re
         },
     };
     let mut response = answers::json("");
-    streams::respond_with(&mut response, body, streams::json_filler(asked.version));
+    streams::respond_with(&mut response, body, streams::json_filler(context.version));
     answers::add_indexes(&mut response, member, started.index);
     Ok(response)
 }

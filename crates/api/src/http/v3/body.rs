@@ -18,7 +18,7 @@ use transport::{Aborted, Incoming};
 use super::read;
 use super::scan::Scanner;
 use super::websocket::Part;
-use crate::admission::arriving::{self, Meter};
+use crate::admission::body_limit::{self, BodyLimiter};
 use crate::call::Call;
 
 /// The text of a request.
@@ -49,7 +49,7 @@ pub struct Values {
     member: Arc<Member>,
     remote: Remote,
     /// Of the value that arrives.
-    meter: Meter,
+    meter: BodyLimiter,
     /// `None` when it has ended.
     source: Option<Source>,
     /// Received, but not converted yet.
@@ -72,7 +72,7 @@ impl Values {
             bytes_max: member.limits.message_bytes_max(),
             member,
             remote: call.caller.remote.clone(),
-            meter: Meter::default(),
+            meter: BodyLimiter::default(),
             source,
             buffer: BytesMut::new(),
             scanned: 0,
@@ -101,7 +101,7 @@ impl Values {
                 let held = message.len() + self.buffer.len();
                 self.meter.hold(&self.member, &self.remote, held)?;
             }
-            arriving::skip(body).await?;
+            body_limit::skip(body).await?;
             self.meter.end();
         }
         Ok(message)
@@ -206,7 +206,7 @@ mod tests {
     use proto::methods::Method;
 
     use super::*;
-    use crate::admission::arriving::tests::impatient;
+    use crate::admission::body_limit::tests::impatient;
     use crate::call::tests::call;
 
     /// The values of a request that has sent these parts, and not its end.

@@ -30,11 +30,11 @@ use transport::grpc::metadata::Metadata;
 use transport::grpc::status::Status;
 use transport::{Caller, Tunnel, streams};
 
-use crate::admission::room;
+use crate::admission::response_budget;
 use crate::call::Call;
-use crate::inner::Answers;
 use crate::invoke::{self, Answer};
-use crate::session::Session;
+use crate::local_client::Answers;
+use crate::shard::Shard;
 use body::{Source, Values};
 use write::Writer;
 
@@ -108,27 +108,27 @@ pub fn path_of(path: &str) -> Option<&str> {
 /// Answers a request. `path` comes from [`path_of`]. Takes the request's body if the answer needs
 /// it.
 pub async fn answer(
-    session: &Rc<Session>,
+    shard: &Rc<Shard>,
     caller: &Rc<Caller>,
     request: &Request<()>,
     path: &str,
     body: &mut Option<Incoming>,
 ) -> Response<Body> {
-    if let Some(refusal) = refuse_certificate(session, caller) {
+    if let Some(refusal) = refuse_certificate(shard, caller) {
         return refusal;
     }
     let headers = request.headers();
     if request.version() == Version::HTTP_11 && websocket::is_wanted(headers) {
-        return open_websocket(session, caller, headers, path);
+        return open_websocket(shard, caller, headers, path);
     }
-    let asked = Asked {
+    let asked = GatewayRequest {
         path,
         is_post: request.method() == http::Method::POST,
         version: request.version(),
         headers,
     };
     let mut source = body.take().map(Source::Http);
-    let response = respond(session, caller, asked, &mut source).await;
+    let response = respond(shard, caller, asked, &mut source).await;
     if let Some(Source::Http(rest)) = source {
         *body = Some(rest);
     }
@@ -136,15 +136,15 @@ pub async fn answer(
 }
 
 /// Refuses a client that may expect to be the user whom its certificate names.
-fn refuse_certificate(session: &Session, caller: &Caller) -> Option<Response<Body>> {
+fn refuse_certificate(shard: &Shard, caller: &Caller) -> Option<Response<Body>> {
     let certificate = caller.remote.certificate.as_ref()?;
     let is_expected =
-        !certificate.common_name.is_empty() && session.member.view.load().auth().is_enabled();
+        !certificate.common_name.is_empty() && shard.member.view.load().auth().is_enabled();
     is_expected.then(|| super::error(StatusCode::BAD_REQUEST, NO_CERTIFICATES))
 }
 
 /// What a request says before its body.
-struct Asked<'a> {
+struct GatewayRequest<'a> {
     /// Below the prefix.
     path: &'a str,
     is_post: bool,
@@ -153,9 +153,9 @@ struct Asked<'a> {
 }
 
 async fn respond(
-    session: &Rc<Session>,
+    shard: &Rc<Shard>,
     caller: &Rc<Caller>,
-    asked: Asked<'_>,
+    asked: GatewayRequest<'_>,
     source: &mut Option<Source>,
 ) -> Response<Body> {
     let Some((_, method)) = ROUTES.iter().find(|(known, _)| *known == asked.path) else {
@@ -168,7 +168,7 @@ async fn respond(
         Ok(metadata) => metadata,
         Err(status) => return refuse(&status),
     };
-    let call = Call::new(session.clone(), caller.clone(), *method, metadata);
+    let call = Call::new(shard.clone(), caller.clone(), *method, metadata);
     let call = call.traced(asked.headers);
     let values = Values::new(source.take(), &call);
     if method.info().kind == Kind::Unary {
@@ -180,25 +180,25 @@ async fn respond(
 
 /// Goes on with one call over a websocket, whose method is always POST.
 fn open_websocket(
-    session: &Rc<Session>,
+    shard: &Rc<Shard>,
     caller: &Rc<Caller>,
     headers: &HeaderMap,
     path: &str,
 ) -> Response<Body> {
-    let (session, caller, path) = (session.clone(), caller.clone(), path.to_owned());
+    let (shard, caller, path) = (shard.clone(), caller.clone(), path.to_owned());
     let token = websocket::token(headers).map(|token| (header::AUTHORIZATION, token));
     let tunnel: Tunnel = Box::new(move |socket| {
         Box::pin(async move {
             // The client's next part waits until the call reads this one.
             let (sender, receiver) = mpsc::channel(1);
             let mut source = Some(Source::Websocket(receiver));
-            let asked = Asked {
+            let asked = GatewayRequest {
                 path: &path,
                 is_post: true,
                 version: Version::HTTP_11,
                 headers: &token.into_iter().collect(),
             };
-            let answer = respond(&session, &caller, asked, &mut source);
+            let answer = respond(&shard, &caller, asked, &mut source);
             websocket::serve(socket, sender, answer).await;
         })
     });
@@ -211,7 +211,7 @@ async fn unary(call: &Call, mut values: Values, rest: &mut Option<Source>) -> Re
         Ok(message) => {
             if matches!(call.method, Method::Lock | Method::Campaign) {
                 // Or it might go to a client that is gone, until its lease ends.
-                call.caller.must_stay();
+                call.caller.cancel_on_half_close();
             }
             invoke::answer(call, message).await
         }
@@ -223,7 +223,10 @@ async fn unary(call: &Call, mut values: Values, rest: &mut Option<Source>) -> Re
         Answer::Whole(answer) => {
             let mut text = Vec::new();
             convert(&mut text, &answer[PREFIX_BYTES..], schema)?;
-            Ok(Body::Full(Some(room::keep_for(call, text.into()))))
+            Ok(Body::Full(Some(response_budget::keep_for(
+                call,
+                text.into(),
+            ))))
         }
         Answer::Large(_, pieces) => Ok(Body::Parts(Box::pin(large(pieces, schema)))),
     });

@@ -16,7 +16,7 @@ use std::future::ready;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use client::turns::end_of_prefix;
+use client::concurrency::end_of_prefix;
 use futures_util::StreamExt as _;
 use http::{
     HeaderMap, HeaderValue, Method as HttpMethod, Request, Response, StatusCode, Version, header,
@@ -36,20 +36,20 @@ use transport::grpc::status::Status;
 use transport::streams;
 
 use super::super::{Query, with_type, wrong_method};
-use crate::admission::arriving;
-use crate::admission::room;
+use crate::admission::body_limit;
+use crate::admission::response_budget;
 use crate::call::Call;
-use crate::inner::Answers;
 use crate::invoke::{self, Answer};
-use crate::session::Session;
+use crate::local_client::Answers;
+use crate::shard::Shard;
 
 /// What all paths begin with. The key follows.
 pub const PREFIX: &[u8] = b"/v3/text/";
 const PLAIN: &str = "text/plain; charset=utf-8";
 
 /// A request for one key or for all with a prefix.
-struct Asked<'a> {
-    session: &'a Rc<Session>,
+struct TextRequest<'a> {
+    shard: &'a Rc<Shard>,
     caller: &'a Rc<Caller>,
     headers: &'a HeaderMap,
     version: Version,
@@ -60,13 +60,13 @@ struct Asked<'a> {
 
 /// Answers a request for `key`. Reads the body of a PUT.
 pub async fn answer(
-    session: &Rc<Session>,
+    shard: &Rc<Shard>,
     caller: &Rc<Caller>,
     request: &Request<()>,
     key: &[u8],
     body: &mut Option<Incoming>,
 ) -> Response<Body> {
-    if let Some(refusal) = super::refuse_certificate(session, caller) {
+    if let Some(refusal) = super::refuse_certificate(shard, caller) {
         return refusal;
     }
     let query = Query::of(request);
@@ -78,8 +78,8 @@ pub async fn answer(
         (true, b"") => vec![0],
         (true, _) => end_of_prefix(key),
     };
-    let asked = Asked {
-        session,
+    let asked = TextRequest {
+        shard,
         caller,
         headers: request.headers(),
         version: request.version(),
@@ -93,7 +93,7 @@ pub async fn answer(
     };
     if request.method() != HttpMethod::PUT
         && let Some(body) = body
-        && let Err(status) = arriving::skip(body).await
+        && let Err(status) = body_limit::skip(body).await
     {
         return refused(&status);
     }
@@ -136,11 +136,11 @@ fn need_known(method: &HttpMethod, query: &Query) -> Result<(), Status> {
     Ok(())
 }
 
-impl Asked<'_> {
+impl TextRequest<'_> {
     fn begin(&self, method: Method) -> Result<Call, Status> {
         let metadata = super::metadata(self.headers)?;
-        let (session, caller) = (self.session.clone(), self.caller.clone());
-        Ok(Call::new(session, caller, method, metadata).traced(self.headers))
+        let (shard, caller) = (self.shard.clone(), self.caller.clone());
+        Ok(Call::new(shard, caller, method, metadata).traced(self.headers))
     }
 
     async fn call<R: Message + Default>(
@@ -150,7 +150,7 @@ impl Asked<'_> {
     ) -> Result<R, Status> {
         let call = self.begin(method)?;
         let answer = invoke::unary(&call, request.encode_to_vec().into()).await?;
-        let answer = R::decode(room::keep_for(&call, answer).slice(PREFIX_BYTES..));
+        let answer = R::decode(response_budget::keep_for(&call, answer).slice(PREFIX_BYTES..));
         answer.map_err(|why| Status::internal(why.to_string()))
     }
 
@@ -176,7 +176,7 @@ impl Asked<'_> {
         let pieces = match invoke::answer(&call, request.encode_to_vec().into()).await? {
             Answer::Whole(all) => {
                 let lines = lines(all.slice(PREFIX_BYTES..))?;
-                return Ok(with_type(PLAIN, room::keep_for(&call, lines)));
+                return Ok(with_type(PLAIN, response_budget::keep_for(&call, lines)));
             }
             Answer::Large(_, pieces) => pieces,
         };
@@ -215,11 +215,11 @@ impl Asked<'_> {
                 Status::new(Code::InvalidArgument, why)
             })?,
         };
-        let member = &self.session.member;
+        let member = &self.shard.member;
         let value = match body {
             Some(body) => {
                 let bytes_max = member.limits.request_bytes_max;
-                let value = arriving::read(body, member, &self.caller.remote, bytes_max).await?;
+                let value = body_limit::read(body, member, &self.caller.remote, bytes_max).await?;
                 value.ok_or_else(|| Status::from(&error::REQUEST_TOO_LARGE))?
             }
             None => Bytes::new(),

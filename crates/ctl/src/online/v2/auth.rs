@@ -10,7 +10,7 @@ use super::keys::{canonical, escape};
 use super::session::{BAD_ARGS, Call, Error, Session, name_and_password, parse};
 use crate::flags::{Given as _, repeated, rest, switch, text};
 use crate::print::{say, show};
-use crate::{Failure, terminal};
+use crate::{CommandError, terminal};
 
 /// A role as servers describe it.
 #[derive(Debug, Default, Deserialize, PartialEq)]
@@ -109,11 +109,11 @@ pub(super) fn user() -> Command {
         ])
 }
 
-pub(super) async fn run(group: &str, given: &ArgMatches) -> Result<(), Failure> {
+pub(super) async fn run(group: &str, given: &ArgMatches) -> Result<(), CommandError> {
     let (command, given) = given.subcommand().expect("checked before a command runs");
     let args = given.args();
     let takes_name = group != "auth" && command != "list";
-    let needs = |text: &str| Err(Failure::bare(text, BAD_ARGS));
+    let needs = |text: &str| Err(CommandError::bare(text, BAD_ARGS));
     let name = match (takes_name, args.as_slice()) {
         (false, []) => String::new(),
         (false, _) => return needs("No arguments accepted"),
@@ -174,7 +174,7 @@ async fn run_role(
         }
         "add" => {
             if ask(session, Method::GET, &path, None).await.is_ok() {
-                return Err(Error::Answer(format!("Role {name} already exists")));
+                return Err(Error::KeysResponse(format!("Role {name} already exists")));
             }
             let role =
                 json!({ "role": name, "permissions": { "kv": { "read": null, "write": null } } });
@@ -269,7 +269,7 @@ async fn ask(
     if !matches!(answer.status(), StatusCode::OK | StatusCode::CREATED) {
         let refusal: Value = parse(answer.body())?;
         let message = refusal.get("message").and_then(Value::as_str);
-        return Err(Error::Answer(message.unwrap_or_default().to_owned()));
+        return Err(Error::KeysResponse(message.unwrap_or_default().to_owned()));
     }
     if answer.body().is_empty() {
         Ok(Value::Null)
@@ -279,7 +279,7 @@ async fn ask(
 }
 
 fn read<T: DeserializeOwned>(answer: Value) -> Result<T, Error> {
-    serde_json::from_value(answer).map_err(|why| Error::Answer(why.to_string()))
+    serde_json::from_value(answer).map_err(|why| Error::KeysResponse(why.to_string()))
 }
 
 fn print_names(list: Option<&Value>, field: &str) {
@@ -289,9 +289,9 @@ fn print_names(list: Option<&Value>, field: &str) {
 }
 
 /// The flags `--path`, `--read`, `--write` and `--readwrite`.
-fn permissions(given: &ArgMatches) -> Result<Value, Failure> {
+fn permissions(given: &ArgMatches) -> Result<Value, CommandError> {
     let path = given.text("path");
-    let wrong = |text: String| Err(Failure::bare(text, BAD_ARGS));
+    let wrong = |text: String| Err(CommandError::bare(text, BAD_ARGS));
     if path.is_empty() {
         return wrong("No path specified; please use `--path`".to_owned());
     }
@@ -313,11 +313,11 @@ fn permissions(given: &ArgMatches) -> Result<Value, Failure> {
     Ok(json!({ "kv": { "read": paths(read), "write": paths(write) } }))
 }
 
-fn roles(given: &ArgMatches) -> Result<Value, Failure> {
+fn roles(given: &ArgMatches) -> Result<Value, CommandError> {
     let roles = given.get_many::<String>("roles").unwrap_or_default();
     let roles: Vec<&String> = roles.filter(|role| !role.is_empty()).collect();
     if roles.is_empty() {
-        Err(Failure::bare(
+        Err(CommandError::bare(
             "No roles specified; please use `--roles`",
             BAD_ARGS,
         ))

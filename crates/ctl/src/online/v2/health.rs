@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::members::{Member, Members};
 use super::session::{NOT_HEALTHY, SERVER_ERROR, Session};
-use crate::Failure;
+use crate::CommandError;
 use crate::flags::{Given as _, rest, switch};
 use crate::print::say;
 
@@ -29,7 +29,7 @@ pub(super) fn command() -> Command {
         )
 }
 
-pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
+pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let session = Session::without_sync(given)?;
     let Members { members } = session.get("/v2/members").await.map_err(|why| {
         say!("cluster may be unhealthy: failed to list members");
@@ -54,7 +54,7 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
                 return if is_complete {
                     Ok(())
                 } else {
-                    Err(Failure::bare("", NOT_HEALTHY))
+                    Err(CommandError::bare("", NOT_HEALTHY))
                 };
             }
             say!("\nnext check after 10 second...\n");

@@ -5,9 +5,9 @@ use std::io::Read as _;
 use clap::{ArgMatches, Command};
 use http::Method;
 
-use super::node::{Answer, Node};
+use super::node::{KeysResponse, Node};
 use super::session::{BAD_ARGS, Call, SERVER_ERROR, Session, wrong};
-use crate::Failure;
+use crate::CommandError;
 use crate::flags::{Given as _, number, rest, switch, text};
 use crate::print::say;
 
@@ -78,7 +78,7 @@ pub(super) fn commands() -> Vec<Command> {
     ]
 }
 
-pub(super) async fn run(name: &str, given: &ArgMatches) -> Result<(), Failure> {
+pub(super) async fn run(name: &str, given: &ArgMatches) -> Result<(), CommandError> {
     let session = Session::new(given).await?;
     let args = given.args();
     let mut args = args
@@ -95,14 +95,14 @@ pub(super) async fn run(name: &str, given: &ArgMatches) -> Result<(), Failure> {
         _ => write(name, &key, args.next(), given)?,
     };
     let answer = session.send(&call).await;
-    let answer = answer.and_then(|answer| Answer::read(&answer));
+    let answer = answer.and_then(|answer| KeysResponse::read(&answer));
     let answer = answer.map_err(|why| why.exit(SERVER_ERROR))?;
     let answer = answer.ok_or_else(|| wrong("client: response body is empty", SERVER_ERROR))?;
     let (node, is_simple) = (&answer.node, session.output == "simple");
     match name {
         "get" if node.dir => {
             let why = format!("{}: is a directory", node.key);
-            return Err(Failure::bare(why, BAD_ARGS));
+            return Err(CommandError::bare(why, BAD_ARGS));
         }
         "ls" if is_simple => {
             if !node.dir {
@@ -172,7 +172,7 @@ fn write(
     key: &str,
     value: Option<String>,
     given: &ArgMatches,
-) -> Result<Call, Failure> {
+) -> Result<Call, CommandError> {
     let (mut query, mut form) = (Vec::new(), Vec::new());
     let is_directory = name.ends_with("dir");
     if is_directory {
@@ -205,7 +205,7 @@ fn write(
     })
 }
 
-fn value_from_stdin() -> Result<String, Failure> {
+fn value_from_stdin() -> Result<String, CommandError> {
     let mut value = Vec::new();
     let read = std::io::stdin().read_to_end(&mut value);
     if value.is_empty() || read.is_err() {

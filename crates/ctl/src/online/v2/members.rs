@@ -9,7 +9,7 @@ use serde_json::json;
 use super::session::{BAD_ARGS, Call, Error, Session, parse};
 use crate::flags::{Given as _, rest};
 use crate::print::say;
-use crate::{Failure, go};
+use crate::{CommandError, go};
 
 /// A member as servers describe it.
 #[derive(Debug, Default, Deserialize)]
@@ -31,7 +31,7 @@ pub(super) struct Members {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Refusal {
+struct ErrorBody {
     message: String,
 }
 
@@ -65,14 +65,14 @@ pub(super) fn command() -> Command {
         ])
 }
 
-pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
+pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let (name, given) = given.subcommand().expect("checked before a command runs");
     let args = given.args();
     let args: Vec<_> = args
         .iter()
         .map(|arg| String::from_utf8_lossy(arg))
         .collect();
-    let needs = |text: &str| Err(Failure::bare(text, BAD_ARGS));
+    let needs = |text: &str| Err(CommandError::bare(text, BAD_ARGS));
     let outcome = match (name, args.as_slice()) {
         ("list", []) => list(&Session::new(given).await?).await,
         ("list", _) => return needs("No arguments accepted"),
@@ -93,7 +93,8 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), Failure> {
 async fn list(session: &Session) -> Result<(), Error> {
     let Members { members } = session.get("/v2/members").await?;
     let leader = session.get::<Member>("/v2/members/leader").await;
-    let leader = leader.map_err(|why| Error::Answer(format!("Failed to get leader:  {why}")))?;
+    let leader =
+        leader.map_err(|why| Error::KeysResponse(format!("Failed to get leader:  {why}")))?;
     for member in members {
         let (id, peers) = (&member.id, member.peer_urls.join(","));
         if member.name.is_empty() {
@@ -136,11 +137,11 @@ async fn add(session: &Session, name: &str, url: &str) -> Result<(), Error> {
     Ok(())
 }
 
-async fn remove(session: &Session, id: &str) -> Result<(), Failure> {
+async fn remove(session: &Session, id: &str) -> Result<(), CommandError> {
     let members = session.get::<Members>("/v2/members").await;
     let members = members.map_err(|why| {
         let why = format!("Error while verifying ID against known members: {why}");
-        Failure::bare(why, BAD_ARGS)
+        CommandError::bare(why, BAD_ARGS)
     })?;
     for Member {
         id: known, name, ..
@@ -153,7 +154,7 @@ async fn remove(session: &Session, id: &str) -> Result<(), Failure> {
     }
     if !members.members.iter().any(|member| member.id == id) {
         let why = format!("Couldn't find a member in the cluster with an ID of {id}.");
-        return Err(Failure::bare(why, BAD_ARGS));
+        return Err(CommandError::bare(why, BAD_ARGS));
     }
     let call = Call::new(Method::DELETE, format!("/v2/members/{id}"));
     let answer = session.send(&call).await;
@@ -163,7 +164,7 @@ async fn remove(session: &Session, id: &str) -> Result<(), Failure> {
     });
     outcome.map_err(|why| {
         let why = format!("Received an error trying to remove member {id}: {why}");
-        Failure::bare(why, BAD_ARGS)
+        CommandError::bare(why, BAD_ARGS)
     })?;
     say!("Removed member {id} from cluster");
     Ok(())
@@ -184,8 +185,8 @@ async fn update(session: &Session, id: &str, urls: &str) -> Result<(), Error> {
 }
 
 fn refusal(body: &[u8]) -> Error {
-    match parse::<Refusal>(body) {
-        Ok(refusal) => Error::Answer(refusal.message),
+    match parse::<ErrorBody>(body) {
+        Ok(refusal) => Error::KeysResponse(refusal.message),
         Err(why) => why,
     }
 }
@@ -196,7 +197,7 @@ fn checked(urls: &str) -> Result<Vec<String>, Error> {
         .split(',')
         .map(Url::parse)
         .collect::<Result<Vec<_>, _>>();
-    let mut urls = urls.map_err(Error::Answer)?;
+    let mut urls = urls.map_err(Error::KeysResponse)?;
     urls.sort();
     Ok(urls.iter().map(ToString::to_string).collect())
 }

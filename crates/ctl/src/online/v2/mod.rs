@@ -19,7 +19,7 @@ use crate::flags::Given as _;
 use crate::line::{Line, Mistake};
 use crate::print::{say, show};
 use crate::usage::Groups;
-use crate::{Failure, flags, usage};
+use crate::{CommandError, flags, usage};
 
 /// Exit code for an unknown command.
 const EXIT_UNKNOWN: u8 = 3;
@@ -99,9 +99,9 @@ pub(super) fn commands_only_here() -> impl Iterator<Item = Command> {
 }
 
 /// Runs the command of a line that was read against [`table`].
-pub(crate) fn run(mut line: Line) -> Result<(), Failure> {
+pub(crate) fn run(mut line: Line) -> Result<(), CommandError> {
     if is_backup(&line) {
-        return Err(Failure::bare(NO_BACKUP, EXIT_UNKNOWN));
+        return Err(CommandError::bare(NO_BACKUP, EXIT_UNKNOWN));
     }
     if line.path().is_empty() && line.matches().is_ok_and(|given| given.is_on("version")) {
         say!("etcdctl version: {VERSION}\nAPI version: 2");
@@ -125,7 +125,7 @@ pub(crate) fn run(mut line: Line) -> Result<(), Failure> {
     runtime.block_on(run_command(name, given))
 }
 
-async fn run_command(name: &str, given: &ArgMatches) -> Result<(), Failure> {
+async fn run_command(name: &str, given: &ArgMatches) -> Result<(), CommandError> {
     match name {
         "auth" | "role" | "user" => auth::run(name, given).await,
         "cluster-health" => health::run(given).await,

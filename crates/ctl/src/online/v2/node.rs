@@ -11,7 +11,7 @@ use crate::print::say;
 /// The answer to a request about keys.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Answer {
+pub(super) struct KeysResponse {
     pub(super) action: String,
     pub(super) node: Node,
     pub(super) prev_node: Option<Node>,
@@ -37,32 +37,32 @@ pub(super) struct Node {
 /// An error in etcd's form.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Refusal {
+struct ErrorBody {
     error_code: i64,
     message: String,
     cause: String,
     index: u64,
 }
 
-impl Answer {
+impl KeysResponse {
     /// Reads an answer. `None`: it is empty, as when a server ends a watch.
-    pub(super) fn read(answer: &Response<Bytes>) -> Result<Option<Answer>, Error> {
+    pub(super) fn read(answer: &Response<Bytes>) -> Result<Option<KeysResponse>, Error> {
         let body = answer.body();
         if !matches!(answer.status(), StatusCode::OK | StatusCode::CREATED) {
-            let why: Refusal = parse(body)?;
-            let Refusal {
+            let why: ErrorBody = parse(body)?;
+            let ErrorBody {
                 error_code,
                 message,
                 cause,
                 index,
             } = why;
             let text = format!("{error_code}: {message} ({cause}) [{index}]");
-            return Err(Error::Answer(text));
+            return Err(Error::KeysResponse(text));
         }
         if body.is_empty() {
             return Ok(None);
         }
-        let mut read: Answer = parse(body)?;
+        let mut read: KeysResponse = parse(body)?;
         let index = answer.headers().get("x-etcd-index");
         let index = index.and_then(|index| index.to_str().ok()?.parse().ok());
         read.index = index.unwrap_or(0);

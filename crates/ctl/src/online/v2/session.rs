@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::members::Members;
 use crate::flags::{Given as _, duration, switch, text};
 use crate::online::session::discovered;
-use crate::{Failure, terminal};
+use crate::{CommandError, terminal};
 
 /// Exit codes. Source: upstream 3.4 `etcdctl/ctlv2/command/error.go`.
 pub(super) const BAD_ARGS: u8 = 1;
@@ -97,7 +97,7 @@ pub(super) fn flags() -> Vec<Arg> {
 #[derive(Debug)]
 pub(super) enum Error {
     /// The server's answer, in words.
-    Answer(String),
+    KeysResponse(String),
     /// No endpoint answered; each with its reason, and whether that was a broken connection.
     Cluster(Vec<(String, bool)>),
     Deadline,
@@ -106,7 +106,7 @@ pub(super) enum Error {
 impl std::fmt::Display for Error {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Error::Answer(why) => f.write_str(why),
+            Error::KeysResponse(why) => f.write_str(why),
             Error::Deadline => f.write_str("context deadline exceeded"),
             Error::Cluster(errors) => {
                 f.write_str("client: etcd cluster is unavailable or misconfigured")?;
@@ -119,19 +119,19 @@ impl std::fmt::Display for Error {
 
 impl Error {
     pub(super) fn from_status(status: StatusCode) -> Error {
-        Error::Answer(format!("unexpected status code {}", status.as_u16()))
+        Error::KeysResponse(format!("unexpected status code {}", status.as_u16()))
     }
 
     fn is_connection(&self) -> bool {
         match self {
             Error::Cluster(errors) => errors.iter().all(|(_, is_broken)| *is_broken),
             Error::Deadline => true,
-            Error::Answer(_) => false,
+            Error::KeysResponse(_) => false,
         }
     }
 
     /// As most commands end: `Error:` with two blanks, and each endpoint's reason once more.
-    pub(super) fn exit(self, code: u8) -> Failure {
+    pub(super) fn exit(self, code: u8) -> CommandError {
         let mut text = self.to_string();
         if let Error::Cluster(errors) = &self {
             text.push('\n');
@@ -143,16 +143,16 @@ impl Error {
     }
 
     /// As commands about members and access end: the bare text.
-    pub(super) fn exit_bare(self) -> Failure {
-        Failure::bare(self.to_string(), BAD_ARGS)
+    pub(super) fn exit_bare(self) -> CommandError {
+        CommandError::bare(self.to_string(), BAD_ARGS)
     }
 }
 
 /// A failed command in the form of this tool: `Error:` with two blanks.
-pub(super) fn wrong(text: impl Into<String>, code: u8) -> Failure {
-    Failure {
+pub(super) fn wrong(text: impl Into<String>, code: u8) -> CommandError {
+    CommandError {
         prefix: "Error:  ",
-        ..Failure::bare(text, code)
+        ..CommandError::bare(text, code)
     }
 }
 
@@ -210,7 +210,7 @@ pub(super) struct Session {
 impl Session {
     /// Checks the flags, and asks the cluster for the endpoints of its members unless `--no-sync` is
     /// given.
-    pub(super) async fn new(given: &ArgMatches) -> Result<Self, Failure> {
+    pub(super) async fn new(given: &ArgMatches) -> Result<Self, CommandError> {
         let mut session = Session::without_sync(given)?;
         if given.is_on("no-sync") {
             return Ok(session);
@@ -258,7 +258,7 @@ impl Session {
     }
 
     /// Checks the flags.
-    pub(super) fn without_sync(given: &ArgMatches) -> Result<Self, Failure> {
+    pub(super) fn without_sync(given: &ArgMatches) -> Result<Self, CommandError> {
         let value = |flag: &str, variable: &str| match given.text(flag) {
             "" => std::env::var(variable).unwrap_or_default(),
             value => value.to_owned(),
@@ -272,7 +272,7 @@ impl Session {
         let endpoints = endpoints.find(|endpoints| !endpoints.is_empty());
         let endpoints = endpoints.unwrap_or_else(|| ENDPOINTS.to_owned());
         let endpoints = endpoints.split(',').map(Endpoint::of_v2);
-        let bare = |why: String| Failure::bare(why, BAD_ARGS);
+        let bare = |why: String| CommandError::bare(why, BAD_ARGS);
         let is_insecure = given.is_on("insecure-discovery")
             || std::env::var_os("ETCDCTL_INSECURE_DISCOVERY").is_some_and(|on| !on.is_empty());
         let domain = value("discovery-srv", "ETCDCTL_DISCOVERY_SRV");
@@ -344,7 +344,7 @@ impl Session {
                 return Err(if why.is_connection {
                     Error::Cluster(vec![(why.text, true)])
                 } else {
-                    Error::Answer(why.text)
+                    Error::KeysResponse(why.text)
                 });
             }
             errors.push((why.text, why.is_connection));
@@ -396,7 +396,7 @@ impl Session {
         let answer = self.send(&Call::new(Method::GET, path)).await?;
         match answer.status() {
             StatusCode::OK => parse(answer.body()),
-            _ if is_absent(answer.body()) => Err(Error::Answer(ABSENT.to_owned())),
+            _ if is_absent(answer.body()) => Err(Error::KeysResponse(ABSENT.to_owned())),
             status => Err(Error::from_status(status)),
         }
     }
@@ -421,10 +421,10 @@ fn is_absent(body: &[u8]) -> bool {
 /// Reads JSON.
 pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Error> {
     if is_absent(body) {
-        return Err(Error::Answer(ABSENT.to_owned()));
+        return Err(Error::KeysResponse(ABSENT.to_owned()));
     }
     let invalid = "client: response is invalid json. The endpoint is probably not valid etcd cluster endpoint";
-    serde_json::from_slice(body).map_err(|_| Error::Answer(invalid.to_owned()))
+    serde_json::from_slice(body).map_err(|_| Error::KeysResponse(invalid.to_owned()))
 }
 
 /// A failure other than a broken connection.
@@ -447,7 +447,7 @@ fn refused(endpoint: &Endpoint, status: StatusCode) -> String {
 }
 
 /// The header for `name[:password]`.
-fn authorization(user: &str) -> Result<Option<HeaderValue>, Failure> {
+fn authorization(user: &str) -> Result<Option<HeaderValue>, CommandError> {
     if user.is_empty() {
         return Ok(None);
     }
@@ -458,7 +458,10 @@ fn authorization(user: &str) -> Result<Option<HeaderValue>, Failure> {
 }
 
 /// Splits `name[:password]`, and asks for a password that is not there.
-pub(super) fn name_and_password(user: &str, prompt: &str) -> Result<(String, String), Failure> {
+pub(super) fn name_and_password(
+    user: &str,
+    prompt: &str,
+) -> Result<(String, String), CommandError> {
     match user.split_once(':') {
         Some((name, password)) => Ok((name.to_owned(), password.to_owned())),
         None => Ok((user.to_owned(), terminal::ask_password(prompt)?)),

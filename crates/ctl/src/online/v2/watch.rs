@@ -6,11 +6,11 @@ use clap::{Arg, ArgMatches, Command, value_parser};
 use http::Method;
 
 use super::keys::path;
-use super::node::{Answer, Node};
+use super::node::{KeysResponse, Node};
 use super::session::{BAD_ARGS, Call, SERVER_ERROR, Session, wrong};
 use crate::flags::{Given as _, number, rest, switch};
 use crate::print::say;
-use crate::{Failure, os_error};
+use crate::{CommandError, os_error};
 
 pub(super) fn commands() -> [Command; 2] {
     let command = |name, usage: &str, about| {
@@ -34,7 +34,7 @@ pub(super) fn commands() -> [Command; 2] {
     ]
 }
 
-pub(super) async fn run(name: &str, given: &ArgMatches) -> Result<(), Failure> {
+pub(super) async fn run(name: &str, given: &ArgMatches) -> Result<(), CommandError> {
     let session = Session::new(given).await?;
     let watching = async {
         match name {
@@ -49,7 +49,7 @@ pub(super) async fn run(name: &str, given: &ArgMatches) -> Result<(), Failure> {
     }
 }
 
-async fn watch(session: &Session, given: &ArgMatches) -> Result<(), Failure> {
+async fn watch(session: &Session, given: &ArgMatches) -> Result<(), CommandError> {
     let args = given.args();
     let key = args
         .first()
@@ -70,7 +70,7 @@ async fn watch(session: &Session, given: &ArgMatches) -> Result<(), Failure> {
     }
 }
 
-async fn exec_watch(session: &Session, given: &ArgMatches) -> Result<(), Failure> {
+async fn exec_watch(session: &Session, given: &ArgMatches) -> Result<(), CommandError> {
     let args: Vec<&OsString> = given.get_many("args").unwrap_or_default().collect();
     let exec = given.get_many("exec").unwrap_or_default();
     let program: Vec<&OsString> = args.iter().skip(1).copied().chain(exec).collect();
@@ -79,7 +79,7 @@ async fn exec_watch(session: &Session, given: &ArgMatches) -> Result<(), Failure
     };
     let mut changes = Changes::new(session, key.as_encoded_bytes(), given);
     loop {
-        let Answer { action, node, .. } = changes.next().await?;
+        let KeysResponse { action, node, .. } = changes.next().await?;
         let Node {
             key,
             dir,
@@ -98,7 +98,8 @@ async fn exec_watch(session: &Session, given: &ArgMatches) -> Result<(), Failure
             .env("ETCD_WATCH_KEY", key)
             .env("ETCD_WATCH_VALUE", value)
             .spawn();
-        let failed = |why| Failure::bare(os_error("fork/exec", program.as_ref(), &why), BAD_ARGS);
+        let failed =
+            |why| CommandError::bare(os_error("fork/exec", program.as_ref(), &why), BAD_ARGS);
         let mut child = child.map_err(failed)?;
         // The next change does not wait for the command.
         std::thread::spawn(move || child.wait());
@@ -125,7 +126,7 @@ impl<'a> Changes<'a> {
         }
     }
 
-    async fn next(&mut self) -> Result<Answer, Failure> {
+    async fn next(&mut self) -> Result<KeysResponse, CommandError> {
         loop {
             let query = [
                 ("recursive", self.is_recursive.to_string()),
@@ -137,7 +138,7 @@ impl<'a> Changes<'a> {
                 ..Call::new(Method::GET, path(&self.key, &query))
             };
             let answer = self.session.send(&call).await;
-            let answer = answer.and_then(|answer| Answer::read(&answer));
+            let answer = answer.and_then(|answer| KeysResponse::read(&answer));
             if let Some(answer) = answer.map_err(|why| why.exit(SERVER_ERROR))? {
                 self.index = answer.node.modified_index + 1;
                 return Ok(answer);

@@ -61,7 +61,7 @@ impl<V> Amendments<V> {
         self.used() == 0
     }
 
-    pub fn has_room(&self) -> bool {
+    pub fn has_capacity(&self) -> bool {
         self.used() < SLOTS
     }
 

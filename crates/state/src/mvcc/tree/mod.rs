@@ -191,7 +191,7 @@ impl<V: Clone + Weight> Tree<V> {
         }
         // Another weight changes the sums in all nodes above the leaf.
         let is_local = value.weight() == old.weight();
-        if is_local && !old.is_large() && !self.is_clone && leaf.amendments.has_room() {
+        if is_local && !old.is_large() && !self.is_clone && leaf.amendments.has_capacity() {
             leaf.amendments.add(at, value, &mut self.seen);
         } else {
             self.edit(key, Edit::Replace(at, value));

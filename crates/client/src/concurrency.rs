@@ -76,9 +76,9 @@ impl Events for Watch<'_> {
     }
 }
 
-/// A place in a queue. It is given up by [`Place::leave`], or with the lease.
+/// A place in a queue. It is given up by [`Waiter::leave`], or with the lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct Waiter {
     /// What all keys of the queue begin with.
     prefix: Vec<u8>,
     /// The key that holds the place.
@@ -93,7 +93,7 @@ pub struct Place {
     is_first: bool,
 }
 
-impl Place {
+impl Waiter {
     /// Takes the last place in the queue `name`, or the place that the lease has already.
     ///
     /// # Errors
@@ -103,7 +103,7 @@ impl Place {
         name: &[u8],
         lease: i64,
         value: Bytes,
-    ) -> Result<Place, Error> {
+    ) -> Result<Waiter, Error> {
         let prefix = [name, b"/"].concat();
         // As Go writes numbers.
         let sign = if lease < 0 { "-" } else { "" };
@@ -135,7 +135,7 @@ impl Place {
         let created = existing
             .as_ref()
             .map_or(revision, |pair| pair.create_revision);
-        Ok(Place {
+        Ok(Waiter {
             prefix,
             key,
             created,
@@ -205,7 +205,7 @@ impl Place {
         Ok(())
     }
 
-    /// The request of [`Place::leave`], for those who cannot wait for its answer.
+    /// The request of [`Waiter::leave`], for those who cannot wait for its answer.
     pub fn leaving(&self) -> TxnRequest {
         resignation(&self.key, self.created)
     }

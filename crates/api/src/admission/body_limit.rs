@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use member::Member;
-use member::calls::shares::Share;
+use member::calls::fair_budget::Reservation;
 use proto::error::{self, Code};
 use tokio::time::Sleep;
 use transport::Incoming;
@@ -20,37 +20,37 @@ use transport::grpc::status::Status;
 use transport::listen::Remote;
 
 /// Longest wait for a body. etcd waits for ever.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Bytes of a body that are not counted. A connection takes as much in any case.
 const UNCOUNTED: usize = 64 << 10;
 /// A body is counted in steps of this many bytes.
 const STEP: usize = 256 << 10;
 
 /// Time and memory of one body.
-pub struct Meter {
-    patience: Duration,
+pub struct BodyLimiter {
+    timeout: Duration,
     /// Runs while a body arrives.
     timer: Option<Pin<Box<Sleep>>>,
-    share: Option<Share>,
+    share: Option<Reservation>,
 }
 
-impl Default for Meter {
+impl Default for BodyLimiter {
     fn default() -> Self {
-        Meter {
-            patience: PATIENCE,
+        BodyLimiter {
+            timeout: TIMEOUT,
             timer: None,
             share: None,
         }
     }
 }
 
-impl Meter {
+impl BodyLimiter {
     /// Counts the memory of a body that has not ended yet.
     ///
     /// # Errors
     /// The client's bodies take too much already.
     pub fn hold(&mut self, member: &Member, remote: &Remote, bytes: usize) -> Result<(), Status> {
-        let held = UNCOUNTED + self.share.as_ref().map_or(0, Share::size);
+        let held = UNCOUNTED + self.share.as_ref().map_or(0, Reservation::size);
         if bytes <= held {
             return Ok(());
         }
@@ -71,10 +71,10 @@ impl Meter {
 
     /// Waits until a body that arrives since the first call has taken too long.
     pub fn poll_late(&mut self, cx: &mut Context<'_>) -> Poll<Status> {
-        let patience = self.patience;
+        let timeout = self.timeout;
         let timer = self
             .timer
-            .get_or_insert_with(|| Box::pin(tokio::time::sleep(patience)));
+            .get_or_insert_with(|| Box::pin(tokio::time::sleep(timeout)));
         let why = "timed out reading the body";
         let late = || Status::new(Code::InvalidArgument, why);
         timer.as_mut().poll(cx).map(|()| late())
@@ -97,7 +97,7 @@ pub async fn read(
     remote: &Remote,
     bytes_max: usize,
 ) -> Result<Option<Bytes>, Status> {
-    let mut meter = Meter::default();
+    let mut meter = BodyLimiter::default();
     let mut whole = BytesMut::new();
     while let Some(data) = next(body, &mut meter).await? {
         if whole.len() + data.len() > bytes_max {
@@ -114,13 +114,13 @@ pub async fn read(
 /// # Errors
 /// It stops halfway or takes too long.
 pub async fn skip(body: &mut Incoming) -> Result<(), Status> {
-    let mut meter = Meter::default();
+    let mut meter = BodyLimiter::default();
     while next(body, &mut meter).await?.is_some() {}
     Ok(())
 }
 
 /// The next part of a body. `None`: it has ended.
-async fn next(body: &mut Incoming, meter: &mut Meter) -> Result<Option<Bytes>, Status> {
+async fn next(body: &mut Incoming, meter: &mut BodyLimiter) -> Result<Option<Bytes>, Status> {
     let frame = tokio::select! {
         biased;
         frame = body.frame() => frame,
@@ -137,10 +137,10 @@ pub mod tests {
     use super::*;
 
     /// A meter that runs out of patience at once.
-    pub fn impatient() -> Meter {
-        Meter {
-            patience: Duration::ZERO,
-            ..Meter::default()
+    pub fn impatient() -> BodyLimiter {
+        BodyLimiter {
+            timeout: Duration::ZERO,
+            ..BodyLimiter::default()
         }
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use member::calls::shares::{Share, Shares};
+use member::calls::fair_budget::{FairBudget, Reservation};
 use proto::error::{self, RpcError};
 
 use crate::call::Call;
@@ -23,22 +23,22 @@ pub const STREAMED_BYTES: usize = 2 << 20;
 /// Memory of a call that waits, besides its request.
 const CALL_BYTES: usize = 4 << 10;
 /// Longest wait for a share.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Longest pause between two attempts. In a queue, a client that reads nothing would hold up those
 /// behind it.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// The memory that one call has for its answer.
 #[derive(Default)]
-pub struct Room {
-    pub share: RefCell<Option<Box<Share>>>,
-    /// See [`Room::keeps`].
+pub struct ResponseBudget {
+    pub share: RefCell<Option<Box<Reservation>>>,
+    /// See [`ResponseBudget::keeps`].
     kept_bytes: Cell<u32>,
     /// Whether the call has found no room at least once. For the log.
     pub was_lacking: Cell<bool>,
 }
 
-impl Room {
+impl ResponseBudget {
     /// Notes the size of the request, or of other data that the call keeps while it waits.
     pub fn keeps(&self, bytes: usize) {
         self.kept_bytes.set(bytes.try_into().unwrap_or(u32::MAX));
@@ -48,7 +48,7 @@ impl Room {
 /// Gives the call a share of this size. `false`: there is no room now, and it has none. So no two
 /// calls can wait for each other.
 pub fn take(call: &Call, bytes: usize) -> bool {
-    let before = call.room.share.take();
+    let before = call.response_budget.share.take();
     if bytes <= FREE_BYTES_BEHIND || (bytes <= FREE_BYTES && !call.caller.is_behind()) {
         return true;
     }
@@ -57,11 +57,11 @@ pub fn take(call: &Call, bytes: usize) -> bool {
     let share = before.filter(|share| share.size() >= bytes);
     let share = share.or_else(|| share_of(&call.member().answers, call, bytes).map(Box::new));
     let Some(mut share) = share else {
-        call.room.was_lacking.set(true);
+        call.response_budget.was_lacking.set(true);
         return false;
     };
     share.shrink_to(bytes);
-    call.room.share.replace(Some(share));
+    call.response_budget.share.replace(Some(share));
     true
 }
 
@@ -84,11 +84,11 @@ pub fn share_max(call: &Call) -> usize {
 /// waits keeps an old view, whose size nobody knows.
 pub async fn wait(call: &Call, bytes: usize) -> Result<(), &'static RpcError> {
     let (member, mut place) = (call.member(), None);
-    let own_bytes = CALL_BYTES + call.room.kept_bytes.get() as usize;
+    let own_bytes = CALL_BYTES + call.response_budget.kept_bytes.get() as usize;
     let (mut pause, mut waited) = (Duration::from_millis(1), Duration::ZERO);
     while !take(call, bytes) {
         place = place.or_else(|| share_of(&member.waiting_answers, call, own_bytes));
-        if place.is_none() || waited >= PATIENCE || member.settings().memory.is_tight() {
+        if place.is_none() || waited >= TIMEOUT || member.settings().memory.is_tight() {
             return Err(&error::REQUEST_TOO_MANY_REQUESTS);
         }
         // A paused call would keep its view for ever.
@@ -100,7 +100,7 @@ pub async fn wait(call: &Call, bytes: usize) -> Result<(), &'static RpcError> {
 }
 
 /// Without a user, each connection counts as one.
-fn share_of(shares: &Arc<Shares>, call: &Call, size: usize) -> Option<Share> {
+fn share_of(shares: &Arc<FairBudget>, call: &Call, size: usize) -> Option<Reservation> {
     let client = call.client();
     let user = client.user.unwrap_or_else(|| client.connection.to_string());
     shares.take(&call.caller.remote, &user, size)
@@ -108,7 +108,7 @@ fn share_of(shares: &Arc<Shares>, call: &Call, size: usize) -> Option<Share> {
 
 /// Keeps the call's share until these bytes of its answer are sent.
 pub fn keep_for(call: &Call, data: Bytes) -> Bytes {
-    match call.room.share.take() {
+    match call.response_budget.share.take() {
         Some(share) => Bytes::from_owner(Counted {
             data,
             _share: share,
@@ -119,7 +119,7 @@ pub fn keep_for(call: &Call, data: Bytes) -> Bytes {
 
 struct Counted {
     data: Bytes,
-    _share: Box<Share>,
+    _share: Box<Reservation>,
 }
 
 impl AsRef<[u8]> for Counted {
@@ -146,7 +146,7 @@ mod tests {
         let refused = wait(&call, usize::MAX).await;
         assert_eq!(refused, Err(&error::REQUEST_TOO_MANY_REQUESTS));
         let sent = async {
-            tokio::time::sleep(PATIENCE / 2).await;
+            tokio::time::sleep(TIMEOUT / 2).await;
             drop(unsent);
         };
         assert_eq!(tokio::join!(wait(&call, usize::MAX), sent).0, Ok(()));

@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 
 use ::http2::PREFACE;
 
-use super::targets::Place;
+use super::targets::RequestLineState;
 
 /// Protocol that a client speaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub struct Opening<S> {
     /// Bytes of `begin` that have been read again.
     passed: usize,
     /// What the next bytes from a client of HTTP/1 belong to. URLs are escaped.
-    pub next: Rc<Cell<Place>>,
+    pub next: Rc<Cell<RequestLineState>>,
 }
 
 impl<S: AsyncRead + Unpin> Opening<S> {
@@ -203,7 +203,7 @@ mod tests {
         server.read_exact(&mut read).await.expect("the same");
         assert_eq!(read, request);
 
-        server.next.set(Place::Method);
+        server.next.set(RequestLineState::Method);
         client.write_all(request).await.expect("sent");
         read.resize(request.len() + 8, 0);
         // Smaller than the request.
@@ -211,7 +211,7 @@ mod tests {
         server.read_exact(&mut read[20..]).await.expect("the rest");
         assert_eq!(read, b"GET /%3C%3C%3C%3C HTTP/1.1\r\n\r\n");
         // What follows is a body.
-        assert_eq!(server.next.get(), Place::Other);
+        assert_eq!(server.next.get(), RequestLineState::Other);
         client.write_all(request).await.expect("sent");
         read.truncate(request.len());
         server.read_exact(&mut read).await.expect("the same");

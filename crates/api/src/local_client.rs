@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
 use client::Error;
-use client::turns::{Cluster, Events};
+use client::concurrency::{Cluster, Events};
 use futures_util::{Stream, StreamExt};
 use member::auth::User;
 use prost::Message;
@@ -23,25 +23,25 @@ use transport::grpc::status::Status;
 
 use crate::call::Call;
 use crate::route;
-use crate::session::Session;
+use crate::shard::Shard;
 
 /// Makes calls for the client of another call.
 #[derive(Clone)]
-pub struct Inner {
-    session: Rc<Session>,
+pub struct LocalClient {
+    shard: Rc<Shard>,
     caller: Rc<Caller>,
     metadata: Metadata,
     /// The client's user. Its token may expire while it waits.
     user: Option<User>,
 }
 
-impl Inner {
+impl LocalClient {
     /// The deadline of `call` does not hold here: who runs the handler keeps it.
     pub fn of(call: &Call) -> Self {
         let mut metadata = call.metadata.clone();
         metadata.timeout = None;
-        Inner {
-            session: call.session.clone(),
+        LocalClient {
+            shard: call.shard.clone(),
             caller: call.caller.clone(),
             metadata,
             // The first call fails for the same reason, and tells it.
@@ -50,11 +50,11 @@ impl Inner {
     }
 
     fn begin(&self, method: Method) -> Call {
-        let (session, caller) = (self.session.clone(), self.caller.clone());
+        let (shard, caller) = (self.shard.clone(), self.caller.clone());
         Call {
             is_inner: true,
             user: self.user.clone(),
-            ..Call::new(session, caller, method, self.metadata.clone())
+            ..Call::new(shard, caller, method, self.metadata.clone())
         }
     }
 
@@ -74,7 +74,7 @@ impl Inner {
     }
 }
 
-impl Cluster for Inner {
+impl Cluster for LocalClient {
     type Events = Watch;
 
     async fn call<Q: Message, R: Message + Default>(

@@ -22,8 +22,8 @@ use super::stats;
 use crate::admission::refused;
 use crate::call::{Call, Work};
 
-/// Records one call. If it is dropped before [`Account::end`], the client has cancelled the call.
-pub struct Account<C: Deref<Target = Call>> {
+/// Records one call. If it is dropped before [`CallRecorder::end`], the client has cancelled the call.
+pub struct CallRecorder<C: Deref<Target = Call>> {
     call: C,
     code: Cell<Code>,
     /// Start of the work. `None` for streams unless their times are needed.
@@ -36,7 +36,7 @@ pub struct Account<C: Deref<Target = Call>> {
     content: OnceCell<String>,
 }
 
-impl<C: Deref<Target = Call>> Account<C> {
+impl<C: Deref<Target = Call>> CallRecorder<C> {
     /// Starts recording. Unary calls start when their message has arrived, so that a slow client
     /// does not count as slow work.
     pub fn begin(call: C) -> Self {
@@ -45,7 +45,7 @@ impl<C: Deref<Target = Call>> Account<C> {
             || call.member().settings().extensive
             || call.trace.is_some()
             || stats::are_wanted();
-        Account {
+        CallRecorder {
             code: Cell::new(Code::Canceled),
             ended: Cell::new(None),
             begun: is_timed.then(Instant::now),
@@ -74,7 +74,7 @@ impl<C: Deref<Target = Call>> Account<C> {
         if !is_unary(&self.call) {
             self.call.metrics().sent.add(messages as u64);
         }
-        let sent = &self.call.session.metrics.sent_bytes;
+        let sent = &self.call.shard.metrics.sent_bytes;
         sent.add(bytes.saturating_sub(messages * PREFIX_BYTES) as u64);
         self.sent_bytes.set(self.sent_bytes.get() + bytes);
     }
@@ -112,7 +112,7 @@ impl<C: Deref<Target = Call>> Account<C> {
     }
 }
 
-impl<C: Deref<Target = Call>> Drop for Account<C> {
+impl<C: Deref<Target = Call>> Drop for CallRecorder<C> {
     fn drop(&mut self) {
         let code = self.code.get();
         count_end(&self.call, code);
@@ -134,7 +134,7 @@ impl<C: Deref<Target = Call>> Drop for Account<C> {
     }
 }
 
-impl<C: Deref<Target = Call>> Account<C> {
+impl<C: Deref<Target = Call>> CallRecorder<C> {
     /// Writes the debug line of a finished call. Source of the text and the names: upstream
     /// `server/etcdserver/api/v3rpc/interceptor.go`, `logGenericRequestStats`.
     fn log(&self, code: Code, took: Duration) {
@@ -294,7 +294,7 @@ const BYTES_SLOW: usize = 10 << 20;
 
 fn lack_of_room(call: &Call) -> Option<String> {
     let cause = "many large answers at once: this one waited for memory";
-    call.room.was_lacking.get().then(|| cause.into())
+    call.response_budget.was_lacking.get().then(|| cause.into())
 }
 
 fn cause_of_read(call: &Call, took: Duration) -> Option<String> {

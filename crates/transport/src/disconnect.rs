@@ -23,7 +23,7 @@ const AHEAD_MAX: usize = 1 << 10;
 const GRACE: Duration = Duration::from_secs(1);
 
 /// A connection whose flush fails when the client has left.
-pub struct Watched<S> {
+pub struct DisconnectDetector<S> {
     stream: S,
     caller: Rc<Caller>,
     ahead: Vec<u8>,
@@ -31,9 +31,9 @@ pub struct Watched<S> {
     grace: Option<Pin<Box<Sleep>>>,
 }
 
-impl<S: AsyncRead + Unpin> Watched<S> {
+impl<S: AsyncRead + Unpin> DisconnectDetector<S> {
     pub fn new(stream: S, caller: Rc<Caller>) -> Self {
-        Watched {
+        DisconnectDetector {
             stream,
             caller,
             ahead: Vec::new(),
@@ -58,14 +58,14 @@ impl<S: AsyncRead + Unpin> Watched<S> {
         let Some(grace) = &mut self.grace else {
             return Poll::Pending;
         };
-        if !self.caller.must_stay.get() {
+        if !self.caller.cancel_on_half_close.get() {
             ready!(grace.as_mut().poll(cx));
         }
         Poll::Ready(io::ErrorKind::ConnectionAborted.into())
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for DisconnectDetector<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -81,7 +81,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Watched<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for DisconnectDetector<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -132,8 +132,8 @@ mod tests {
     #[tokio::test]
     async fn a_client_that_must_stay_is_given_up_at_once() {
         let (mut client, server) = duplex(64);
-        let mut server = Watched::new(server, caller());
-        server.caller.must_stay();
+        let mut server = DisconnectDetector::new(server, caller());
+        server.caller.cancel_on_half_close();
         server.flush().await.expect("it is there");
         client.shutdown().await.expect("ended");
         server.flush().await.expect_err("it has left");
@@ -144,7 +144,7 @@ mod tests {
         let (mut client, server) = duplex(8 << 10);
         let sent: Vec<u8> = (0..=250).cycle().take(3 * AHEAD_MAX).collect();
         client.write_all(&sent).await.expect("sent");
-        let mut server = Watched::new(server, caller());
+        let mut server = DisconnectDetector::new(server, caller());
         for part in sent.chunks(100) {
             server.flush().await.expect("the client is there");
             assert!((1..=AHEAD_MAX).contains(&server.ahead.len()));
@@ -159,7 +159,7 @@ mod tests {
         let (mut client, server) = duplex(64);
         client.write_all(b"\n").await.expect("sent");
         client.shutdown().await.expect("ended");
-        let mut server = Watched::new(server, caller());
+        let mut server = DisconnectDetector::new(server, caller());
         server.flush().await.expect("it may still read");
         sleep(GRACE).await;
         server.write_all(b"answer").await.expect("written");

@@ -10,11 +10,11 @@ use member::Member;
 use member::auth::passwords::Passwords;
 use transport::Caller;
 
-use crate::session::Session;
+use crate::shard::Shard;
 
 /// One request.
-pub struct Asked<'a> {
-    pub session: &'a Rc<Session>,
+pub struct RequestContext<'a> {
+    pub shard: &'a Rc<Shard>,
     pub caller: &'a Rc<Caller>,
     pub passwords: &'a Passwords,
     pub method: &'a Method,
@@ -29,9 +29,9 @@ pub struct Asked<'a> {
     pub user: OnceCell<String>,
 }
 
-impl Asked<'_> {
+impl RequestContext<'_> {
     pub fn member(&self) -> &Arc<Member> {
-        &self.session.member
+        &self.shard.member
     }
 
     /// Whether a read is asked for.

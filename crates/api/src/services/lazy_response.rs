@@ -1,7 +1,7 @@
 //! Encodes answers that have lists of pairs, without decoding the stored pairs.
 //!
 //! A message begins with its length, and so does each message inside of it. So a large answer is
-//! first made as a [`Draft`]: it has all lengths, but most of its pairs are not read yet.
+//! first made as a [`LazyResponse`]: it has all lengths, but most of its pairs are not read yet.
 
 use std::collections::VecDeque;
 
@@ -16,7 +16,7 @@ use state::{Deferred, RangeResult, ReadView, Unread};
 use transport::grpc::frame;
 use transport::grpc::status::Status;
 
-use crate::admission::room;
+use crate::admission::response_budget;
 
 /// Larger answers are read while they are sent.
 pub const WHOLE_BYTES: usize = 1 << 20;
@@ -42,7 +42,7 @@ const RANGE_RESPONSE: u32 = 1;
 
 /// A message whose pairs may not all be read yet.
 #[derive(Default)]
-pub struct Draft {
+pub struct LazyResponse {
     pub parts: VecDeque<Part>,
     /// Of the whole message.
     pub length: usize,
@@ -58,18 +58,18 @@ pub enum Part {
     Unread(Unread, u32),
 }
 
-impl Draft {
+impl LazyResponse {
     /// About how much memory it needs until it is sent.
     pub fn bytes(&self) -> usize {
         let lists = self.parts.iter().map(|part| match part {
             Part::Ready(_) => 0,
             Part::Unread(unread, _) => unread.list_bytes(),
         });
-        self.length.min(room::STREAMED_BYTES) + lists.sum::<usize>()
+        self.length.min(response_budget::STREAMED_BYTES) + lists.sum::<usize>()
     }
 
-    fn of(message: &impl Message) -> Draft {
-        let mut draft = Draft::default();
+    fn of(message: &impl Message) -> LazyResponse {
+        let mut draft = LazyResponse::default();
         draft.push(message.encode_to_vec().into());
         draft
     }
@@ -79,14 +79,14 @@ impl Draft {
         self.parts.push_back(Part::Ready(fields));
     }
 
-    fn append(&mut self, mut fields: Draft) {
+    fn append(&mut self, mut fields: LazyResponse) {
         self.length += fields.length;
         self.pairs += fields.pairs;
         self.parts.append(&mut fields.parts);
     }
 
     /// Makes the message a field of another one.
-    fn into_field(mut self, number: u32) -> Draft {
+    fn into_field(mut self, number: u32) -> LazyResponse {
         let mut start = BytesMut::new();
         begin_field(number, self.length, &mut start);
         self.length += start.len();
@@ -96,20 +96,20 @@ impl Draft {
 }
 
 /// Makes the draft of one answer. It reads about [`WHOLE_BYTES`] of the pairs.
-pub struct Drafter<'a> {
+pub struct ResponseEncoder<'a> {
     view: &'a ReadView,
     /// Bytes that may still be read.
-    room: usize,
+    response_budget: usize,
     /// Bytes that lists may still take.
     lists_room: usize,
 }
 
-impl<'a> Drafter<'a> {
-    /// `share_max` comes from [`room::share_max`].
+impl<'a> ResponseEncoder<'a> {
+    /// `share_max` comes from [`response_budget::share_max`].
     pub fn new(view: &'a ReadView, share_max: usize) -> Self {
-        Drafter {
+        ResponseEncoder {
             view,
-            room: WHOLE_BYTES,
+            response_budget: WHOLE_BYTES,
             lists_room: share_max.min(LISTS_BYTES_MAX),
         }
     }
@@ -120,9 +120,9 @@ impl<'a> Drafter<'a> {
         header: Option<pb::ResponseHeader>,
         result: &RangeResult,
         unread: Unread,
-    ) -> Result<Draft, Status> {
+    ) -> Result<LazyResponse, Status> {
         let fields = RangeFields::of(header, result);
-        let mut draft = Draft::of(&fields.head);
+        let mut draft = LazyResponse::of(&fields.head);
         self.add_pairs(&mut draft, KVS, &result.kvs, unread)?;
         draft.push(fields.tail.encode_to_vec().into());
         Ok(draft)
@@ -133,9 +133,9 @@ impl<'a> Drafter<'a> {
         &mut self,
         header: Option<pb::ResponseHeader>,
         request: &pb::TxnRequest,
-    ) -> Result<Draft, Status> {
+    ) -> Result<LazyResponse, Status> {
         let branch = self.view.txn_branch(request).map_err(read_failed)?;
-        let mut draft = Draft::of(&pb::TxnResponse {
+        let mut draft = LazyResponse::of(&pb::TxnResponse {
             header,
             succeeded: branch.succeeded,
             responses: Vec::new(),
@@ -144,7 +144,7 @@ impl<'a> Drafter<'a> {
         for range in branch.ranges {
             let (result, unread) = self
                 .view
-                .range_head(range, self.room)
+                .range_head(range, self.response_budget)
                 .map_err(read_failed)?;
             draft.append(self.range_in_txn(&result, unread)?.into_field(RESPONSES));
             check_length(draft.length)?;
@@ -157,17 +157,18 @@ impl<'a> Drafter<'a> {
         &mut self,
         mut response: pb::TxnResponse,
         deferred: &mut Deferred,
-    ) -> Result<Draft, Status> {
+    ) -> Result<LazyResponse, Status> {
         let operations = std::mem::take(&mut response.responses);
-        let mut draft = Draft::of(&response);
+        let mut draft = LazyResponse::of(&response);
         for operation in operations {
             let operation = match operation.response {
                 Some(Response::ResponseRange(_)) => match deferred.take_next() {
                     Some(range) => {
-                        let (result, unread) = range.head(self.room).map_err(read_failed)?;
+                        let (result, unread) =
+                            range.head(self.response_budget).map_err(read_failed)?;
                         self.range_in_txn(&result, unread)?
                     }
-                    None => Draft::of(&operation),
+                    None => LazyResponse::of(&operation),
                 },
                 Some(Response::ResponseDeleteRange(deletion)) => {
                     let deletion = self.deletion(&deletion, deferred)?;
@@ -179,7 +180,7 @@ impl<'a> Drafter<'a> {
                 Some(Response::ResponsePut(put)) => {
                     self.put(&put, deferred)?.into_field(RESPONSE_PUT)
                 }
-                None => Draft::of(&operation),
+                None => LazyResponse::of(&operation),
             };
             draft.append(operation.into_field(RESPONSES));
             check_length(draft.length)?;
@@ -192,8 +193,8 @@ impl<'a> Drafter<'a> {
         &mut self,
         response: &pb::DeleteRangeResponse,
         deferred: &mut Deferred,
-    ) -> Result<Draft, Status> {
-        self.with_previous(Draft::of(response), PREV_KVS, deferred)
+    ) -> Result<LazyResponse, Status> {
+        self.with_previous(LazyResponse::of(response), PREV_KVS, deferred)
     }
 
     /// The `PutResponse` of an entry, with the previous pair if it lacks it.
@@ -201,25 +202,29 @@ impl<'a> Drafter<'a> {
         &mut self,
         response: &pb::PutResponse,
         deferred: &mut Deferred,
-    ) -> Result<Draft, Status> {
-        self.with_previous(Draft::of(response), PREV_KV, deferred)
+    ) -> Result<LazyResponse, Status> {
+        self.with_previous(LazyResponse::of(response), PREV_KV, deferred)
     }
 
     fn with_previous(
         &mut self,
-        mut draft: Draft,
+        mut draft: LazyResponse,
         number: u32,
         deferred: &mut Deferred,
-    ) -> Result<Draft, Status> {
+    ) -> Result<LazyResponse, Status> {
         if let Some(range) = deferred.take_next() {
-            let (result, unread) = range.head(self.room).map_err(read_failed)?;
+            let (result, unread) = range.head(self.response_budget).map_err(read_failed)?;
             self.add_pairs(&mut draft, number, &result.kvs, unread)?;
         }
         Ok(draft)
     }
 
     /// A `ResponseOp`. Its header has only the revision, as in etcd.
-    fn range_in_txn(&mut self, result: &RangeResult, unread: Unread) -> Result<Draft, Status> {
+    fn range_in_txn(
+        &mut self,
+        result: &RangeResult,
+        unread: Unread,
+    ) -> Result<LazyResponse, Status> {
         let header = pb::ResponseHeader {
             revision: result.revision,
             ..Default::default()
@@ -230,14 +235,14 @@ impl<'a> Drafter<'a> {
 
     fn add_pairs(
         &mut self,
-        draft: &mut Draft,
+        draft: &mut LazyResponse,
         number: u32,
         read: &[Bytes],
         unread: Unread,
     ) -> Result<(), Status> {
         let mut fields = BytesMut::new();
         put_pairs(number, read, &mut fields);
-        self.room = self.room.saturating_sub(fields.len());
+        self.response_budget = self.response_budget.saturating_sub(fields.len());
         draft.pairs += read.len();
         draft.push(fields.freeze());
         if unread.is_empty() {

@@ -21,7 +21,7 @@ pub struct Client {
 }
 
 /// Queues of one thread.
-pub struct Turns {
+pub struct FairQueue {
     /// No further call passes while those under way cost at least this. So one call may cost more.
     cost_max: usize,
     /// Calls that may wait. A client that takes more places than it leaves free is refused.
@@ -68,13 +68,13 @@ struct Waiting {
 
 /// Permission to go on. The next call passes when this is dropped.
 pub struct Turn {
-    turns: Rc<Turns>,
+    turns: Rc<FairQueue>,
     cost: usize,
 }
 
-impl Turns {
+impl FairQueue {
     pub fn new(cost_max: usize, waiting_max: usize) -> Rc<Self> {
-        Rc::new(Turns {
+        Rc::new(FairQueue {
             cost_max,
             waiting_max,
             state: RefCell::default(),
@@ -265,11 +265,11 @@ mod tests {
     }
 
     /// Begins to wait.
-    fn take(turns: &Rc<Turns>, connection: usize, cost: usize) -> Taking {
+    fn take(turns: &Rc<FairQueue>, connection: usize, cost: usize) -> Taking {
         take_as(turns, client(connection), cost)
     }
 
-    fn take_as(turns: &Rc<Turns>, client: Client, cost: usize) -> Taking {
+    fn take_as(turns: &Rc<FairQueue>, client: Client, cost: usize) -> Taking {
         let turns = turns.clone();
         let mut taking: Taking = Box::pin(async move { turns.take(cost, || client).await });
         assert!(poll(&mut taking).is_none(), "this call must wait");
@@ -278,7 +278,7 @@ mod tests {
 
     #[tokio::test]
     async fn one_call_of_another_client_overtakes_the_many_of_the_first() {
-        let turns = Turns::new(1, 100);
+        let turns = FairQueue::new(1, 100);
         let running = turns.take(1, || unreachable!("it need not wait")).await;
         let mut many: Vec<Taking> = (0..10).map(|_| take(&turns, 1, 1)).collect();
         let mut other = take(&turns, 2, 1);
@@ -294,7 +294,7 @@ mod tests {
 
     #[tokio::test]
     async fn calls_pass_together_up_to_the_limit_and_one_may_cost_more() {
-        let turns = Turns::new(10, 100);
+        let turns = FairQueue::new(10, 100);
         let all = [9, 500].map(|cost| turns.take(cost, || client(0)));
         let all = futures_util::future::join_all(all).await;
         let mut waiting = take(&turns, 1, 1);
@@ -307,7 +307,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_greedy_client_is_refused_before_others_and_cancelled_calls_leave_no_trace() {
-        let turns = Turns::new(1, 30);
+        let turns = FairQueue::new(1, 30);
         let running = turns.take(1, || client(0)).await.ok();
         let greedy: Vec<Taking> = (0..15).map(|_| take(&turns, 1, 1)).collect();
         let refused = turns.take(1, || client(1)).await.err();
@@ -328,7 +328,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_user_with_many_connections_gets_no_more_turns_than_one_with_one() {
-        let turns = Turns::new(1, 100);
+        let turns = FairQueue::new(1, 100);
         let running = turns.take(1, || client(0)).await;
         let of = |user: &str, connection| Client {
             user: Some(user.to_owned()),

@@ -17,7 +17,7 @@ const NETWORK_BITS: u32 = 64;
 
 /// The whole, and the parts that are taken. Memory is bounded by the number of parts.
 #[derive(Debug)]
-pub struct Shares {
+pub struct FairBudget {
     size: usize,
     state: Mutex<State>,
     /// Makes the numbers of users, whose names may be long.
@@ -33,19 +33,19 @@ struct State {
 
 /// A part. Dropping it gives it back.
 #[derive(Debug)]
-pub struct Share {
-    shares: Arc<Shares>,
+pub struct Reservation {
+    shares: Arc<FairBudget>,
     client: (Option<IpAddr>, u64),
     size: usize,
 }
 
-impl Shares {
+impl FairBudget {
     pub fn new(size: usize) -> Arc<Self> {
         let state = State {
             free: size,
             taken: BTreeMap::new(),
         };
-        Arc::new(Shares {
+        Arc::new(FairBudget {
             size,
             state: Mutex::new(state),
             names: RandomState::new(),
@@ -58,9 +58,9 @@ impl Shares {
     }
 
     /// Takes a part for a client that says it is `user`. `None`: the client has its share already.
-    pub fn take(self: &Arc<Self>, remote: &Remote, user: &str, size: usize) -> Option<Share> {
+    pub fn take(self: &Arc<Self>, remote: &Remote, user: &str, size: usize) -> Option<Reservation> {
         let address = remote.address.map(|address| network(address.ip()));
-        let mut share = Share {
+        let mut share = Reservation {
             shares: self.clone(),
             client: (address, self.names.hash_one(user)),
             size: 0,
@@ -74,7 +74,7 @@ impl Shares {
     }
 }
 
-impl Share {
+impl Reservation {
     pub fn size(&self) -> usize {
         self.size
     }
@@ -117,7 +117,7 @@ impl Share {
     }
 }
 
-impl Drop for Share {
+impl Drop for Reservation {
     fn drop(&mut self) {
         self.shrink_to(0);
     }
@@ -147,14 +147,14 @@ pub mod tests {
     }
 
     /// Takes parts of size 1 until one is refused.
-    fn take_all(shares: &Arc<Shares>, address: &str, user: &str) -> Vec<Share> {
+    fn take_all(shares: &Arc<FairBudget>, address: &str, user: &str) -> Vec<Reservation> {
         let client = remote(address);
         std::iter::from_fn(|| shares.take(&client, user, 1)).collect()
     }
 
     #[test]
     fn greedy_clients_leave_room_for_others_and_give_everything_back() {
-        let shares = Shares::new(120);
+        let shares = FairBudget::new(120);
         let one = take_all(&shares, "10.0.0.1", "root");
         assert_eq!(one.len(), 40);
         // Other users of the same address, and other addresses.
@@ -173,21 +173,21 @@ pub mod tests {
 
     #[test]
     fn many_names_and_many_addresses_of_one_network_are_one_client() {
-        let shares = Shares::new(120);
+        let shares = FairBudget::new(120);
         let names = (0..1000).map(|name| ("10.0.0.1".to_owned(), name.to_string()));
         let hosts = (0..1000).map(|host| (format!("2001:db8::{host:x}"), String::new()));
         let take = |(address, user): (String, String)| shares.take(&remote(&address), &user, 1);
-        let by_names: Vec<Share> = names.filter_map(take).collect();
+        let by_names: Vec<Reservation> = names.filter_map(take).collect();
         assert!(by_names.len() <= 60, "{}", by_names.len());
         drop(by_names);
-        let by_hosts: Vec<Share> = hosts.filter_map(take).collect();
+        let by_hosts: Vec<Reservation> = hosts.filter_map(take).collect();
         assert!(by_hosts.len() <= 60, "{}", by_hosts.len());
         assert_eq!(shares.state().taken.len(), 1);
     }
 
     #[test]
     fn a_share_that_cannot_grow_stays_as_it_was() {
-        let shares = Shares::new(100);
+        let shares = FairBudget::new(100);
         let mut share = shares.take(&remote("::1"), "", 10).expect("a part");
         assert!(!share.grow(91));
         assert!(!share.grow(usize::MAX / 4));

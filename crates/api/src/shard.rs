@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::Guard;
+use member::allocator_trim;
 use member::calls::watching::{self, Streams};
 use member::calls::{self, Calls};
 use member::metrics::{CallMetrics, CountedRange, RequestType};
-use member::reserves;
 use member::{Member, audit};
 use proto::error::{self, RpcError};
 use proto::etcdserverpb::InternalRaftRequest;
@@ -18,8 +18,8 @@ use state::{Applied, ReadView};
 use tokio::sync::Notify;
 use transport::grpc::status::Status;
 
+use crate::admission::fair_queue::FairQueue;
 use crate::admission::refused::Refusals;
-use crate::admission::turns::Turns;
 use crate::leadership::Leadership;
 use crate::users::Users;
 
@@ -34,7 +34,7 @@ const END_AGAIN: Duration = Duration::from_millis(50);
 
 /// Access of one connection thread to the member.
 #[derive(Clone)]
-pub struct Session {
+pub struct Shard {
     pub member: Arc<Member>,
     pub calls: Rc<Calls>,
     pub watches: Rc<Streams>,
@@ -46,14 +46,14 @@ pub struct Session {
     /// Lines for the audit log, if there is one.
     pub audit: Option<Rc<audit::Batch>>,
     /// Turns of writes to keys, each with a cost for every 4 KiB.
-    pub writes: Rc<Turns>,
+    pub writes: Rc<FairQueue>,
     /// Turns of ranges over many keys.
-    pub long_ranges: Rc<Turns>,
+    pub long_ranges: Rc<FairQueue>,
     /// Notified when requests wait for [`Member::flush`].
-    gathered: Rc<Notify>,
+    enqueued: Rc<Notify>,
 }
 
-impl Session {
+impl Shard {
     /// `threads` is the number of connection threads.
     pub fn new(
         member: Arc<Member>,
@@ -62,7 +62,7 @@ impl Session {
         watches: Rc<Streams>,
     ) -> Self {
         let writes_cost_max = (WRITES_COST_MAX / threads).max(WRITES_COST_LEAST);
-        Session {
+        Shard {
             metrics: member.metrics.of_thread(),
             audit: member.audit.map(audit::Batch::new),
             member,
@@ -71,9 +71,9 @@ impl Session {
             leadership: Rc::default(),
             refusals: Rc::default(),
             users: Rc::default(),
-            writes: Turns::new(writes_cost_max, WAITING_MAX),
-            long_ranges: Turns::new(1, WAITING_MAX),
-            gathered: Rc::default(),
+            writes: FairQueue::new(writes_cost_max, WAITING_MAX),
+            long_ranges: FairQueue::new(1, WAITING_MAX),
+            enqueued: Rc::default(),
         }
     }
 
@@ -89,16 +89,16 @@ impl Session {
                 calls.deliver(answers.take().await);
             }
         });
-        let (member, gathered) = (self.member.clone(), self.gathered.clone());
+        let (member, enqueued) = (self.member.clone(), self.enqueued.clone());
         tokio::task::spawn_local(async move {
             loop {
                 // Tasks run in the order in which they were woken, so all connections that have
                 // data now come first.
-                gathered.notified().await;
+                enqueued.notified().await;
                 member.flush();
             }
         });
-        tokio::task::spawn_local(reserves::give_when_asked());
+        tokio::task::spawn_local(allocator_trim::give_when_asked());
         let deliver = async {
             loop {
                 self.watches.deliver(deliveries.take().await);
@@ -143,7 +143,7 @@ impl Session {
         self.question(request).await.map_err(Status::from)
     }
 
-    /// Like [`Session::ask`], for callers that inspect the error.
+    /// Like [`Shard::ask`], for callers that inspect the error.
     pub async fn question(&self, request: Request) -> calls::Answer {
         self.send(request)?.await
     }
@@ -151,12 +151,12 @@ impl Session {
     /// Sends a request to the replica, together with the others that this thread has read by now.
     pub fn send(&self, request: Request) -> Result<calls::Call, &'static RpcError> {
         let call = self.calls.open();
-        self.member.gather(Input::Client(call.ticket(), request))?;
-        self.gathered.notify_one();
+        self.member.enqueue(Input::Client(call.ticket(), request))?;
+        self.enqueued.notify_one();
         Ok(call)
     }
 
-    /// Puts a request of nobody in particular through the log; see [`Session::propose_for`].
+    /// Puts a request of nobody in particular through the log; see [`Shard::propose_for`].
     pub fn propose(
         &self,
         request: InternalRaftRequest,
