@@ -1,10 +1,13 @@
 //! Calls over a websocket, for web pages that watch keys: each text from the client is a message of
 //! the request, and each line of the answer becomes a text.
 //!
+//! `tungstenite` reads and writes the frames, and their data passes through without a buffer. Its
+//! `WebSocket` would collect each message where the limits on bodies do not see it, and would keep
+//! its buffers at the size of the largest one.
+//!
 //! Source: RFC 6455; `grpc-websocket-proxy`, which etcd uses.
 
 use std::io;
-use std::rc::Rc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -14,31 +17,20 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use sha1::{Digest, Sha1};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader};
 use tokio::sync::mpsc;
 use transport::Tunnel;
 use transport::grpc::body::Body;
 use transport::streams::QUIET_MAX;
+use tungstenite::protocol::frame::coding::{CloseCode, Control, Data, OpCode};
+use tungstenite::protocol::frame::{CloseFrame, Frame, FrameHeader};
 
-const CONTINUATION: u8 = 0;
-const TEXT: u8 = 1;
-const BINARY: u8 = 2;
-const CLOSE: u8 = 8;
-const PING: u8 = 9;
-const PONG: u8 = 10;
-/// Set in the first byte of the last frame of a message.
-const FINAL: u8 = 0x80;
-/// Set in the second byte of all frames of clients: four bytes follow, which change the others.
-const MASKED: u8 = 0x80;
 /// Largest frame of a kind that controls the connection.
 const CONTROL_BYTES_MAX: u64 = 125;
 /// Frames are passed on in pieces of this size, so that a large one needs no memory.
 const PIECE_BYTES: u64 = 16 << 10;
-/// Codes of a connection's end: as planned, because the client breaks the rules, and because the
-/// answer breaks off.
-const DONE: u16 = 1000;
-const WRONG: u16 = 1002;
-const FAILED: u16 = 1011;
+/// Enough to read a frame's header and a short text with one system call.
+const READ_BUFFER_BYTES: usize = 256;
 /// What servers add to the client's key. Source: RFC 6455, section 1.3.
 const KEY_SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
@@ -106,45 +98,47 @@ pub async fn serve(
     requests: mpsc::Sender<Part>,
     answer: impl Future<Output = Response<Body>>,
 ) {
-    let (mut reader, writer) = tokio::io::split(socket);
-    let writer = Rc::new(Mutex::new(writer));
-    let send = async |first: u8, data: &[u8]| {
+    let (reader, writer) = tokio::io::split(socket);
+    let mut reader = BufReader::with_capacity(READ_BUFFER_BYTES, reader);
+    let writer = Mutex::new(writer);
+    // Returns when the socket has taken all of the frame, so no second one waits in memory.
+    let send = async |frame: Frame| {
+        let (mut header, data) = (Vec::new(), frame.payload());
+        let formatted = frame.header().format(data.len() as u64, &mut header);
+        formatted.map_err(io::Error::other)?;
         let mut writer = writer.lock().await;
-        writer.write_all(&head(first, data.len())).await?;
+        writer.write_all(&header).await?;
         writer.write_all(data).await?;
         writer.flush().await
     };
     let answered = async {
         let mut body = answer.await.into_body();
         // A line that arrives in parts is sent in parts: it may be larger than the memory.
-        let mut kind = TEXT;
+        let mut kind = Data::Text;
         while let Some(frame) = body.frame().await {
             let data = match frame {
                 Ok(frame) => frame.into_data().unwrap_or_default(),
-                Err(why) => return Ok((FAILED, why.to_string())),
+                Err(why) => return Ok((CloseCode::Error, why.to_string())),
             };
             for part in data.split_inclusive(|byte| *byte == b'\n') {
-                let end = part.strip_suffix(b"\n");
-                if let Some(end) = end.or(body.is_end_stream().then_some(part)) {
-                    send(FINAL | kind, end).await?;
-                    kind = TEXT;
-                } else {
-                    send(kind, part).await?;
-                    kind = CONTINUATION;
-                }
+                let line = part.strip_suffix(b"\n");
+                let is_final = line.is_some() || body.is_end_stream();
+                let part = data.slice_ref(line.unwrap_or(part));
+                send(Frame::message(part, OpCode::Data(kind), is_final)).await?;
+                kind = if is_final { Data::Text } else { Data::Continue };
             }
         }
-        if kind == CONTINUATION {
-            send(FINAL | kind, &[]).await?;
+        if kind == Data::Continue {
+            send(Frame::message(Bytes::new(), OpCode::Data(kind), true)).await?;
         }
-        io::Result::Ok((DONE, String::new()))
+        io::Result::Ok((CloseCode::Normal, String::new()))
     };
     let received = async {
         let mut is_continued = false;
         loop {
             match receive(&mut reader, &requests, &mut is_continued).await? {
                 Received::Message => {}
-                Received::Ping(data) => send(FINAL | PONG, &data).await?,
+                Received::Ping(data) => send(Frame::pong(data)).await?,
                 Received::End(code) => return io::Result::Ok((code, String::new())),
             }
         }
@@ -153,7 +147,7 @@ pub async fn serve(
     let pinged = async {
         loop {
             tokio::time::sleep(QUIET_MAX).await;
-            if let Err(why) = send(FINAL | PING, &[]).await {
+            if let Err(why) = send(Frame::ping(Bytes::new())).await {
                 return why;
             }
         }
@@ -165,14 +159,11 @@ pub async fn serve(
     };
     // Otherwise the client is gone.
     if let Ok((code, mut why)) = outcome {
-        while why.len() + size_of_val(&code) > CONTROL_BYTES_MAX as usize {
+        while why.len() + size_of::<u16>() > CONTROL_BYTES_MAX as usize {
             why.pop();
         }
-        let _ = send(
-            FINAL | CLOSE,
-            &[&code.to_be_bytes(), why.as_bytes()].concat(),
-        )
-        .await;
+        let reason = why.into();
+        let _ = send(Frame::close(Some(CloseFrame { code, reason }))).await;
     }
 }
 
@@ -180,7 +171,7 @@ enum Received {
     Message,
     Ping(Vec<u8>),
     /// The client has closed the connection, or has to: the code to answer.
-    End(u16),
+    End(CloseCode),
 }
 
 /// Reads one frame. Its data goes to `requests`, and a line break behind the last frame of a text.
@@ -190,36 +181,35 @@ async fn receive(
     requests: &mpsc::Sender<Part>,
     is_continued: &mut bool,
 ) -> io::Result<Received> {
-    let [first, second] = [reader.read_u8().await?, reader.read_u8().await?];
-    let (kind, flags) = (first & 0xf, first & 0xf0);
-    let length = match second & !MASKED {
-        126 => reader.read_u16().await?.into(),
-        127 => reader.read_u64().await?,
-        length => length.into(),
+    let mut bytes = Vec::new();
+    let (header, mut left) = loop {
+        bytes.push(reader.read_u8().await?);
+        match FrameHeader::parse(&mut io::Cursor::new(&bytes)) {
+            Ok(Some(parsed)) => break parsed,
+            Ok(None) => {}
+            Err(_) => return Ok(Received::End(CloseCode::Protocol)),
+        }
     };
-    let is_control = kind >= CLOSE;
-    let is_wrong = second & MASKED == 0
-        || flags & !FINAL != 0
-        || is_control && (length > CONTROL_BYTES_MAX || flags != FINAL)
-        || !is_control && (kind == CONTINUATION) != *is_continued;
-    if is_wrong {
-        return Ok(Received::End(WRONG));
-    }
-    let mut mask = [0; 4];
-    reader.read_exact(&mut mask).await?;
-    let (mut left, mut masks) = (length, mask.iter().cycle());
+    let is_in_order = match header.opcode {
+        OpCode::Control(_) => header.is_final && left <= CONTROL_BYTES_MAX,
+        OpCode::Data(kind) => (kind == Data::Continue) == *is_continued,
+    };
+    let is_extended = header.rsv1 || header.rsv2 || header.rsv3;
+    let Some(mask) = header.mask.filter(|_| is_in_order && !is_extended) else {
+        return Ok(Received::End(CloseCode::Protocol));
+    };
+    let mut masks = mask.iter().cycle();
     loop {
         // At most `PIECE_BYTES`, so it fits.
         let mut piece = vec![0; left.min(PIECE_BYTES) as usize];
         reader.read_exact(&mut piece).await?;
         left -= piece.len() as u64;
-        piece
-            .iter_mut()
-            .zip(&mut masks)
-            .for_each(|(byte, mask)| *byte ^= mask);
-        match kind {
-            CONTINUATION | TEXT | BINARY => {
-                *is_continued = left > 0 || flags != FINAL;
+        for (byte, mask) in piece.iter_mut().zip(&mut masks) {
+            *byte ^= mask;
+        }
+        match header.opcode {
+            OpCode::Data(_) => {
+                *is_continued = left > 0 || !header.is_final;
                 if !*is_continued {
                     piece.push(b'\n');
                 }
@@ -230,15 +220,12 @@ async fn receive(
                 // If nobody reads any more, the answer comes soon.
                 let _ = requests.send(part).await;
             }
-            PING => return Ok(Received::Ping(piece)),
-            PONG => {}
-            CLOSE => {
-                let code = piece
-                    .first_chunk()
-                    .map_or(DONE, |code| u16::from_be_bytes(*code));
-                return Ok(Received::End(code));
+            OpCode::Control(Control::Ping) => return Ok(Received::Ping(piece)),
+            OpCode::Control(Control::Close) => {
+                let code = piece.first_chunk().map(|code| u16::from_be_bytes(*code));
+                return Ok(Received::End(code.map_or(CloseCode::Normal, Into::into)));
             }
-            _ => return Ok(Received::End(WRONG)),
+            OpCode::Control(_) => {}
         }
         if left == 0 {
             return Ok(Received::Message);
@@ -246,25 +233,17 @@ async fn receive(
     }
 }
 
-fn head(first: u8, length: usize) -> Vec<u8> {
-    let mut head = vec![first];
-    match length {
-        0..126 => head.push(length as u8),
-        126..0x1_0000 => {
-            head.push(126);
-            head.extend((length as u16).to_be_bytes());
-        }
-        _ => {
-            head.push(127);
-            head.extend((length as u64).to_be_bytes());
-        }
-    }
-    head
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Parts of a frame's first byte.
+    const CONTINUATION: u8 = 0;
+    const TEXT: u8 = 1;
+    const BINARY: u8 = 2;
+    const CLOSE: u8 = 8;
+    const PING: u8 = 9;
+    const FINAL: u8 = 0x80;
 
     fn headers(pairs: &[(&'static str, &'static str)]) -> HeaderMap {
         let header = |(name, value): &(&'static str, &'static str)| {
@@ -299,15 +278,15 @@ mod tests {
 
     /// A frame as clients send it, with a mask.
     fn frame(first: u8, data: &[u8]) -> Vec<u8> {
-        let mut frame = head(first, data.len());
-        frame[1] |= MASKED;
-        frame.extend([1, 2, 3, 4]);
-        frame.extend(
-            data.iter()
-                .zip([1, 2, 3, 4].iter().cycle())
-                .map(|(a, b)| a ^ b),
-        );
-        frame
+        let header = FrameHeader {
+            mask: Some([1, 2, 3, 4]),
+            ..FrameHeader::default()
+        };
+        let mut bytes = Vec::new();
+        let frame = Frame::from_payload(header, data.to_vec().into());
+        frame.format(&mut bytes).expect("a frame");
+        bytes[0] = first;
+        bytes
     }
 
     #[tokio::test]
@@ -369,6 +348,21 @@ mod tests {
             sent(failure).await,
             b"\x81\x01a\x01\x01b\0\x01c\x88\x05\x03\xf3why"
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_next_line_is_not_taken_before_the_client_reads_this_one() {
+        let taken = std::rc::Rc::new(std::cell::Cell::new(0));
+        let count = taken.clone();
+        let lines = futures_util::stream::repeat_with(move || {
+            count.set(count.get() + 1);
+            Ok(["x".repeat(200), "\n".to_owned()].concat().into())
+        });
+        let answer = async { Response::new(Body::Parts(Box::pin(lines))) };
+        let (_client, socket) = tokio::io::duplex(100);
+        let served = serve(socket, mpsc::channel(1).0, answer);
+        assert!(tokio::time::timeout(QUIET_MAX * 2, served).await.is_err());
+        assert_eq!(taken.get(), 1);
     }
 
     #[tokio::test(start_paused = true)]
