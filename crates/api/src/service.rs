@@ -6,7 +6,6 @@ use std::sync::Arc;
 use ::http::Request;
 use ::http::request::Parts;
 use member::auth::passwords::Passwords;
-use transport::small::{SmallAnswer, SmallRequest};
 use transport::{Answering, Caller, Handler, Incoming, Protocols};
 
 use crate::grpc::serve;
@@ -39,14 +38,6 @@ impl Handler for Service {
                 http::answer(&self.shard, &self.passwords, request, &caller).await
             }),
         }
-    }
-
-    fn handle_small(
-        self: &Rc<Self>,
-        request: SmallRequest<'_>,
-        caller: &Rc<Caller>,
-    ) -> Option<SmallAnswer> {
-        http::v2::small::answer(&self.shard, caller, request)
     }
 
     fn is_short_of_memory(&self) -> bool {

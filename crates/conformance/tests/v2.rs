@@ -230,32 +230,29 @@ fn every_answer_about_users_and_roles_is_etcds() {
     compare("v2 auth", AUTH);
 }
 
-/// The server answers usual requests for keys without its HTTP library. A header that it does not
-/// know makes it use the library.
 #[test]
-fn the_short_way_to_a_key_gives_the_same_bytes() {
-    let ours = need!("v2 short way", programs::quorate());
-    let servers = [Server::start(&ours), Server::start(&ours)];
-    servers.iter().for_each(Server::settle_v2);
+fn answers_about_keys_end_on_an_open_connection_and_no_browser_runs_them() {
+    let server = Server::start(&need!("v2 open connection", programs::quorate()));
     let is_mine = |request: &&&str| !request.contains("wait=") && !request.starts_with("HEAD");
     for request in KEYS.iter().filter(is_mine) {
-        let short = exact(&raw(&servers[0], request, ""));
-        let long = exact(&raw(&servers[1], request, "X-Long: 1\r\n"));
-        assert_eq!(short, long, "{request}");
-        assert!(short.contains("X-Content-Type-Options: nosniff"), "{short}");
+        let answer = raw(&server, request);
+        assert!(
+            answer.contains("X-Content-Type-Options: nosniff"),
+            "{answer}"
+        );
     }
 }
 
 /// Sends a request on a connection that may stay open. Returns the whole answer.
-fn raw(server: &Server, request: &str, headers: &str) -> String {
+fn raw(server: &Server, request: &str) -> String {
     let mut stream = TcpStream::connect(server.socket()).expect("a connection");
     let mut words = request.splitn(3, ' ');
     let mut next = || words.next().unwrap_or_default();
     let (method, path, body) = (next(), next(), next());
     let headers = match body.is_empty() {
-        true => headers.to_owned(),
+        true => String::new(),
         false => format!(
-            "{headers}Content-Type: application/x-www-form-urlencoded\r\nContent-Length: {}\r\n",
+            "Content-Type: application/x-www-form-urlencoded\r\nContent-Length: {}\r\n",
             body.len()
         ),
     };
@@ -278,23 +275,6 @@ fn raw(server: &Server, request: &str, headers: &str) -> String {
         assert_ne!(count, 0, "{request}: the connection ended after {text:?}");
         answer.extend_from_slice(&piece[..count]);
     }
-}
-
-/// An answer without what differs between two servers, with everything else as it was sent. The
-/// length depends on the digits of an expiration.
-fn exact(answer: &str) -> String {
-    const FREE: &[&str] = &[
-        "Content-Length: ",
-        "Date: ",
-        "X-Etcd-Cluster-Id: ",
-        "X-Raft-Index: ",
-        "X-Raft-Term: ",
-    ];
-    let answer = answer.to_owned();
-    let answer = FREE
-        .iter()
-        .fold(answer, |answer, name| without(&answer, name, '\r'));
-    without(&answer, "\"expiration\":\"", '"')
 }
 
 /// Sends all requests to both, and shows every difference.

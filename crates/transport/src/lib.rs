@@ -1,7 +1,7 @@
 //! Serves connections: threads with one runtime each, and HTTP/1 and HTTP/2 on the same port.
 //!
 //! A connection stays on one thread for its whole life, so its state is neither shared nor locked.
-//! The first bytes decide about its protocol, as in etcd: see `opening`. Then `http1` or `http2`
+//! The first bytes decide about its protocol, as in etcd: see `sniff`. Then `http1` or `http2`
 //! serves it.
 //!
 //! Start with [`Transport::start`].
@@ -25,7 +25,6 @@ pub mod numbers;
 pub mod open_files;
 pub mod origins;
 pub mod service_manager;
-pub mod small;
 mod sniff;
 pub mod streams;
 mod targets;
@@ -54,7 +53,6 @@ use admission::Admission;
 use grpc::body::Body;
 pub use incoming::{Aborted, Incoming};
 use listen::{Accepted, Remote, Stream};
-use small::{SmallAnswer, SmallRequest};
 use sniff::{Opening, Protocol};
 
 /// Protocols that a listener accepts.
@@ -152,15 +150,6 @@ pub trait Handler: 'static {
     /// `head` may be shared with other requests, because clients repeat theirs. The future is on the
     /// heap, because passing on a future copies all of it.
     fn handle(self: Rc<Self>, head: Rc<Parts>, body: Incoming, caller: Rc<Caller>) -> Answering;
-
-    /// Answers a small HTTP/1 request the short way. `None`: [`Handler::handle`] must answer it.
-    fn handle_small(
-        self: &Rc<Self>,
-        _request: SmallRequest<'_>,
-        _caller: &Rc<Caller>,
-    ) -> Option<SmallAnswer> {
-        None
-    }
 
     /// Whether connections with many streams must not open more.
     fn is_short_of_memory(&self) -> bool {

@@ -34,7 +34,7 @@ const HEADERS: (&str, &str) = (
 /// On every answer: no browser runs a value as a script, or shows it as a page.
 pub const NOSNIFF: (&str, &str) = ("X-Content-Type-Options", "nosniff");
 /// The headers of answers if there is no list of origins.
-pub const OPEN_HEADERS: [(&str, &str); 4] = [METHODS, (ORIGIN, "*"), HEADERS, NOSNIFF];
+const OPEN_HEADERS: [(&str, &str); 4] = [METHODS, (ORIGIN, "*"), HEADERS, NOSNIFF];
 const VARY: (&str, &str) = ("Vary", "Origin");
 /// With these no other page can load an answer or put it into a frame.
 const CLOSED_HEADERS: [(&str, &str); 4] = [
@@ -101,11 +101,6 @@ pub struct OriginError {
 }
 
 impl Lists<'_> {
-    /// Whether requests may have any host name and any origin.
-    pub fn are_open(&self) -> bool {
-        is_any(self.hosts) && is_any(self.origins)
-    }
-
     pub fn check<'a>(&self, sender: &Sender<'a, impl Fn(&str) -> Option<&'a [u8]>>) -> Access {
         // With TLS any name will do: a page that uses DNS rebinding has no certificate for it.
         let is_checked = !sender.is_tls && !is_any(self.hosts);

@@ -63,10 +63,13 @@ impl<S> Opening<S> {
         }
     }
 
-    /// Lets `bytes`, which were read last, be read again.
-    pub fn put_back(&mut self, bytes: Vec<u8>) {
-        assert!(self.begin.is_empty(), "earlier bytes would be lost");
-        self.begin = bytes;
+    /// Takes the first bytes for the beginning of a request line.
+    pub fn begin_http1(&mut self) {
+        let mut state = RequestLineState::Method;
+        if let Some(escaped) = state.escape(&self.begin) {
+            self.begin = escaped;
+        }
+        self.next.set(state);
     }
 
     /// `None`: neither. etcd closes such a connection without an answer.

@@ -1,9 +1,8 @@
 //! The v2 API: `/v2/*` on the client port, as etcd up to 3.5 serves it.
 //!
 //! Start with [`answer`]. `keys` has the requests for keys and `watch` those that wait; `form` reads
-//! their parameters; `small` is a short way for the most frequent ones. `members`, `stats` and
-//! `auth` have the other paths. `access` decides who may do what. Source: upstream 3.4
-//! `etcdserver/api/v2http`.
+//! their parameters. `members`, `stats` and `auth` have the other paths. `access` decides who may do
+//! what. Source: upstream 3.4 `etcdserver/api/v2http`.
 
 mod access;
 mod accounts;
@@ -15,7 +14,6 @@ mod keys;
 mod members;
 pub(super) mod new_list;
 pub(super) mod path;
-pub mod small;
 mod stats;
 mod store;
 mod watch;
