@@ -46,6 +46,25 @@ fn op_cost(op: &pb::RequestOp) -> u64 {
     }
 }
 
+/// Estimated bytes that a request of the v2 API adds. 0 for a deletion and a refresh.
+#[must_use]
+pub fn v2_cost(request: &pb::Request) -> u64 {
+    if request.method() == "DELETE" || request.refresh() {
+        return 0;
+    }
+    KV_OVERHEAD + request.path().len() as u64 + request.val().len() as u64
+}
+
+/// The size that the quota limits: the history of v3, and the keys and values of v2.
+pub(crate) fn file_bytes(state: &State) -> u64 {
+    state.store.segments.total_bytes() + state.v2.as_view().bytes()
+}
+
+/// [`file_bytes`] without dead records.
+pub(crate) fn live_bytes(state: &State) -> u64 {
+    state.store.segments.live_bytes() + state.v2.as_view().bytes()
+}
+
 /// A tenth below this size. An alarm that ends there does not come back with the next write.
 #[must_use]
 pub fn healed_bytes(bytes: u64) -> u64 {
@@ -55,7 +74,7 @@ pub fn healed_bytes(bytes: u64) -> u64 {
 /// The sizes that decide when a member's alarm ends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Size of the history in bytes.
+    /// The size that the quota limits.
     pub file_bytes: u64,
     /// That size when the alarm began. `None`: no alarm is on, the quota has been raised since, or
     /// the files come from a snapshot.
@@ -126,7 +145,7 @@ pub(crate) fn alarms_changed(state: &mut State, is_raised: bool) {
     let level = &state.small.alarm_level;
     let alarm_bytes = if is_raised {
         let rejected_bytes = level.rejected_bytes.load(Ordering::Relaxed);
-        let file_bytes = state.store.segments.total_bytes();
+        let file_bytes = file_bytes(state);
         level.alarm_bytes.max(Some(rejected_bytes.max(file_bytes)))
     } else if state.small.alarms.is_on(pb::AlarmType::Nospace) {
         return;
@@ -154,17 +173,16 @@ pub(crate) fn is_blocked_by_dead_records(state: &State) -> bool {
         };
         usage.is_healed(healed_bytes(quota))
     };
-    let segments = &state.store.segments;
     state.small.alarms.is_on(pb::AlarmType::Nospace)
-        && !is_healed_at(segments.total_bytes())
-        && is_healed_at(segments.live_bytes())
+        && !is_healed_at(file_bytes(state))
+        && is_healed_at(live_bytes(state))
 }
 
 /// Whether a request with this estimated size fits into the quota. Call it before applying the
 /// request.
 pub(crate) fn fits_quota(state: &State, cost: u64) -> bool {
     match state.params.quota_bytes {
-        Some(quota) if cost > 0 => state.store.segments.total_bytes() + cost < quota,
+        Some(quota) if cost > 0 => file_bytes(state) + cost < quota,
         _ => true,
     }
 }
@@ -181,7 +199,7 @@ pub(crate) fn answer(
     }
     if !state.small.alarms.is_on(pb::AlarmType::Nospace) {
         let rejected_bytes = &state.small.alarm_level.rejected_bytes;
-        rejected_bytes.store(state.store.segments.total_bytes(), Ordering::Relaxed);
+        rejected_bytes.store(file_bytes(state), Ordering::Relaxed);
         outputs.facts.push(Fact::QuotaExceeded);
     }
     reject(&error::NO_SPACE)

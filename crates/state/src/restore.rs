@@ -36,6 +36,7 @@ pub(crate) fn state(
     segments: Segments,
     loader: Loader,
     mut rows: Rows,
+    v2: v2::Store,
     applied: (u64, u64),
 ) -> Result<State, Fault> {
     let version = version_of(&rows)?;
@@ -48,7 +49,6 @@ pub(crate) fn state(
         auth,
     };
     let leases = leases_of(&rows)?;
-    let v2 = v2_of(&rows)?;
     let compacted = compacted_revision(&rows)?;
     rows.retain(|(table, _), _| !matches!(table, Table::Lease | Table::V2));
     let mut state = State::new(params, Store::new(segments), Tables::restore(rows));
@@ -73,18 +73,18 @@ pub fn check_tables(stored: &StoredTables) -> Result<(), Fault> {
     members_of(&rows)?;
     auth_of(&rows, &version_of(&rows)?)?;
     leases_of(&rows)?;
-    v2_of(&rows)?;
+    v2_of(stored.iter(Table::V2))?;
     alarms_of(&rows)?;
     compacted_revision(&rows)?;
     Ok(())
 }
 
-/// Converts the catalog's tables to rows.
+/// Converts the catalog's tables to rows. Without the v2 keys, which may be large.
 pub(crate) fn rows_of(stored: &StoredTables) -> Rows {
     let mut rows = Rows::new();
     for table in Table::ALL
         .into_iter()
-        .filter(|table| *table != Table::Local)
+        .filter(|table| !matches!(table, Table::Local | Table::V2))
     {
         rows.extend(
             stored
@@ -275,7 +275,7 @@ impl Importer {
     /// # Errors
     /// A fault if the v2 keys are damaged.
     pub fn refound(&mut self, members: &[Member], term: u64) -> Result<V2Keys, Fault> {
-        let mut v2 = v2_of(&self.rows)?;
+        let mut v2 = v2_of(of(&self.rows, Table::V2))?;
         let keys = match self.v2_applied {
             None => V2Keys::Absent,
             Some(applied) if applied == self.applied => V2Keys::Restored(v2.as_view().len()),
@@ -351,11 +351,13 @@ impl Importer {
             .iter()
             .map(|((table, key), value)| (*table, key.clone(), Some(value.clone())))
             .collect();
+        let v2 = v2_of(of(&self.rows, Table::V2))?;
         let mut state = state(
             self.params,
             self.segments,
             self.loader,
             self.rows,
+            v2,
             self.applied,
         )?;
         let job = CheckpointJob::replacing(state.store.segments.flush(), self.applied, changes);
@@ -468,8 +470,10 @@ fn leases_of(rows: &Rows) -> Result<lease::Table, Fault> {
     Ok(leases)
 }
 
-fn v2_of(rows: &Rows) -> Result<v2::Store, Fault> {
-    v2::Store::restore(of(rows, Table::V2)).map_err(|(key, why)| damaged(Table::V2, key, why))
+pub(crate) fn v2_of<'r>(
+    rows: impl Iterator<Item = (&'r [u8], &'r [u8])>,
+) -> Result<v2::Store, Fault> {
+    v2::Store::restore(rows).map_err(|(key, why)| damaged(Table::V2, key, why))
 }
 
 fn members_of(rows: &Rows) -> Result<Membership, Fault> {

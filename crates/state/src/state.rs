@@ -125,7 +125,8 @@ impl State {
         }
         let rows = restore::rows_of(&tables);
         let alarm_level = quota::AlarmLevel::stored(&tables, params.quota_bytes);
-        let mut state = restore::state(params, segments, loader, rows, applied)?;
+        let v2 = restore::v2_of(tables.iter(Table::V2))?;
+        let mut state = restore::state(params, segments, loader, rows, v2, applied)?;
         if state.small.alarms.is_on(AlarmType::Nospace) {
             state.small_mut().alarm_level = alarm_level;
         }
@@ -181,8 +182,8 @@ impl State {
             index: self.store.index.clone(),
             old_versions: self.store.old_versions.clone(),
             segments: self.store.segments.view(),
-            file_bytes: self.store.segments.total_bytes(),
-            live_bytes: self.store.segments.live_bytes(),
+            file_bytes: quota::file_bytes(self),
+            live_bytes: quota::live_bytes(self),
             revision: self.store.revision,
             compacted: self.store.compacted,
             applied: self.applied,

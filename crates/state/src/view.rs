@@ -99,8 +99,14 @@ const TABLES: [Option<Table>; 10] = [
 ];
 
 impl ReadView {
-    /// Size of the history in bytes, including records not yet written to disk. The quota limits
-    /// this.
+    /// Number of files that the history keeps open.
+    #[must_use]
+    pub fn open_files(&self) -> usize {
+        self.segments.count()
+    }
+
+    /// Bytes of the history and of the v2 keys, including those not yet written to disk. The quota
+    /// limits this.
     #[must_use]
     pub fn file_bytes(&self) -> u64 {
         self.file_bytes

@@ -63,6 +63,12 @@ pub struct Node {
 }
 
 impl Node {
+    /// Length of its key and value.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.key.len() + self.value.as_deref().map_or(0, <[u8]>::len)
+    }
+
     /// `ttl` in the body: seconds left at `now_ns`, rounded up. 0 (left out of the body) without an
     /// expiration. Negative if the node should be gone already.
     #[must_use]

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::{Action, Error, Event, error};
+use super::{Action, Error, Event, Node, error};
 
 /// Events kept. Clients know this number from etcd's documentation.
 pub const HISTORY_MAX: u64 = 1000;
@@ -21,6 +21,8 @@ pub(super) struct History {
     dropped: usize,
     /// Index of the last event; 0 if there is none.
     last: u64,
+    /// Sum of [`memory_of`] for the events that are kept.
+    memory_bytes: u64,
 }
 
 impl History {
@@ -33,6 +35,7 @@ impl History {
             self.last
         );
         self.last = index;
+        self.memory_bytes += memory_of(&event);
         let blocks = Arc::make_mut(&mut self.blocks);
         match blocks.back_mut().filter(|block| block.len() < BLOCK_MAX) {
             None => blocks.push_back(Arc::new(vec![event])),
@@ -49,12 +52,18 @@ impl History {
         let newest = blocks.back().map_or(0, |block| block.len());
         let kept = (blocks.len() - 1) * BLOCK_MAX + newest - self.dropped;
         if kept as u64 > HISTORY_MAX {
+            self.memory_bytes -= memory_of(&blocks[0][self.dropped]);
             self.dropped += 1;
         }
         if self.dropped == BLOCK_MAX {
             blocks.pop_front();
             self.dropped = 0;
         }
+    }
+
+    /// Estimated memory of the events, besides the values that the tree has too.
+    pub fn memory_bytes(&self) -> u64 {
+        self.memory_bytes
     }
 
     /// Indexes of the first and the last event; 0 if there is none.
@@ -96,6 +105,11 @@ impl History {
         let found = late.find(|event| !event.is_refresh && concerns(event, path, recursive));
         Ok(found.cloned())
     }
+}
+
+/// The catalog has a copy of both nodes, and the previous value is no longer in the tree.
+fn memory_of(event: &Event) -> u64 {
+    (event.node.bytes() + 2 * event.prev_node.as_ref().map_or(0, Node::bytes)) as u64
 }
 
 fn concerns(event: &Event, path: &[u8], recursive: bool) -> bool {

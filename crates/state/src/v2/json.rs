@@ -10,19 +10,24 @@ use super::{Counters, Error, Event, Node};
 /// events without a time. `with_nodes` is false for `noValueOnSuccess`.
 pub fn write_event(out: &mut Vec<u8>, event: &Event, prefix: &[u8], now_ns: i64, with_nodes: bool) {
     let now_ns = event.time_ns.unwrap_or(now_ns);
-    for part in ["{\"action\":\"", event.action.name(), "\""] {
-        out.extend_from_slice(part.as_bytes());
-    }
+    write_action(out, event);
     if with_nodes {
         out.extend(b",\"node\":");
         write_tree(out, event, prefix, now_ns);
         if let Some(node) = &event.prev_node {
             out.extend(b",\"prevNode\":");
             open(out, node, prefix, now_ns);
-            close(out, node);
+            close(out, indexes(node));
         }
     }
     out.push(b'}');
+}
+
+/// Begins the object of an event.
+pub(super) fn write_action(out: &mut Vec<u8>, event: &Event) {
+    for part in ["{\"action\":\"", event.action.name(), "\""] {
+        out.extend_from_slice(part.as_bytes());
+    }
 }
 
 /// Writes an error as the body of a response, without the final newline. `prefix` is removed from
@@ -139,39 +144,62 @@ pub fn write_time(out: &mut Vec<u8>, unix_ns: i64) {
 
 /// The node of an event with everything below it.
 fn write_tree(out: &mut Vec<u8>, event: &Event, prefix: &[u8], now_ns: i64) {
-    open(out, &event.node, prefix, now_ns);
     if event.below.is_empty() {
-        return close(out, &event.node);
+        open(out, &event.node, prefix, now_ns);
+        return close(out, indexes(&event.node));
     }
-    // Nodes that are open, from the top.
-    let mut path = vec![&event.node];
+    let mut nodes = OpenNodes::default();
+    nodes.add(out, (0, &event.node), prefix, now_ns);
     for (depth, node) in &event.below {
-        let depth = *depth as usize;
+        nodes.add(out, (*depth, node), prefix, now_ns);
+    }
+    nodes.close_all(out);
+}
+
+/// The [`indexes`] of the nodes whose objects are not closed yet, from the top.
+#[derive(Default)]
+pub(super) struct OpenNodes(Vec<[u64; 2]>);
+
+impl OpenNodes {
+    /// Begins the next node of a tree, at its depth.
+    pub fn add(
+        &mut self,
+        out: &mut Vec<u8>,
+        (depth, node): (u32, &Node),
+        prefix: &[u8],
+        now_ns: i64,
+    ) {
+        let (depth, open_count) = (depth as usize, self.0.len());
         assert!(
-            (1..=path.len()).contains(&depth),
-            "a node at depth {depth} follows one at depth {}",
-            path.len() - 1
+            depth <= open_count && (depth == 0) == (open_count == 0),
+            "a node at depth {depth} follows {open_count} open ones"
         );
-        if depth == path.len() {
-            out.extend(b",\"nodes\":[");
-        } else {
-            while path.len() > depth {
-                close(out, path.pop().expect("the path is longer than the depth"));
-                if path.len() > depth {
-                    out.push(b']');
-                }
-            }
+        if depth < open_count {
+            self.close_to(out, depth);
             out.push(b',');
+        } else if depth > 0 {
+            out.extend(b",\"nodes\":[");
         }
         open(out, node, prefix, now_ns);
-        path.push(node);
+        self.0.push(indexes(node));
     }
-    while let Some(node) = path.pop() {
-        close(out, node);
-        if !path.is_empty() {
-            out.push(b']');
+
+    pub fn close_all(&mut self, out: &mut Vec<u8>) {
+        self.close_to(out, 0);
+    }
+
+    fn close_to(&mut self, out: &mut Vec<u8>, depth: usize) {
+        for (above, indexes) in self.0.drain(depth..).enumerate().rev() {
+            close(out, indexes);
+            if above > 0 {
+                out.push(b']');
+            }
         }
     }
+}
+
+fn indexes(node: &Node) -> [u64; 2] {
+    [node.modified, node.created]
 }
 
 /// Writes a node up to the place of its children.
@@ -212,14 +240,14 @@ fn open(out: &mut Vec<u8>, node: &Node, prefix: &[u8], now_ns: i64) {
 
 /// Writes the rest of a node. `open` has written at least one field: every node has a value, is a
 /// directory, or has a key.
-fn close(out: &mut Vec<u8>, node: &Node) {
-    if node.modified != 0 {
+fn close(out: &mut Vec<u8>, [modified, created]: [u64; 2]) {
+    if modified != 0 {
         out.extend_from_slice(b",\"modifiedIndex\":");
-        put_number(out, node.modified);
+        put_number(out, modified);
     }
-    if node.created != 0 {
+    if created != 0 {
         out.extend_from_slice(b",\"createdIndex\":");
-        put_number(out, node.created);
+        put_number(out, created);
     }
     out.push(b'}');
 }

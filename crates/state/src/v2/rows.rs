@@ -163,9 +163,10 @@ impl Store {
         rows: impl Iterator<Item = (&'r [u8], &'r [u8])>,
     ) -> Result<Store, (&'r [u8], String)> {
         let mut view = View::default();
-        let mut nodes = Vec::new();
+        let (mut nodes, mut values) = (Vec::new(), Values::default());
         for (key, value) in rows {
-            restore_row(key, value, &mut view, &mut nodes).map_err(|why| (key, why))?;
+            restore_row(key, value, &mut view, &mut nodes, &mut values)
+                .map_err(|why| (key, why))?;
         }
         let last = view.history.ends().1;
         if last > view.index {
@@ -214,11 +215,25 @@ impl History {
     }
 }
 
+/// The values of restored events, by the index of their change.
+#[derive(Default)]
+struct Values(BTreeMap<u64, Option<Arc<[u8]>>>);
+
+impl Values {
+    /// Replaces a value by its twin. So a start needs no more memory than the running member did.
+    fn share(&self, modified: u64, value: &mut Option<Arc<[u8]>>) {
+        if let Some(twin) = self.0.get(&modified).filter(|twin| *twin == value) {
+            value.clone_from(twin);
+        }
+    }
+}
+
 fn restore_row(
     key: &[u8],
     value: &[u8],
     view: &mut View,
     nodes: &mut Vec<(Vec<u8>, Stored)>,
+    values: &mut Values,
 ) -> Result<(), String> {
     let text = |error: prost::DecodeError| error.to_string();
     match key {
@@ -236,7 +251,11 @@ fn restore_row(
             };
         }
         [EVENT, index @ ..] => {
-            let event = event_of(EventRow::decode(value).map_err(text)?)?;
+            let mut event = event_of(EventRow::decode(value).map_err(text)?)?;
+            for node in event.prev_node.iter_mut().chain([&mut event.node]) {
+                values.share(node.modified, &mut node.value);
+                values.0.insert(node.modified, node.value.clone());
+            }
             if index != event.node.modified.to_be_bytes() {
                 return Err("the row is about another event".to_owned());
             }
@@ -245,8 +264,10 @@ fn restore_row(
         [NODE, slot @ ..] => {
             path::from_slot(slot).ok_or("the key is not a path")?;
             let row = NodeRow::decode(value).map_err(text)?;
+            let mut value = row.value.map(Arc::from);
+            values.share(row.modified, &mut value);
             let stored = Stored {
-                value: row.value.map(Arc::from),
+                value,
                 expiration_ns: row.expiration_ns,
                 modified: row.modified,
                 created: row.created,

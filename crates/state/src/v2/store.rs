@@ -132,7 +132,12 @@ impl Store {
     }
 
     /// A store with this content, all of which is on disk.
-    pub(crate) fn of(view: View) -> Store {
+    pub(crate) fn of(mut view: View) -> Store {
+        let (mut cursor, mut bytes) = (view.nodes.range(&[], End::Unbounded), 0);
+        while let Some((slot, stored)) = cursor.next() {
+            bytes += stored.bytes(slot);
+        }
+        view.bytes = bytes;
         let expirations = expirations_of(&view);
         let unsaved = Unsaved::after(&view);
         Store {
@@ -487,7 +492,9 @@ impl Store {
     fn put(&mut self, path: &[u8], stored: Stored) {
         let expiration = stored.expiration_ns;
         let slot = path::to_slot(path);
+        self.view.bytes += stored.bytes(&slot);
         let old = self.view.nodes.insert(&slot, stored);
+        self.view.bytes -= old.as_ref().map_or(0, |old| old.bytes(&slot));
         self.unsaved.node(slot, old.as_ref());
         self.forget_expiration(path, old.as_ref());
         if let Some(expiration) = expiration {
@@ -498,6 +505,7 @@ impl Store {
     fn remove(&mut self, path: &[u8]) {
         let slot = path::to_slot(path);
         let old = self.view.nodes.remove(&slot);
+        self.view.bytes -= old.as_ref().map_or(0, |old| old.bytes(&slot));
         self.unsaved.node(slot, old.as_ref());
         assert!(old.is_some(), "only a node that exists is removed");
         self.forget_expiration(path, old.as_ref());

@@ -5,9 +5,13 @@ use std::sync::Arc;
 use proto::etcdserverpb::Request;
 
 use super::history::History;
+use super::listing::Below;
 use super::renumber::Marked;
 use super::{Action, Counters, Error, Event, Node, error, path};
 use crate::mvcc::tree::{End, Tree, Weight};
+
+/// Memory of a node besides its key and value, in the tree and in the catalog.
+const NODE_BYTES: u64 = 350;
 
 /// A node as the tree has it. The key is in the tree.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,6 +46,11 @@ impl Stored {
         created: 0,
     };
 
+    /// Length of its value and of its key in the tree.
+    pub fn bytes(&self, slot: &[u8]) -> u64 {
+        (slot.len() + self.value.as_deref().map_or(0, <[u8]>::len)) as u64
+    }
+
     pub fn is_dir(&self) -> bool {
         self.value.is_none()
     }
@@ -62,6 +71,8 @@ impl Stored {
 #[derive(Clone, Default)]
 pub struct View {
     pub(super) nodes: Tree<Stored>,
+    /// Sum of [`Stored::bytes`].
+    pub(super) bytes: u64,
     pub(super) history: History,
     pub(super) index: u64,
     pub(super) counters: Counters,
@@ -92,6 +103,19 @@ impl View {
     #[must_use]
     pub fn len(&self) -> u64 {
         self.nodes.len()
+    }
+
+    /// Length of all keys and values.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Estimated memory of the store once a checkpoint has written it. The catalog keeps a copy of
+    /// each node and event.
+    #[must_use]
+    pub fn memory_bytes(&self) -> u64 {
+        2 * self.bytes + NODE_BYTES * self.len() + self.history.memory_bytes()
     }
 
     /// Whether no request has created anything that still exists.
@@ -129,29 +153,30 @@ impl View {
     /// # Errors
     /// [`error::KEY_NOT_FOUND`], or [`error::NOT_DIR`] if a file is on the way.
     pub fn get(&self, path: &[u8], recursive: bool) -> Result<Event, Error> {
+        let (mut event, below) = self.list(path, recursive)?;
+        event.below.extend(below.into_iter().flatten());
+        Ok(event)
+    }
+
+    /// As [`View::get`], but the nodes below a directory are not in the event: they are read on
+    /// demand.
+    ///
+    /// # Errors
+    /// As [`View::get`].
+    pub fn list(&self, path: &[u8], recursive: bool) -> Result<(Event, Option<Below>), Error> {
         let path = path::cleaned(path);
         let stored = self.find(&path)?;
-        let mut below = Vec::new();
-        // Nodes that are still to be listed, the next one last.
-        let mut waiting = Vec::new();
-        if stored.is_dir() {
-            self.push_children(&path, 1, &mut waiting);
-        }
-        while let Some((depth, path, stored)) = waiting.pop() {
-            below.push((depth, stored.to_node(&path)));
-            if recursive && stored.is_dir() {
-                self.push_children(&path, depth + 1, &mut waiting);
-            }
-        }
-        Ok(Event {
+        let event = Event {
             action: Action::Get,
             node: stored.to_node(&path),
-            below,
+            below: Vec::new(),
             prev_node: None,
             index: self.index,
             time_ns: None,
             is_refresh: false,
-        })
+        };
+        let below = || Below::new(self.nodes.clone(), &path, recursive);
+        Ok((event, stored.is_dir().then(below)))
     }
 
     /// The first event at or after index `from` that concerns `path`, for a watcher that starts in
@@ -210,12 +235,6 @@ impl View {
             .range(&from, End::Key(&to))
             .next_value()
             .is_some()
-    }
-
-    fn push_children(&self, dir: &[u8], depth: u32, waiting: &mut Vec<(u32, Vec<u8>, Stored)>) {
-        let children = self.children(dir).into_iter().rev();
-        let visible = children.filter(|(path, _)| !path::is_hidden(path));
-        waiting.extend(visible.map(|(path, stored)| (depth, path, stored)));
     }
 
     /// Names the first part of the path that is missing, or a file on the way.

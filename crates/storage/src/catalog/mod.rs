@@ -100,13 +100,15 @@ impl Table {
     }
 }
 
-/// The content of all tables.
+/// The content of all tables. A clone shares each table until it is changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tables {
-    maps: BTreeMap<Table, BTreeMap<Vec<u8>, Vec<u8>>>,
+    maps: BTreeMap<Table, Arc<Pairs>>,
     /// Bytes of all keys and values, plus [`PAIR_BYTES`] for each pair.
     bytes: u64,
 }
+
+type Pairs = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// Approximate bytes on disk of a pair, besides its key and value.
 const PAIR_BYTES: u64 = 8;
@@ -122,22 +124,22 @@ impl Tables {
         self.maps
             .get(&table)
             .into_iter()
-            .flatten()
+            .flat_map(|pairs| pairs.iter())
             .map(|(key, value)| (key.as_slice(), value.as_slice()))
     }
 
     /// The number of pairs in a table.
     pub fn len(&self, table: Table) -> usize {
-        self.maps.get(&table).map_or(0, BTreeMap::len)
+        self.maps.get(&table).map_or(0, |pairs| pairs.len())
     }
 
     /// Whether all tables are empty.
     pub fn is_empty(&self) -> bool {
-        self.maps.values().all(BTreeMap::is_empty)
+        self.maps.values().all(|pairs| pairs.is_empty())
     }
 
     fn apply(&mut self, table: Table, key: &[u8], value: Option<&[u8]>) {
-        let map = self.maps.entry(table).or_default();
+        let map = Arc::make_mut(self.maps.entry(table).or_default());
         let size = |value: &[u8]| key.len() as u64 + value.len() as u64 + PAIR_BYTES;
         let Some(value) = value else {
             self.bytes -= map.remove(key).map_or(0, |old| size(&old));
@@ -419,6 +421,8 @@ impl Catalog {
         file.finish()?;
         self.writer = writer;
         self.end += bytes.len() as u64;
+        // The tables need about as much memory again.
+        drop(bytes);
         if commit.clear {
             self.tables = Tables::default();
         }

@@ -62,6 +62,11 @@ const RUN_BYTES: u64 = 256 << 10;
 const LOCATED_MAX: usize = 1_024;
 
 impl SegmentsView {
+    /// Number of segments. Each is an open file.
+    pub fn count(&self) -> usize {
+        self.frozen.len()
+    }
+
     /// The record with this revision, or `None` if there is none (never written, or dropped after a
     /// compaction).
     ///
