@@ -9,11 +9,11 @@
 //! Source of the order: upstream `server/etcdserver/api/v3rpc/interceptor.go`. Source of the rules:
 //! `AuthInfoFromCtx` and `requireAuthInfo` in `server/etcdserver/v3_server.go`.
 
+use member::Error;
 use member::Member;
 use proto::error::{self, Code};
 use proto::methods::{Access, Learner, Method};
 use state::auth::Store;
-use transport::grpc::status::Status;
 
 use crate::call::Call;
 
@@ -24,9 +24,9 @@ const OUT_OF_SERVICE: &str = "there is no connection available";
 
 /// Rejects a call if this member must not serve clients, because its data differs from that of a
 /// majority.
-pub fn need_service(member: &Member) -> Result<(), Status> {
+pub fn need_service(member: &Member) -> Result<(), Error> {
     if member.raft.is_quarantined() {
-        return Err(Status::new(Code::Unavailable, OUT_OF_SERVICE));
+        return Err(Error::new(Code::Unavailable, OUT_OF_SERVICE));
     }
     Ok(())
 }
@@ -40,20 +40,20 @@ fn is_for_operators(method: Method) -> bool {
 }
 
 /// Rejects a call that this member does not answer now.
-pub fn admit(call: &Call) -> Result<(), Status> {
+pub fn check(call: &Call) -> Result<(), Error> {
     let (member, method) = (call.member(), call.method.info());
     if !is_for_operators(call.method) {
         need_service(member)?;
     }
     // A learner answers serializable reads. `range::range` rejects the others.
     if method.learner == Learner::Rejects && member.raft.is_learner() {
-        return Err(Status::from(&error::NOT_SUPPORTED_FOR_LEARNER));
+        return Err(Error::from(&error::NOT_SUPPORTED_FOR_LEARNER));
     }
     let version = call.metadata.client_version();
-    let version = version.map_err(|_| Status::from(&error::INVALID_CLIENT_API_VERSION))?;
+    let version = version.map_err(|_| Error::from(&error::INVALID_CLIENT_API_VERSION))?;
     call.shard.metrics.clients.count(method.kind, version);
     if call.metadata.wants_leader && !member.raft.has_leader() {
-        return Err(Status::from(&error::NO_LEADER));
+        return Err(Error::from(&error::NO_LEADER));
     }
     Ok(())
 }
@@ -72,7 +72,7 @@ pub fn is_authorized(call: &Call) -> bool {
 }
 
 /// Rejects a call without a user, or without the role root if its method needs that.
-pub async fn authorize(call: &Call) -> Result<(), Status> {
+pub async fn authorize(call: &Call) -> Result<(), Error> {
     let member = call.member();
     let is_behind = {
         let view = member.view.load();
@@ -81,7 +81,7 @@ pub async fn authorize(call: &Call) -> Result<(), Status> {
     };
     if is_behind {
         // Another member has issued the token, and this one has not applied the login yet.
-        call.shard.view(false).await?;
+        call.view(false).await?;
     }
     if call.method == Method::Watch {
         // Checked for each watcher: clients expect the refusal as the answer to its creation.
@@ -95,16 +95,16 @@ pub async fn authorize(call: &Call) -> Result<(), Status> {
 }
 
 /// Checks that the call's user has the role root.
-pub async fn need_root(call: &Call) -> Result<(), Status> {
+pub async fn need_root(call: &Call) -> Result<(), Error> {
     let check = || call.permit(&call.member().view.load(), Store::may_administer);
     let Err(why) = check() else {
         return Ok(());
     };
     // This member may not know yet that the user has got the role.
-    if call.shard.view(false).await.is_err() {
-        return Err(Status::from(why));
+    if call.view(false).await.is_err() {
+        return Err(Error::from(why));
     }
-    check().map_err(Status::from)
+    check().map_err(Error::from)
 }
 
 #[cfg(test)]
@@ -125,7 +125,7 @@ pub mod tests {
 
     #[tokio::test]
     async fn the_first_check_that_fails_in_etcds_order_gives_the_answer() {
-        let refused = |call: &Call| admit(call).expect_err("refused").message;
+        let refused = |call: &Call| check(call).expect_err("refused").message();
         let wishes = [("hasleader", "true"), ("client-api-version", "3.7")];
         let call = call(Method::Put, &wishes);
         let raft = &call.member().raft;
@@ -143,7 +143,7 @@ pub mod tests {
             leader: 1,
             ..raft.get()
         });
-        assert_eq!(admit(&call), Ok(()));
+        assert_eq!(check(&call), Ok(()));
     }
 
     #[tokio::test]
@@ -164,7 +164,7 @@ pub mod tests {
                 is_quarantined: true,
                 ..raft.get()
             });
-            let refusal = admit(&call).err().map(|status| status.code);
+            let refusal = check(&call).err().map(|status| status.code());
             let expected = (!is_served).then_some(Code::Unavailable);
             assert_eq!(refusal, expected, "{method:?}");
         }
@@ -185,7 +185,7 @@ pub mod tests {
                 is_learner: true,
                 ..raft.get()
             });
-            assert_eq!(admit(&call).is_ok(), is_served, "{method:?}");
+            assert_eq!(check(&call).is_ok(), is_served, "{method:?}");
         }
     }
 
@@ -245,7 +245,7 @@ pub mod tests {
         method: Method,
         token: Option<&str>,
         (view, logins): &(Arc<ReadView>, Input),
-    ) -> Result<(), Status> {
+    ) -> Result<(), Error> {
         let headers = token.map(|token| ("token", token));
         let call = call(method, headers.as_slice());
         let raft = &call.member().raft;
@@ -285,7 +285,7 @@ pub mod tests {
                 ],
             };
             for (token, refusal) in tokens.iter().zip(refusals) {
-                let expected = refusal.map_or(Ok(()), |why| Err(Status::from(why)));
+                let expected = refusal.map_or(Ok(()), |why| Err(Error::from(why)));
                 let outcome = outcome(*method, *token, &state).await;
                 assert_eq!(outcome, expected, "{method:?} {token:?}");
             }

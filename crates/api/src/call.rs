@@ -2,14 +2,15 @@
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
-use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
+use arc_swap::Guard;
 use futures_util::future::Either;
+use futures_util::{FutureExt as _, StreamExt as _};
 use http::{HeaderMap, HeaderValue};
+use member::Error;
 use member::Member;
 use member::audit::Line;
 use member::auth;
@@ -21,18 +22,14 @@ use proto::methods::Method;
 use state::auth::{Caller as User, Store};
 use state::{Applied, ReadView, Rejected, Response};
 use transport::Caller;
-use transport::grpc::frame::{self, Messages};
+use transport::client_id::ClientId;
 use transport::grpc::metadata::Metadata;
-use transport::grpc::status::Status;
 
-use crate::admission::fair_queue::{self, FairQueue, Turn};
-use crate::admission::response_budget::ResponseBudget;
+use crate::admission::{Client, Cost, Permit, admit, admit_now};
+use crate::message::{self, Requests};
 use crate::observe::audit;
 use crate::observe::spans::Trace;
 use crate::shard::Shard;
-
-/// Time after which the call of a client that is behind asks for a turn again.
-const BEHIND_PAUSE: Duration = Duration::from_millis(10);
 
 /// Context of a call. Handlers get it together with the decoded request.
 pub struct Call {
@@ -54,8 +51,10 @@ pub struct Call {
     pub audit_line: RefCell<Option<Line>>,
     /// The call's span, if its trace is sampled.
     pub trace: Option<Box<Trace>>,
-    /// Memory for a large answer.
-    pub response_budget: ResponseBudget,
+    /// Size of the request, if the method has only one.
+    pub request_bytes: Cell<u32>,
+    /// Whether it has waited for the memory of its response. For the log.
+    pub has_waited: Cell<bool>,
 }
 
 /// The work of a call, as far as it explains its duration.
@@ -89,7 +88,8 @@ impl Call {
             user: None,
             audit_line: RefCell::new(None),
             trace: None,
-            response_budget: ResponseBudget::default(),
+            request_bytes: Cell::new(0),
+            has_waited: Cell::new(false),
         }
     }
 
@@ -122,57 +122,45 @@ impl Call {
     }
 
     /// Returns the request of a method whose client sends only one and receives a stream.
-    pub async fn only<M: Message + Default>(&self, messages: &mut Messages) -> Result<M, Status> {
-        let message = messages.only().await?;
+    pub async fn only<M: Message + Default>(&self, mut requests: Requests) -> Result<M, Error> {
+        let message = requests.next().await.transpose()?.unwrap_or_default();
         self.received(&message);
-        self.response_budget.keeps(message.len());
+        self.admit_request(&message)?;
         audit::begin(self, Some(&message));
         if let Some(trace) = &self.trace {
             trace.request(&message);
         }
-        frame::decode(message)
+        message::decode(message)
     }
 
     /// Runs `work` until the deadline. Work that finishes at once needs no timer.
     pub async fn in_time<T>(
         &self,
-        work: impl Future<Output = Result<T, Status>>,
-    ) -> Result<T, Status> {
+        work: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
         match self.deadline {
             None => work.await,
             Some(deadline) => {
                 let outcome = tokio::time::timeout_at(deadline, work).await;
-                outcome.unwrap_or_else(|_| Err(Status::from(&error::CONTEXT_DEADLINE_EXCEEDED)))
+                outcome.unwrap_or_else(|_| Err(Error::from(&error::CONTEXT_DEADLINE_EXCEEDED)))
             }
         }
     }
 
-    /// Waits for a turn, which the call must then hold only within [`Caller::unpaused`]. A client
-    /// that leaves its answers unread gets none.
-    ///
-    /// # Errors
-    /// Too many calls of this client wait already.
-    pub async fn turn(&self, turns: &Rc<FairQueue>, cost: usize) -> Result<Turn, Status> {
-        loop {
-            let taking = pin!(turns.take(cost, || self.client()));
-            let turn = self.caller.unpaused(taking).await?;
-            if !self.caller.is_behind() {
-                return Ok(turn);
-            }
-            drop(turn);
-            // The connection pauses the call here. On the heap, because it would make every call larger.
-            Box::pin(tokio::time::sleep(BEHIND_PAUSE)).await;
-        }
+    /// Admits the only request of a call.
+    pub fn admit_request(&self, message: &[u8]) -> Result<(), Error> {
+        self.request_bytes
+            .set(message.len().try_into().unwrap_or(u32::MAX));
+        drop(admit_now(self, Cost::Received(message.len()))?);
+        Ok(())
     }
 
-    /// The queue in which the call waits for its turn.
-    pub fn client(&self) -> fair_queue::Client {
-        let view = self.member().view.load();
-        let user = self.user(&view).ok().flatten();
-        fair_queue::Client {
-            user: user.map(|user| user.at(view.auth()).user.to_owned()),
-            connection: Rc::as_ptr(&self.caller) as usize,
-        }
+    /// A view of the data; see [`Shard::view`].
+    pub fn view(
+        &self,
+        serializable: bool,
+    ) -> impl Future<Output = Result<Guard<Arc<ReadView>>, Error>> {
+        self.shard.view(self, serializable)
     }
 
     /// The token that the client sent.
@@ -243,38 +231,73 @@ impl Call {
     /// the user, whose permissions every member checks then.
     pub fn propose(
         &self,
+        permit: Permit,
         request: InternalRaftRequest,
-    ) -> impl Future<Output = Result<Box<Applied>, Status>> {
+    ) -> impl Future<Output = Result<Box<Applied>, Error>> {
         let view = self.member().view.load();
         let user = match self.user(&view) {
             Ok(user) => user,
-            Err(why) => return Either::Left(std::future::ready(Err(Status::from(why)))),
+            Err(why) => return Either::Left(std::future::ready(Err(Error::from(why)))),
         };
         let caller = user
             .as_ref()
             .map_or(User::NOBODY, |user| user.at(view.auth()));
-        let applied = self.shard.propose_for(caller, request);
+        let applied = self.shard.propose(self, permit, caller, request);
         Either::Right(applied.map(|applied| {
             if let Ok(applied) = &applied {
                 self.work.set(Work::Write {
                     index: applied.index,
                 });
             }
-            applied.map_err(Status::from)
+            applied
         }))
     }
 
     /// Like [`Call::propose`], for requests with a response. A rejection by the replicated state
     /// becomes the status of the call.
-    pub fn response(
+    pub async fn response(
         &self,
+        cost: Cost,
         request: InternalRaftRequest,
-    ) -> impl Future<Output = Result<Response, Status>> {
-        let applied = self.propose(request);
-        applied.map(|applied| {
-            let outcome = applied?.outcome;
-            outcome.map_err(|rejected| Status::from(rejected.0))
-        })
+    ) -> Result<Response, Error> {
+        let permit = admit(self, cost).await?;
+        let outcome = self.propose(permit, request).await?.outcome;
+        outcome.map_err(|rejected| rejected.0.into())
+    }
+}
+
+impl Client for Call {
+    fn shard(&self) -> &Rc<Shard> {
+        &self.shard
+    }
+
+    fn caller(&self) -> &Rc<Caller> {
+        &self.caller
+    }
+
+    fn what(&self) -> &'static str {
+        self.method.info().path
+    }
+
+    fn id(&self) -> ClientId {
+        let view = self.member().view.load();
+        let user = self.user(&view).ok().flatten();
+        ClientId::of(
+            &self.caller,
+            user.as_ref().map(|user| user.at(view.auth()).user),
+        )
+    }
+
+    fn request_bytes(&self) -> usize {
+        self.request_bytes.get() as usize
+    }
+
+    fn has_written(&self) -> bool {
+        matches!(self.work.get(), Work::Write { .. })
+    }
+
+    fn note_wait(&self) {
+        self.has_waited.set(true);
     }
 }
 
@@ -283,8 +306,7 @@ pub mod tests {
     use http::HeaderName;
 
     use super::*;
-    use member::calls::Calls;
-    use member::calls::watching::{Hubs, Streams};
+    use member::calls::watching::Hubs;
     use transport::Protocols;
 
     /// Makes a call to a member that has no leader and whose threads do not run.
@@ -293,7 +315,7 @@ pub mod tests {
         let hubs = Arc::new(Hubs {
             inboxes: parts.inboxes.hubs(),
         });
-        let shard = Shard::new(parts.member, 1, Calls::new(0), Streams::new(0, hubs));
+        let shard = crate::Api::new(parts.member, hubs, 1).shard(0);
         let caller = Caller::new(Protocols::Both, Default::default());
         let header = |(name, value): &(&'static str, &str)| {
             let value = HeaderValue::from_bytes(value.as_bytes()).expect("a value");
@@ -301,17 +323,14 @@ pub mod tests {
         };
         let headers: HeaderMap = headers.iter().map(header).collect();
         let metadata = Metadata::read(&headers).expect("good headers");
-        Call::new(Rc::new(shard), Rc::new(caller), method, metadata)
+        Call::new(shard, Rc::new(caller), method, metadata)
     }
 
     #[tokio::test]
     async fn a_call_has_the_deadline_of_its_client() {
         assert_eq!(call(Method::Put, &[]).deadline, None);
         let call = call(Method::Put, &[("grpc-timeout", "1n")]);
-        let outcome: Result<(), Status> = call.in_time(std::future::pending()).await;
-        assert_eq!(
-            outcome,
-            Err(Status::from(&error::CONTEXT_DEADLINE_EXCEEDED))
-        );
+        let outcome: Result<(), Error> = call.in_time(std::future::pending()).await;
+        assert_eq!(outcome, Err(Error::from(&error::CONTEXT_DEADLINE_EXCEEDED)));
     }
 }

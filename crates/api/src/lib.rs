@@ -3,8 +3,9 @@
 //! It decodes and checks a request, admits it, passes it to `member`, and encodes the result. It
 //! starts no thread of the member and opens no port.
 //!
-//! Start with [`service`] for the way of a request, `invoke` for the checks of every call, and
-//! `route` for the function behind each method.
+//! Start with [`Service`] for the way of a request, `invoke` for the checks of every call, `route` for
+//! the function behind each method, `http::routes` for plain HTTP, and `admission` for all limits on
+//! clients.
 
 mod access;
 mod admission;
@@ -15,9 +16,12 @@ mod http;
 mod invoke;
 mod leadership;
 mod local_client;
+mod message;
 mod observe;
 mod route;
-pub mod service;
+mod service;
 mod services;
-pub mod shard;
+mod shard;
 mod users;
+
+pub use service::{Api, Service};

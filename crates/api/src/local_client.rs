@@ -1,12 +1,10 @@
-//! Calls that a handler makes on behalf of its client, and the answers of streams as messages.
+//! Calls that a handler makes on behalf of its client.
 //!
 //! They carry the client's credentials. Metrics count only the client's own call.
 
 use std::pin::Pin;
 use std::rc::Rc;
-use std::task::{Context, Poll, ready};
 
-use bytes::{Buf, Bytes, BytesMut};
 use client::Error;
 use client::concurrency::{Cluster, Events};
 use futures_util::{Stream, StreamExt};
@@ -16,14 +14,12 @@ use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use proto::methods::Method;
 use transport::Caller;
-use transport::grpc::body::Pieces;
-use transport::grpc::frame::{self, Messages, PREFIX_BYTES};
 use transport::grpc::metadata::Metadata;
-use transport::grpc::status::Status;
 
 use crate::call::Call;
-use crate::route;
+use crate::services::watch;
 use crate::shard::Shard;
+use crate::{grpc, message, route};
 
 /// Makes calls for the client of another call.
 #[derive(Clone)]
@@ -84,136 +80,42 @@ impl Cluster for LocalClient {
     ) -> Result<R, Error> {
         let call = self.begin(method);
         // On the heap, so that who waits does not keep the memory of the largest call before.
-        let answer = Box::pin(route::unary(&call, request.encode_to_vec().into())).await?;
-        Ok(frame::decode(answer.whole().await?.slice(PREFIX_BYTES..))?)
+        let calling = async {
+            route::unary(&call, request.encode_to_vec().into())
+                .await?
+                .decode()
+                .await
+        };
+        Box::pin(calling).await.map_err(seen_by_client)
     }
 
     fn watch(&self, request: WatchCreateRequest) -> Watch {
         let request = WatchRequest {
             request_union: Some(RequestUnion::CreateRequest(request)),
         };
-        let messages = Messages::one(&request.encode_to_vec());
-        let call = Rc::new(self.begin(Method::Watch));
-        Watch::Opening(Box::pin(route::stream(call, messages)))
+        let requests = message::only(request.encode_to_vec().into());
+        let responses = watch::watch(Rc::new(self.begin(Method::Watch)), requests);
+        Watch(Box::pin(
+            message::each(responses).map(|response| message::decode(response?.0)),
+        ))
     }
 }
 
 /// A watch of this member.
-pub enum Watch {
-    Opening(Pin<Box<dyn Future<Output = Result<Pieces, Status>>>>),
-    Open(Answers),
-    Failed,
-}
+pub struct Watch(Pin<Box<dyn Stream<Item = Result<WatchResponse, member::Error>>>>);
 
 impl Events for Watch {
     async fn next(&mut self) -> Result<WatchResponse, Error> {
-        if let Watch::Opening(opening) = self {
-            let opened = opening.await;
-            // A future that is done must not be asked again.
-            *self = Watch::Failed;
-            *self = Watch::Open(Answers::new(opened?));
-        }
-        let ended = || Status::internal("the watch has ended");
-        match self {
-            Watch::Open(answers) => {
-                let answer = answers.next().await.ok_or_else(ended)??;
-                Ok(frame::decode(answer)?)
-            }
-            _ => Err(ended().into()),
-        }
+        let ended = || Err(member::Error::internal("the watch has ended"));
+        self.0
+            .next()
+            .await
+            .unwrap_or_else(ended)
+            .map_err(seen_by_client)
     }
 }
 
-/// The messages of a streaming answer, without their frames.
-pub struct Answers {
-    /// `None` after the stream has ended or failed.
-    pieces: Option<Pieces>,
-    /// Received, but not yet taken.
-    buffer: BytesMut,
-}
-
-impl Answers {
-    pub fn new(pieces: Pieces) -> Self {
-        Answers {
-            pieces: Some(pieces),
-            buffer: BytesMut::new(),
-        }
-    }
-
-    fn next_message(&mut self) -> Option<Bytes> {
-        let prefix = self.buffer.first_chunk::<PREFIX_BYTES>()?;
-        let length = u32::from_be_bytes([prefix[1], prefix[2], prefix[3], prefix[4]]) as usize;
-        if self.buffer.len() < PREFIX_BYTES + length {
-            return None;
-        }
-        self.buffer.advance(PREFIX_BYTES);
-        let message = self.buffer.split_to(length).freeze();
-        if self.buffer.is_empty() {
-            // A stream may wait for days: it keeps no memory of its last message.
-            self.buffer = BytesMut::new();
-        }
-        Some(message)
-    }
-}
-
-impl Stream for Answers {
-    type Item = Result<Bytes, Status>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        loop {
-            if let Some(message) = self.next_message() {
-                return Poll::Ready(Some(Ok(message)));
-            }
-            let Some(pieces) = &mut self.pieces else {
-                return Poll::Ready(None);
-            };
-            match ready!(pieces.as_mut().poll_next(cx)) {
-                Some(Ok(piece)) => self.buffer.extend_from_slice(&piece.data),
-                end => {
-                    self.pieces = None;
-                    return Poll::Ready(end.map(|end| end.map(|_| Bytes::new())));
-                }
-            }
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use transport::grpc::body::Piece;
-
-    #[tokio::test]
-    async fn messages_are_put_together_from_any_pieces() {
-        let whole = [
-            &[0, 0, 0, 0, 2][..],
-            b"ab",
-            &[0, 0, 0, 0, 0],
-            &[0, 0, 0, 0, 1],
-            b"c",
-        ]
-        .concat();
-        for size in 1..=whole.len() {
-            let piece = |data: &[u8]| Ok(Piece::one(Bytes::copy_from_slice(data)));
-            let pieces: Vec<_> = whole.chunks(size).map(piece).collect();
-            let mut answers = Answers::new(Box::pin(futures_util::stream::iter(pieces)));
-            for expected in ["ab", "", "c"] {
-                let message = answers.next().await.expect("a message");
-                assert_eq!(message, Ok(Bytes::from(expected)), "pieces of {size}");
-            }
-            assert!(answers.next().await.is_none());
-        }
-    }
-
-    #[tokio::test]
-    async fn an_error_is_the_end() {
-        let failed = || Err(Status::internal("no more"));
-        let pieces = futures_util::stream::repeat_with(failed);
-        let mut answers = Answers::new(Box::pin(pieces));
-        assert_eq!(
-            answers.next().await,
-            Some(failed().map(|_: Piece| Bytes::new()))
-        );
-        assert_eq!(answers.next().await, None);
-    }
+/// The code of `client` knows the errors of a member only as a client sees them.
+fn seen_by_client(why: member::Error) -> Error {
+    grpc::status(why).into()
 }

@@ -4,18 +4,17 @@ use std::pin::Pin;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use member::Error;
 use prost::Message;
+use proto::error::Code;
 use proto::methods::Method;
 use proto::nested;
 use state::validate;
-use transport::grpc::body::Pieces;
-use transport::grpc::frame::{self, Messages};
-use transport::grpc::status::Status;
 
-use crate::admission::response_budget;
+use crate::admission::{Cost, admit_now};
 use crate::call::Call;
 use crate::grpc::{health, reflection};
-use crate::invoke::Answer;
+use crate::message::{self, Encoded, Requests, Response, Responses};
 use crate::services::{
     auth, cluster, keepalive, kv, lease, lock, maintenance, range_stream, watch,
 };
@@ -23,18 +22,20 @@ use crate::services::{range, read_only_txn};
 
 /// The answer of a method. It is on the heap, so that a call is as large as its own method needs, and
 /// does not grow with the largest.
-pub type Answering<'a> = Pin<Box<dyn Future<Output = Result<Answer, Status>> + 'a>>;
+pub type Answering<'a> = Pin<Box<dyn Future<Output = Result<Response, Error>> + 'a>>;
 
 /// Answers a unary method.
 pub fn unary<'a>(call: &'a Call, message: Bytes) -> Answering<'a> {
     match call.method {
-        Method::Range => Box::pin(async move { range::range(call, frame::decode(message)?).await }),
-        Method::Put => Box::pin(async move { kv::put(call, frame::decode(message)?).await }),
+        Method::Range => {
+            Box::pin(async move { range::range(call, message::decode(message)?).await })
+        }
+        Method::Put => Box::pin(async move { kv::put(call, message::decode(message)?).await }),
         Method::DeleteRange => {
-            Box::pin(async move { kv::delete_range(call, frame::decode(message)?).await })
+            Box::pin(async move { kv::delete_range(call, message::decode(message)?).await })
         }
         Method::Txn => Box::pin(async move {
-            let decoded = frame::decode(message.clone());
+            let decoded = message::decode(message.clone());
             let request = decoded.or_else(|why| nested::txn(message).ok_or(why));
             let request = request?;
             validate::txn(&request, call.member().limits.txn_ops_max)?;
@@ -90,40 +91,51 @@ pub fn unary<'a>(call: &'a Call, message: Bytes) -> Answering<'a> {
 }
 
 /// Opens a streaming method.
-pub async fn stream(call: Rc<Call>, messages: Messages) -> Result<Pieces, Status> {
+pub async fn stream(call: Rc<Call>, requests: Requests) -> Result<Responses, Error> {
     match call.method {
-        Method::Watch => Ok(watch::watch(call, messages)),
-        Method::LeaseKeepAlive => Ok(keepalive::keep_alive(call, messages)),
-        Method::RangeStream => range_stream::range_stream(call, messages).await,
-        Method::Snapshot => maintenance::snapshot(call, messages).await,
-        Method::Observe => lock::observe(call, messages).await,
-        Method::HealthWatch => health::watch(call, messages).await,
-        Method::Reflect | Method::ReflectAlpha => Ok(reflection::reflect(call, messages)),
+        Method::Watch => Ok(watch::watch(call, requests)),
+        Method::LeaseKeepAlive => Ok(keepalive::keep_alive(call, requests)),
+        Method::RangeStream => range_stream::range_stream(call, requests).await,
+        Method::Snapshot => maintenance::snapshot(call, requests).await,
+        Method::Observe => lock::observe(call, requests).await,
+        Method::HealthWatch => health::watch(call, requests).await,
+        Method::Reflect | Method::ReflectAlpha => Ok(reflection::reflect(call, requests)),
         other => Err(not_yet(other)),
     }
 }
 
 /// Decodes the request and calls the handler.
-fn decoded<'a, Q, F>(call: &'a Call, message: Bytes, handler: F) -> Answering<'a>
+fn decoded<'a, Q, R, F>(call: &'a Call, message: Bytes, handler: F) -> Answering<'a>
 where
     Q: Message + Default + 'a,
-    F: AsyncFnOnce(&'a Call, Q) -> Result<Bytes, Status> + 'a,
+    R: Message,
+    F: AsyncFnOnce(&'a Call, Q) -> Result<R, Error> + 'a,
 {
     Box::pin(async move {
-        let answer = handler(call, frame::decode(message)?).await?;
-        // They change nothing, so they can still be refused.
+        let response = Encoded::of(&handler(call, message::decode(message)?).await?);
+        // They may be large. They change nothing, so they can still be refused.
         if matches!(
             call.method,
             Method::Leader | Method::LeaseTimeToLive | Method::LeaseLeases
         ) {
-            response_budget::need(call, answer.len())?;
+            let permit = admit_now(
+                call,
+                Cost::Response {
+                    bytes: response.len(),
+                    kept: 0,
+                },
+            )?;
+            return Ok(Response::Whole(response.holding(permit.into_hold())));
         }
-        Ok(Answer::Whole(answer))
+        Ok(Response::Whole(response))
     })
 }
 
 /// Error for a method of etcd that this version does not support. `docs/compat.md` lists them.
-pub fn not_yet(method: Method) -> Status {
+pub fn not_yet(method: Method) -> Error {
     let name = method.info().name;
-    Status::unimplemented(format!("quorate: {name} is not available yet"))
+    Error::new(
+        Code::Unimplemented,
+        format!("quorate: {name} is not available yet"),
+    )
 }

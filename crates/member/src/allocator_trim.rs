@@ -2,7 +2,7 @@
 //!
 //! Only the thread itself can return it. Together that can be 10 MiB and more, which a member with
 //! little memory can't spare: it would reject puts even after all keys are deleted. So while
-//! memory is short, each thread returns its reserve before it sleeps, at most once a second.
+//! memory is short, each thread returns its reserve when it has no work, once a second.
 //!
 //! They also do so after a [`Burst`]. Memory that one thread has taken and another one has freed stays
 //! with the first one until it works again: 10 to 20 MiB on a member at rest.
@@ -12,7 +12,11 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
+use crossbeam_channel::{Receiver, RecvTimeoutError};
 use tokio::sync::Notify;
+
+/// Longest sleep of a thread without an event loop. Other threads may free its memory meanwhile.
+pub const SLEEP_MAX: Duration = Duration::from_secs(1);
 
 static RETURN: OnceLock<fn()> = OnceLock::new();
 /// The second in which the threads were last asked.
@@ -44,6 +48,24 @@ pub async fn give_when_asked() {
         ASKING.notified().await;
         give();
     }
+}
+
+/// The jobs of a thread that waits for a channel. It returns its reserve between them.
+pub fn jobs<T>(jobs: &Receiver<T>) -> impl Iterator<Item = T> {
+    std::iter::from_fn(|| {
+        loop {
+            give();
+            match jobs.recv_timeout(SLEEP_MAX) {
+                Err(RecvTimeoutError::Timeout) => {}
+                job => return job.ok(),
+            }
+        }
+    })
+}
+
+/// Whether [`give`] has something to do.
+pub fn is_asked() -> bool {
+    DONE.get() != ASKED.load(Ordering::Relaxed)
 }
 
 /// Returns the reserve of this thread if it was asked to since the last time.

@@ -11,12 +11,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use crossbeam_channel::{Receiver, Sender, bounded};
-use proto::error::Code;
 use state::{BUCKETS, ReadView, backup};
 use storage::bolt::{Planner, Row, Writer};
 use storage::fault::{Fault, FaultKind};
 use tokio::sync::mpsc;
-use transport::grpc::status::Status;
+
+use crate::Error;
 
 /// Size of the parts, as in etcd.
 const BLOB_BYTES: usize = 32 << 10;
@@ -71,7 +71,7 @@ impl Source for Backup {
 }
 
 /// A part of the file, and the number of bytes that remain after it.
-pub type Blob = Result<(Bytes, u64), Status>;
+pub type Blob = Result<(Bytes, u64), Error>;
 /// Function that starts a thread with a name.
 pub type Spawn = fn(&'static str, Box<dyn FnOnce() + Send>) -> io::Result<()>;
 
@@ -92,7 +92,7 @@ pub fn spawn(name: &'static str, body: Box<dyn FnOnce() + Send>) -> io::Result<(
 pub fn file_of(
     view: Arc<impl Source>,
     place: impl Send + 'static,
-) -> Result<mpsc::Receiver<Blob>, Status> {
+) -> Result<mpsc::Receiver<Blob>, Error> {
     start(spawn, view, place)
 }
 
@@ -104,7 +104,7 @@ pub fn start(
     spawn: Spawn,
     view: Arc<impl Source>,
     place: impl Send + 'static,
-) -> Result<mpsc::Receiver<Blob>, Status> {
+) -> Result<mpsc::Receiver<Blob>, Error> {
     let (blobs, inbox) = mpsc::channel(BLOBS_AHEAD);
     let body = Box::new(move || {
         if let Err(status) = write(spawn, &view, &blobs) {
@@ -117,7 +117,7 @@ pub fn start(
 }
 
 /// Computes the size of the file. Then sends it until it is complete or the receiver is gone.
-fn write(spawn: Spawn, view: &Arc<impl Source>, blobs: &mpsc::Sender<Blob>) -> Result<(), Status> {
+fn write(spawn: Spawn, view: &Arc<impl Source>, blobs: &mpsc::Sender<Blob>) -> Result<(), Error> {
     let mut planner = Planner::new(&view.buckets());
     view.rows(&mut |bucket, key, value| {
         planner.row(place_of(bucket), key.len(), value.len());
@@ -126,8 +126,7 @@ fn write(spawn: Spawn, view: &Arc<impl Source>, blobs: &mpsc::Sender<Blob>) -> R
         } else {
             ControlFlow::Continue(())
         }
-    })
-    .map_err(unreadable)?;
+    })?;
     if blobs.is_closed() {
         return Ok(());
     }
@@ -136,7 +135,7 @@ fn write(spawn: Spawn, view: &Arc<impl Source>, blobs: &mpsc::Sender<Blob>) -> R
     spawn("snapshot-rows", Box::new(move || walk(&*walked, &loads)))
         .map_err(|why| no_thread(&why))?;
     let mut writer = Writer::new(planner.finish(), Rows::new(inbox));
-    while let Some(chunk) = writer.next_chunk(BLOB_BYTES).map_err(unreadable)? {
+    while let Some(chunk) = writer.next_chunk(BLOB_BYTES)? {
         if blobs
             .blocking_send(Ok((chunk, writer.remaining())))
             .is_err()
@@ -148,13 +147,8 @@ fn write(spawn: Spawn, view: &Arc<impl Source>, blobs: &mpsc::Sender<Blob>) -> R
 }
 
 /// Error for a snapshot without a thread.
-pub fn no_thread(why: &io::Error) -> Status {
-    Status::internal(format!("no thread for the snapshot: {why}"))
-}
-
-/// Error for a member that can't read its own data.
-pub fn unreadable(fault: Fault) -> Status {
-    Status::new(Code::DataLoss, fault.to_string())
+pub fn no_thread(why: &io::Error) -> Error {
+    Error::internal(format!("no thread for the snapshot: {why}"))
 }
 
 /// Data that the reading thread passes on.

@@ -6,16 +6,16 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use proto::error::{self, RpcError};
+use proto::error;
 use storage::human;
 
-use crate::Member;
+use crate::{Error, Member};
 
 /// Frees space, and returns when that is done.
 ///
 /// # Errors
 /// Too many calls wait for a defragmentation, or the member stops.
-pub async fn defragment(member: &Member) -> Result<(), &'static RpcError> {
+pub async fn defragment(member: &Member) -> Result<(), Error> {
     let _place = member.long_calls.defragmentation()?;
     let path = member.settings().member_dir.display();
     let (begun, (bytes_before, live_before)) = (Instant::now(), size(member));
@@ -62,7 +62,7 @@ pub async fn at_start(member: Arc<Member>, threshold_bytes: Option<u64>) {
             "Skipping defragmentation"
         );
     } else if let Err(why) = defragment(&member).await {
-        tracing::warn!(error = why.text, "failed to defragment");
+        tracing::warn!(error = %why, "failed to defragment");
     }
 }
 

@@ -13,6 +13,7 @@ pub mod backend_file;
 pub mod calls;
 pub mod cluster;
 pub mod defragment;
+mod error;
 pub mod events;
 pub mod links;
 pub mod marks;
@@ -28,4 +29,5 @@ pub mod testing;
 pub mod threads;
 pub mod traces;
 
+pub use error::{Error, Overload};
 pub use member::{Limits, Member, Parts, RaftStatus, ReplicaPort, Settings, V2Outlet};

@@ -26,7 +26,6 @@ use transport::tls::TlsIdentities;
 use crate::audit::AuditLog;
 use crate::auth::{self, Credentials};
 use crate::calls::Answer;
-use crate::calls::fair_budget::FairBudget;
 use crate::calls::internal_calls::InternalCalls;
 use crate::calls::long_calls::LongCalls;
 use crate::links::queues::PeerQueues;
@@ -52,12 +51,6 @@ impl Limits {
     /// Largest message that a client may send. Source: upstream `grpcOverheadBytes`.
     pub fn message_bytes_max(&self) -> usize {
         self.request_bytes_max + (512 << 10)
-    }
-
-    /// Memory for all bodies of HTTP requests that have not ended yet. A single client gets a third.
-    fn bodies_bytes_max(&self, memory: &Memory) -> usize {
-        let share = usize::try_from(memory.share(8, 256 << 20)).unwrap_or(usize::MAX);
-        share.max(self.message_bytes_max().saturating_mul(16))
     }
 }
 
@@ -206,11 +199,6 @@ pub struct Member {
     pub long_calls: LongCalls,
     /// Passwords and tokens of users.
     pub credentials: Credentials,
-    /// Memory for bodies of HTTP requests that have not ended yet, in bytes.
-    pub bodies: Arc<FairBudget>,
-    /// Memory for large answers that are not sent yet, and for the calls that wait for it.
-    pub answers: Arc<FairBudget>,
-    pub waiting_answers: Arc<FairBudget>,
     /// Queues for messages to the other members.
     pub links: Arc<PeerQueues>,
     pub programs: Programs,
@@ -245,9 +233,6 @@ impl Member {
             member_id: parts.member_id,
             started: SystemTime::now(),
             ids: parts.ids,
-            answers: FairBudget::new(parts.settings.memory.share(4, u32::MAX.into()) as usize),
-            waiting_answers: FairBudget::new(parts.settings.memory.share(8, 64 << 20) as usize),
-            bodies: FairBudget::new(parts.limits.bodies_bytes_max(&parts.settings.memory)),
             limits: parts.limits,
             v2_watchers: Mutex::new(v2_watch::Hub::new(parts.view.v2().clone())),
             v2_watches_end: AtomicBool::new(false),

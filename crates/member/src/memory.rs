@@ -3,94 +3,163 @@
 //! The limit is `--memory-limit`, else that of the control group, else the machine's memory. Caches
 //! and queues get fixed shares of it ([`Memory::share`]), and never more than they use on a large
 //! machine. The key index and open connections have no fixed size. So the member also measures its
-//! own use with each tick. Near the limit it rejects requests that need more memory, before the
-//! system kills it.
+//! own use. Near the limit it rejects requests that need more memory, before the system kills it.
 
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+
+use tokio::sync::watch;
+
+/// How near the program is to its limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Pressure {
+    #[default]
+    None,
+    /// Above three quarters. Calls that wait for memory give up, and stalled clients are disconnected.
+    Tight,
+    /// Above seven eighths. Requests that need more memory are rejected.
+    Short,
+}
 
 /// The limit, and whether the program is near it.
 #[derive(Debug)]
 pub struct Memory {
-    limit: u64,
-    is_short: AtomicBool,
-    is_tight: AtomicBool,
+    is_configured: bool,
+    limit: AtomicU64,
+    used: AtomicU64,
+    pressure: AtomicU8,
+    /// The same, for tasks that wait for a change.
+    limits: watch::Sender<u64>,
+    pressures: watch::Sender<Pressure>,
 }
 
 impl Memory {
     /// Takes the configured limit, or finds that of the system.
     pub fn new(configured: Option<u64>) -> Memory {
-        let read = |path: &str| std::fs::read_to_string(path).ok();
+        let limit = configured.unwrap_or_else(|| of_system(read));
         Memory {
-            limit: configured.unwrap_or_else(|| of_system(read)),
-            is_short: AtomicBool::new(false),
-            is_tight: AtomicBool::new(false),
+            is_configured: configured.is_some(),
+            limit: limit.into(),
+            used: AtomicU64::new(0),
+            pressure: AtomicU8::new(Pressure::None as u8),
+            limits: watch::Sender::new(limit),
+            pressures: watch::Sender::default(),
         }
     }
 
     /// Bytes that the program may use.
     pub fn limit(&self) -> u64 {
-        self.limit
+        self.limit.load(Ordering::Relaxed)
+    }
+
+    /// Notifies the receiver of each new limit.
+    pub fn limits(&self) -> watch::Receiver<u64> {
+        self.limits.subscribe()
     }
 
     /// One of `parts` equal parts of the limit, but at most `usual`.
     pub fn share(&self, parts: u64, usual: u64) -> u64 {
-        usual.min(self.limit / parts)
+        usual.min(self.limit() / parts)
     }
 
-    /// Whether requests that need more memory must be rejected.
+    /// Bytes in use at the last measurement.
+    pub fn used(&self) -> u64 {
+        self.used.load(Ordering::Relaxed)
+    }
+
+    /// Bytes that may be used besides, before memory is short.
+    pub fn headroom(&self) -> u64 {
+        (self.limit() / 8 * 7).saturating_sub(self.used())
+    }
+
     pub fn is_short(&self) -> bool {
-        self.is_short.load(Ordering::Relaxed)
+        self.pressure.load(Ordering::Relaxed) >= Pressure::Short as u8
     }
 
-    /// Whether calls that wait for memory must give up, so that it does not get short.
     pub fn is_tight(&self) -> bool {
-        self.is_tight.load(Ordering::Relaxed)
+        self.pressure.load(Ordering::Relaxed) >= Pressure::Tight as u8
     }
 
-    /// Measures the bytes in use. Call this several times a second.
+    /// Waits until the pressure is at least this.
+    pub async fn until(&self, pressure: Pressure) {
+        // Fails only if the sender is dropped, and `self` holds it.
+        let _ = self
+            .pressures
+            .subscribe()
+            .wait_for(|now| *now >= pressure)
+            .await;
+    }
+
+    /// Measures the bytes in use. Call this several times a second, and after much has arrived.
     pub fn look(&self) -> Option<u64> {
-        let statm = std::fs::read_to_string("/proc/self/statm").ok()?;
-        own_bytes(&statm).inspect(|used| self.note(*used))
+        own_bytes(&read("/proc/self/statm")?).inspect(|used| self.note(*used))
+    }
+
+    /// Follows the limit of the control group, which may change while the member runs.
+    pub fn review_limit(&self) {
+        // Without a file to spare, nothing can be read, and that is no new limit.
+        if !self.is_configured && read("/proc/meminfo").is_some() {
+            self.set_limit(of_system(read));
+        }
+    }
+
+    fn set_limit(&self, limit: u64) {
+        let before = self.limit.swap(limit, Ordering::Relaxed);
+        if before != limit {
+            self.limits.send_replace(limit);
+            tracing::info!(
+                "memory-limit-mib" = limit >> 20,
+                "before-mib" = before >> 20,
+                "the memory limit has changed"
+            );
+        }
     }
 
     fn note(&self, used: u64) {
-        self.is_tight
-            .store(used > self.limit / 4 * 3, Ordering::Relaxed);
-        let was_short = self.is_short();
-        // The difference keeps it from changing with each request.
-        let parts = if was_short { 13 } else { 14 };
-        let is_short = used > self.limit / 16 * parts;
-        if is_short == was_short {
-            return;
-        }
-        self.is_short.store(is_short, Ordering::Relaxed);
-        let (used_mib, limit_mib) = (used >> 20, self.limit >> 20);
-        if is_short {
-            tracing::warn!(
-                "memory-used-mib" = used_mib,
-                "memory-limit-mib" = limit_mib,
-                "memory is short: rejecting puts, transactions and new leases. Give this program more memory, or delete keys and compact"
-            );
-        } else {
-            tracing::info!(
-                "memory-used-mib" = used_mib,
-                "memory-limit-mib" = limit_mib,
-                "memory is free again"
-            );
-        }
+        self.used.store(used, Ordering::Relaxed);
+        let limit = self.limit();
+        self.pressures.send_if_modified(|pressure| {
+            let was_short = *pressure == Pressure::Short;
+            // The difference keeps it from changing with each request.
+            let now = match limit / 16 {
+                part if used > part * if was_short { 13 } else { 14 } => Pressure::Short,
+                part if used > part * 12 => Pressure::Tight,
+                _ => Pressure::None,
+            };
+            self.pressure.store(now as u8, Ordering::Relaxed);
+            if was_short != (now == Pressure::Short) {
+                log_change(!was_short, used >> 20, limit >> 20);
+            }
+            std::mem::replace(pressure, now) != now
+        });
     }
 }
 
 impl Default for Memory {
     /// No limit.
     fn default() -> Self {
-        Memory {
-            limit: u64::MAX,
-            is_short: AtomicBool::new(false),
-            is_tight: AtomicBool::new(false),
-        }
+        Memory::new(Some(u64::MAX))
     }
+}
+
+fn log_change(is_short: bool, used_mib: u64, limit_mib: u64) {
+    if is_short {
+        tracing::warn!(
+            "memory-used-mib" = used_mib,
+            "memory-limit-mib" = limit_mib,
+            "memory is short: rejecting puts, transactions and new leases. Give this program more memory, or delete keys and compact"
+        );
+    } else {
+        tracing::info!(
+            "memory-used-mib" = used_mib,
+            "memory-limit-mib" = limit_mib,
+            "memory is free again"
+        );
+    }
+}
+
+fn read(path: &str) -> Option<String> {
+    std::fs::read_to_string(path).ok()
 }
 
 /// Bytes that only this process has, from `/proc/self/statm`. Pages of files are not counted: the
@@ -111,10 +180,11 @@ fn of_system(read: impl Fn(&str) -> Option<String>) -> u64 {
     for line in read("/proc/self/cgroup").unwrap_or_default().lines() {
         // "0::/system.slice/etcd.service", or "4:memory:/docker/.." in the older version.
         let mut fields = line.splitn(3, ':').skip(1);
-        let (root, file) = match fields.next() {
-            Some("") => ("/sys/fs/cgroup", "memory.max"),
+        let (root, files): (_, &[_]) = match fields.next() {
+            // Above `memory.high` the kernel slows the process down until it is of no use.
+            Some("") => ("/sys/fs/cgroup", &["memory.max", "memory.high"]),
             Some(kinds) if kinds.split(',').any(|kind| kind == "memory") => {
-                ("/sys/fs/cgroup/memory", "memory.limit_in_bytes")
+                ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
             }
             _ => continue,
         };
@@ -122,8 +192,10 @@ fn of_system(read: impl Fn(&str) -> Option<String>) -> u64 {
         // that of the host, and only the root is there.
         let group = Path::new(fields.next().unwrap_or("/"));
         for above in group.ancestors().filter_map(Path::to_str) {
-            let path = format!("{root}{}/{file}", above.trim_end_matches('/'));
-            limit = limit.min(number(&path).unwrap_or(u64::MAX));
+            for file in files {
+                let path = format!("{root}{}/{file}", above.trim_end_matches('/'));
+                limit = limit.min(number(&path).unwrap_or(u64::MAX));
+            }
         }
     }
     limit
@@ -162,6 +234,8 @@ mod tests {
         assert_eq!(limit(&[meminfo, group, own, above]), 5_000);
         let container = ("/sys/fs/cgroup/memory.max", "4000\n");
         assert_eq!(limit(&[meminfo, group, container]), 4_000);
+        let high = ("/sys/fs/cgroup/a/b/memory.high", "3000\n");
+        assert_eq!(limit(&[meminfo, group, above, high]), 3_000);
     }
 
     #[test]
@@ -184,6 +258,9 @@ mod tests {
         assert!(short_at(1_301));
         assert!(!short_at(1_300));
         assert_eq!([memory.share(4, 1_000), memory.share(4, 10)], [400, 10]);
+        assert!(short_at(1_500));
+        memory.set_limit(3_200);
+        assert!(!short_at(1_500) && !memory.is_tight());
     }
 
     #[test]

@@ -51,6 +51,7 @@ use storage::fault::Fault;
 use storage::wal::{Spare, SpareJob};
 use tokio::sync::oneshot;
 
+use crate::allocator_trim;
 use crate::calls::Mailbox;
 use crate::calls::inbox::Inbox;
 use crate::calls::watching;
@@ -231,7 +232,9 @@ impl Threads {
 
         let hubs = inboxes.hubs.clone();
         for (number, inbox) in inboxes.hubs.into_iter().enumerate() {
-            let hub = Hub::new(around.watch_limits.clone(), view.clone());
+            let mut limits = around.watch_limits.clone();
+            limits.hard_bytes /= hubs.len();
+            let hub = Hub::new(limits, view.clone());
             let sink = around.watch_sink.clone();
             let (alarm, member) = (alarm.clone(), around.member.clone());
             threads.spawn("watch", move || {
@@ -555,7 +558,7 @@ fn run_store(
     committed: impl Fn(Duration),
     waits: impl Fn(),
 ) {
-    for mut job in jobs {
+    for mut job in allocator_trim::jobs(jobs) {
         let began = Instant::now();
         let mut is_reported = false;
         let done = loop {
@@ -591,7 +594,7 @@ fn run_store(
 /// Computes the hashes of compactions, one at a time. Each reads all data, so no other work
 /// may wait for this thread.
 fn run_hashes(jobs: &Receiver<HashJob>, apply: &ApplyHandle, alarm: &Alarm) {
-    for job in jobs {
+    for job in allocator_trim::jobs(jobs) {
         match job.run() {
             Ok(done) => apply.send(ApplyInput::Work(housekeeping::Input::Hashed(done))),
             Err(fault) => return alarm.raise(fault),

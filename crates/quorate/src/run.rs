@@ -19,15 +19,14 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::Api;
 use api::heap;
-use api::service::Service;
-use api::shard::Shard;
 use config::{Config, InitialCheck};
 use logging::{Level, Note};
 use member::audit::AuditLog;
 use member::auth::TokenKind;
-use member::calls::watching::{self, Hubs, Streams};
-use member::calls::{self, Calls};
+use member::calls;
+use member::calls::watching::{self, Hubs};
 use member::cluster::bootstrap::{self, Bootstrapped};
 use member::cluster::{corruption, monitor};
 use member::links::dial::{self, Dialer};
@@ -234,15 +233,9 @@ impl Opened {
         };
         let options = transport_options(config, cores, files, &memory);
         let transport = {
-            let member = member.clone();
-            let passwords = member.credentials.passwords.clone();
+            let api = Api::new(member.clone(), hubs, cores);
             Transport::start(&options, move |shard| {
-                let streams = Streams::new(shard, hubs.clone());
-                let session = Shard::new(member.clone(), cores, Calls::new(shard), streams);
-                let beside = session
-                    .clone()
-                    .run(mailboxes[shard].clone(), deliveries[shard].clone());
-                (Service::new(session, passwords.clone()), beside)
+                api.serve(shard, mailboxes[shard].clone(), deliveries[shard].clone())
             })?
         };
         Ok(Running {

@@ -71,7 +71,7 @@ impl Bed {
             match effect {
                 Effect::Deliver(_, message) => self.received.push(message),
                 Effect::WantsTurn => wants_turn = true,
-                Effect::Overrun(stream) => panic!("{stream:?} is overrun"),
+                Effect::Overrun(stream) | Effect::Stalled(stream) => panic!("{stream:?} is ended"),
             }
         }
         wants_turn

@@ -41,6 +41,13 @@ impl<S: AsyncRead + Unpin> DisconnectDetector<S> {
         }
     }
 
+    fn note<T>(&mut self, written: Poll<T>) -> Poll<T> {
+        self.grace = None;
+        self.caller
+            .note_write(written.is_ready(), written.is_pending());
+        written
+    }
+
     /// Ready when the client has left.
     fn poll_left(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
         while self.grace.is_none() && self.ahead.len() < AHEAD_MAX {
@@ -87,8 +94,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for DisconnectDetector<S> {
         cx: &mut Context<'_>,
         data: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.grace = None;
-        Pin::new(&mut self.stream).poll_write(cx, data)
+        let written = Pin::new(&mut self.stream).poll_write(cx, data);
+        self.note(written)
     }
 
     fn poll_write_vectored(
@@ -96,8 +103,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for DisconnectDetector<S> {
         cx: &mut Context<'_>,
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.grace = None;
-        Pin::new(&mut self.stream).poll_write_vectored(cx, parts)
+        let written = Pin::new(&mut self.stream).poll_write_vectored(cx, parts);
+        self.note(written)
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -504,13 +504,14 @@ where
         let connection = self.shared.connection.borrow();
         let has_capacity = self.backlog.set(connection.unsent_complete())
             && connection.unsent() < self.answers_max;
-        self.shared.caller.is_behind.set(!has_capacity);
+        self.shared.caller.set_behind(!has_capacity);
         has_capacity
     }
 
     /// Writes until everything is sent or the socket is full.
     fn write(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         let mut connection = self.shared.connection.borrow_mut();
+        let mut has_moved = false;
         while !connection.output().is_empty() {
             let mut slices = [IoSlice::new(&[]); SLICES_MAX];
             let used = connection.output().slices(&mut slices);
@@ -525,10 +526,12 @@ where
             if count == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
-            self.must_flush = true;
+            (self.must_flush, has_moved) = (true, true);
             connection.output().advance(count);
             connection.resume();
         }
+        let has_unsent = connection.unsent() > 0 || !connection.output().is_empty();
+        self.shared.caller.note_write(has_moved, has_unsent);
         while let Some(roomy) = connection.next_roomy() {
             if let Some(slot) = connection.stream(roomy) {
                 slot.wake();
@@ -684,7 +687,7 @@ mod tests {
             assert!(!body.is_end_stream());
             Box::pin(async {
                 tokio::task::yield_now().await;
-                let parts = vec![Ok(Bytes::from(vec![0; PART_BYTES])); PARTS];
+                let parts = (0..PARTS).map(|_| Ok(Bytes::from(vec![0; PART_BYTES])));
                 Response::new(Body::Parts(Box::pin(futures_util::stream::iter(parts))))
             })
         }

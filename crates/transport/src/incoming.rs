@@ -4,12 +4,9 @@ use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use bytes::{Bytes, BytesMut};
-use futures_util::Stream;
+use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 
-use super::grpc::frame::{self, PREFIX_BYTES};
-use super::grpc::status::Status;
 use super::http2::Arriving;
 use super::unread::Returning;
 
@@ -20,12 +17,7 @@ pub enum Incoming {
     Http2(Arriving),
     /// It came together with the head.
     Whole(Bytes),
-    /// gRPC messages that something else has made of a request.
-    Converted(Converted),
 }
-
-/// Messages without their prefix.
-pub type Converted = Pin<Box<dyn Stream<Item = Result<Bytes, Status>>>>;
 
 /// Reason for a body without an end.
 #[derive(Debug)]
@@ -33,8 +25,6 @@ pub enum Aborted {
     Http1(hyper::Error),
     /// The client gave the request up.
     Http2,
-    /// It could not be made into a message.
-    Refused(Status),
 }
 
 impl fmt::Display for Aborted {
@@ -42,19 +32,11 @@ impl fmt::Display for Aborted {
         match self {
             Aborted::Http1(why) => why.fmt(f),
             Aborted::Http2 => f.write_str("the client has reset the stream"),
-            Aborted::Refused(status) => f.write_str(&status.message),
         }
     }
 }
 
 impl std::error::Error for Aborted {}
-
-fn framed(message: Bytes) -> Bytes {
-    let mut framed = BytesMut::with_capacity(PREFIX_BYTES + message.len());
-    frame::put_prefix(&mut framed, message.len());
-    framed.extend_from_slice(&message);
-    framed.freeze()
-}
 
 impl Body for Incoming {
     type Data = Bytes;
@@ -72,10 +54,6 @@ impl Body for Incoming {
             Incoming::Http2(body) => ready!(body.poll_data(cx)),
             Incoming::Whole(data) if data.is_empty() => None,
             Incoming::Whole(data) => Some(Ok(std::mem::take(data))),
-            Incoming::Converted(messages) => {
-                let message = ready!(messages.as_mut().poll_next(cx));
-                message.map(|message| message.map(framed).map_err(Aborted::Refused))
-            }
         };
         Poll::Ready(part.map(|part| part.map(Frame::data)))
     }
@@ -85,7 +63,6 @@ impl Body for Incoming {
             Incoming::Http1(body) => body.body().is_end_stream(),
             Incoming::Http2(body) => body.is_over(),
             Incoming::Whole(data) => data.is_empty(),
-            Incoming::Converted(_) => false,
         }
     }
 
@@ -99,7 +76,6 @@ impl Body for Incoming {
                 }
                 hint
             }
-            Incoming::Converted(_) => SizeHint::default(),
             Incoming::Whole(data) => SizeHint::with_exact(data.len() as u64),
         }
     }

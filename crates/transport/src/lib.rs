@@ -6,8 +6,10 @@
 //!
 //! Start with [`Transport::start`].
 
-mod admission;
 pub mod booleans;
+mod caller;
+pub mod client_id;
+mod connections;
 pub mod counters;
 pub mod dial;
 mod disconnect;
@@ -33,12 +35,11 @@ pub mod tls;
 pub mod unread;
 pub mod url;
 
-use std::cell::{Cell, OnceCell};
-use std::error::Error;
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -46,10 +47,11 @@ use std::time::Duration;
 use http::Response;
 use http::request::Parts;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::task::LocalSet;
 
-use admission::Admission;
+pub use caller::Caller;
+use connections::{Callers, ConnectionLimit, ConnectionPermit};
 use grpc::body::Body;
 pub use incoming::{Aborted, Incoming};
 use listen::{Accepted, Remote, Stream};
@@ -66,64 +68,6 @@ pub enum Protocols {
     Http,
     /// Metrics and health only.
     Metrics,
-}
-
-/// The origin of a connection, the same for all of its requests.
-#[derive(Clone, Debug)]
-pub struct Caller {
-    /// Protocols of the listener that accepted the connection.
-    pub protocols: Protocols,
-    /// The client's address, and the names in its certificate.
-    pub remote: Remote,
-    address: OnceCell<Box<str>>,
-    is_behind: Cell<bool>,
-    /// Set by the call that was polled last, see [`Caller::unpaused`].
-    must_run: Cell<bool>,
-    /// Set for the present request of HTTP/1, see [`Caller::cancel_on_half_close`].
-    cancel_on_half_close: Cell<bool>,
-}
-
-impl Caller {
-    pub fn new(protocols: Protocols, remote: Remote) -> Self {
-        Caller {
-            protocols,
-            remote,
-            address: OnceCell::new(),
-            is_behind: Cell::new(false),
-            must_run: Cell::new(false),
-            cancel_on_half_close: Cell::new(false),
-        }
-    }
-
-    /// Whether the client has left so many answers unread that its calls are paused. A paused call
-    /// is not polled, perhaps for ever.
-    pub fn is_behind(&self) -> bool {
-        self.is_behind.get()
-    }
-
-    /// Runs a part of a call that is never paused. Use it wherever a call holds something that other
-    /// clients wait for, or stands in a queue with them.
-    pub fn unpaused<F: Future + Unpin>(&self, mut part: F) -> impl Future<Output = F::Output> {
-        std::future::poll_fn(move |cx| {
-            let outcome = Pin::new(&mut part).poll(cx);
-            self.must_run.set(outcome.is_pending());
-            outcome
-        })
-    }
-
-    /// Ends the present request of HTTP/1 as soon as its client ends its side of the connection.
-    /// Other requests go on for a moment, because the client may still read.
-    pub fn cancel_on_half_close(&self) {
-        self.cancel_on_half_close.set(true);
-    }
-
-    /// The client's address as etcd logs it: Go shows `@` for a client of a Unix socket.
-    pub fn address(&self) -> &str {
-        self.address.get_or_init(|| {
-            let address = self.remote.address;
-            address.map_or_else(|| "@".into(), |address| address.to_string().into())
-        })
-    }
 }
 
 /// Limits and keepalives of client connections.
@@ -155,6 +99,16 @@ pub trait Handler: 'static {
     fn is_short_of_memory(&self) -> bool {
         false
     }
+
+    /// Whether clients that read nothing must lose their connections.
+    fn is_memory_tight(&self) -> bool {
+        false
+    }
+
+    /// Number of files that the store keeps open. Connections get the rest.
+    fn store_files(&self) -> usize {
+        0
+    }
 }
 
 /// The answer of a request.
@@ -172,14 +126,14 @@ pub type Tunnel = Box<dyn FnOnce(Box<dyn Socket>) -> Pin<Box<dyn Future<Output =
 pub struct Transport {
     threads: Vec<(mpsc::UnboundedSender<Connection>, JoinHandle<()>)>,
     next: AtomicUsize,
-    admission: Admission,
+    limit: Arc<ConnectionLimit>,
     stop: watch::Sender<bool>,
 }
 
 struct Connection {
     accepted: Accepted,
     protocols: Protocols,
-    open: OwnedSemaphorePermit,
+    open: ConnectionPermit,
 }
 
 impl Transport {
@@ -192,6 +146,7 @@ impl Transport {
         F: Future<Output = ()> + 'static,
     {
         let (stop, stopped) = watch::channel(false);
+        let limit = ConnectionLimit::new(options.connections_max);
         let mut threads = Vec::new();
         for shard in 0..options.threads {
             // The channel has no bound, but `connections_max` is checked before each send.
@@ -200,20 +155,24 @@ impl Transport {
                 .enable_all()
                 .build()?;
             let (options, make, stopped) = (options.clone(), make.clone(), stopped.clone());
+            let limit = limit.clone();
             let thread = std::thread::Builder::new()
                 .name(format!("client-{shard}"))
                 .spawn(move || {
                     let local = LocalSet::new();
                     let (handler, beside) = make(shard);
                     local.spawn_local(beside);
-                    local.block_on(&runtime, accept_all(receiver, options, handler, stopped));
+                    local.block_on(
+                        &runtime,
+                        accept_all(receiver, limit, options, handler, stopped),
+                    );
                 })?;
             threads.push((sender, thread));
         }
         Ok(Transport {
             threads,
             next: AtomicUsize::new(0),
-            admission: Admission::new(options.connections_max),
+            limit,
             stop,
         })
     }
@@ -221,7 +180,7 @@ impl Transport {
     /// Passes an accepted connection to the next thread. Waits while too many are open, and later
     /// ones stay in the kernel's queue.
     pub async fn accept(&self, accepted: Accepted, protocols: Protocols) -> io::Result<()> {
-        let open = self.admission.admit(protocols).await;
+        let open = self.limit.admit(protocols).await;
         let turn = self.next.fetch_add(1, Ordering::Relaxed) % self.threads.len();
         self.threads[turn]
             .0
@@ -235,7 +194,7 @@ impl Transport {
 
     /// Number of open connections.
     pub fn open(&self) -> usize {
-        self.admission.open()
+        self.limit.open()
     }
 
     /// Waits up to `timeout` for the calls in progress to finish, then ends the threads.
@@ -255,54 +214,76 @@ impl Transport {
 /// Serves connections until the transport is stopped, which closes the channel.
 async fn accept_all<H: Handler>(
     mut connections: mpsc::UnboundedReceiver<Connection>,
+    limit: Arc<ConnectionLimit>,
     options: Options,
     handler: Rc<H>,
     stopped: watch::Receiver<bool>,
 ) {
-    while let Some(Connection {
-        accepted,
-        protocols,
-        open,
-    }) = connections.recv().await
-    {
-        let (options, handler, stopped) = (options.clone(), handler.clone(), stopped.clone());
-        tokio::task::spawn_local(async move {
-            // Ignore the error: the client has received it already, or is gone.
-            let _ = serve(accepted, protocols, &options, handler, stopped).await;
-            drop(open);
-        });
+    let thread = Rc::new(Thread {
+        options,
+        handler,
+        callers: Callers::default(),
+    });
+    let reviewed = thread.clone();
+    tokio::task::spawn_local(async move {
+        let Thread {
+            options,
+            handler,
+            callers,
+        } = &*reviewed;
+        callers.review(&limit, options.threads, &**handler).await;
+    });
+    for number in 0.. {
+        let Some(connection) = connections.recv().await else {
+            return;
+        };
+        tokio::task::spawn_local(serve(thread.clone(), number, connection, stopped.clone()));
     }
 }
 
-async fn serve<H: Handler>(
-    accepted: Accepted,
-    protocols: Protocols,
-    options: &Options,
+/// What the connections of a thread share.
+struct Thread<H> {
+    options: Options,
     handler: Rc<H>,
+    callers: Callers,
+}
+
+/// Serves a connection. Errors are ignored: the client has received them already, or is gone.
+async fn serve<H: Handler>(
+    thread: Rc<Thread<H>>,
+    number: u64,
+    connection: Connection,
     mut stopped: watch::Receiver<bool>,
-) -> Result<(), Box<dyn Error + Send + Sync>> {
+) {
+    let (options, handler, _open) = (&thread.options, thread.handler.clone(), connection.open);
     // On the heap, so that an open connection does not keep the memory of its handshake.
-    let opening = Box::pin(open(accepted, options.header_timeout));
+    let opening = Box::pin(open(connection.accepted, options.header_timeout));
     let opened = tokio::select! {
-        opened = opening => opened?,
-        _ = stopped.wait_for(|stop| *stop) => return Ok(()),
+        opened = opening => opened,
+        _ = stopped.wait_for(|stop| *stop) => return,
     };
-    let Some((mut opening, remote)) = opened else {
-        return Ok(());
+    let Ok(Some((mut opening, remote))) = opened else {
+        return;
     };
-    let caller = Rc::new(Caller::new(protocols, remote));
-    match opening.protocol() {
-        Some(Protocol::Http1) => {
-            Box::pin(http1::serve(opening, caller, options, handler, stopped)).await
-        }
-        Some(Protocol::Http2) => {
-            Box::pin(http2::serve(opening, caller, options, handler, stopped)).await
-        }
-        None => {
-            http2::linger(&mut opening).await;
-            Ok(())
-        }
-    }
+    let caller = Rc::new(Caller::new(connection.protocols, remote));
+    let serving: Pin<Box<dyn Future<Output = _>>> = match opening.protocol() {
+        Some(Protocol::Http1) => Box::pin(http1::serve(
+            opening,
+            caller.clone(),
+            options,
+            handler,
+            stopped,
+        )),
+        Some(Protocol::Http2) => Box::pin(http2::serve(
+            opening,
+            caller.clone(),
+            options,
+            handler,
+            stopped,
+        )),
+        None => return http2::linger(&mut opening).await,
+    };
+    thread.callers.run(number, caller, serving).await;
 }
 
 /// Waits for the handshake and for the first bytes. `None`: the client has gone or was too slow.

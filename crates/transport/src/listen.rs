@@ -24,6 +24,9 @@ use crate::go_errors;
 use crate::tls::{Acceptor, Names, PendingHandshake, TIMEOUT};
 use crate::url::Url;
 
+/// Unsent bytes that the kernel keeps for a connection. By default it keeps 4 MiB for each client that
+/// does not read, and a control group counts them.
+const UNSENT_BYTES_MAX: u32 = 256 << 10;
 /// Connections that the kernel queues until they are accepted. It lowers this number to
 /// `net.core.somaxconn`, which Go asks for.
 const BACKLOG: u32 = i32::MAX.unsigned_abs();
@@ -165,6 +168,8 @@ impl Listener {
             Socket::Tcp(listener) => {
                 let (stream, from) = listener.accept().await?;
                 stream.set_nodelay(true)?;
+                // An old kernel does not know the option, and keeps more.
+                let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
                 // A listener for both families sees IPv4 clients as `::ffff:192.0.2.1`.
                 let from = SocketAddr::new(from.ip().to_canonical(), from.port());
                 (AcceptedSocket::Tcp(stream.into_std()?), Some(from))

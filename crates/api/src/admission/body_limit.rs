@@ -11,18 +11,15 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
-use member::Member;
-use member::calls::fair_budget::Reservation;
-use proto::error::{self, Code};
+use member::Error;
+use proto::error::Code;
 use tokio::time::Sleep;
 use transport::Incoming;
-use transport::grpc::status::Status;
-use transport::listen::Remote;
+
+use super::{Client, Cost, FREE_BYTES, Permit, admit_now};
 
 /// Longest wait for a body. etcd waits for ever.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Bytes of a body that are not counted. A connection takes as much in any case.
-const UNCOUNTED: usize = 64 << 10;
 /// A body is counted in steps of this many bytes.
 const STEP: usize = 256 << 10;
 
@@ -31,7 +28,8 @@ pub struct BodyLimiter {
     timeout: Duration,
     /// Runs while a body arrives.
     timer: Option<Pin<Box<Sleep>>>,
-    share: Option<Reservation>,
+    /// The bytes that it may have, and the permit for them.
+    counted: Option<(usize, Permit)>,
 }
 
 impl Default for BodyLimiter {
@@ -39,7 +37,7 @@ impl Default for BodyLimiter {
         BodyLimiter {
             timeout: TIMEOUT,
             timer: None,
-            share: None,
+            counted: None,
         }
     }
 }
@@ -49,41 +47,35 @@ impl BodyLimiter {
     ///
     /// # Errors
     /// The client's bodies take too much already.
-    pub fn hold(&mut self, member: &Member, remote: &Remote, bytes: usize) -> Result<(), Status> {
-        let held = UNCOUNTED + self.share.as_ref().map_or(0, Reservation::size);
-        if bytes <= held {
-            return Ok(());
+    pub fn hold(&mut self, client: &impl Client, bytes: usize) -> Result<(), Error> {
+        if self
+            .counted
+            .as_ref()
+            .is_none_or(|(counted, _)| *counted < bytes)
+        {
+            let steps = bytes.saturating_sub(FREE_BYTES).next_multiple_of(STEP);
+            let bytes = bytes.min(FREE_BYTES) + steps;
+            self.counted = None;
+            self.counted = Some((bytes, admit_now(client, Cost::Body(bytes))?));
         }
-        let more = (bytes - held).next_multiple_of(STEP);
-        let has_room = match &mut self.share {
-            Some(share) => share.grow(more),
-            None => {
-                self.share = member.bodies.take(remote, "", more);
-                self.share.is_some()
-            }
-        };
-        if has_room {
-            Ok(())
-        } else {
-            Err(Status::from(&error::REQUEST_TOO_MANY_REQUESTS))
-        }
+        Ok(())
     }
 
     /// Waits until a body that arrives since the first call has taken too long.
-    pub fn poll_late(&mut self, cx: &mut Context<'_>) -> Poll<Status> {
+    pub fn poll_late(&mut self, cx: &mut Context<'_>) -> Poll<Error> {
         let timeout = self.timeout;
         let timer = self
             .timer
             .get_or_insert_with(|| Box::pin(tokio::time::sleep(timeout)));
         let why = "timed out reading the body";
-        let late = || Status::new(Code::InvalidArgument, why);
+        let late = || Error::new(Code::InvalidArgument, why);
         timer.as_mut().poll(cx).map(|()| late())
     }
 
     /// The body has ended.
     pub fn end(&mut self) {
         self.timer = None;
-        self.share = None;
+        self.counted = None;
     }
 }
 
@@ -93,18 +85,17 @@ impl BodyLimiter {
 /// It stops halfway or takes too long, or the client sends too many at once.
 pub async fn read(
     body: &mut Incoming,
-    member: &Member,
-    remote: &Remote,
+    client: &impl Client,
     bytes_max: usize,
-) -> Result<Option<Bytes>, Status> {
-    let mut meter = BodyLimiter::default();
+) -> Result<Option<Bytes>, Error> {
+    let mut limiter = BodyLimiter::default();
     let mut whole = BytesMut::new();
-    while let Some(data) = next(body, &mut meter).await? {
+    while let Some(data) = next(body, &mut limiter).await? {
         if whole.len() + data.len() > bytes_max {
             return Ok(None);
         }
         whole.extend_from_slice(&data);
-        meter.hold(member, remote, whole.len())?;
+        limiter.hold(client, whole.len())?;
     }
     Ok(Some(whole.freeze()))
 }
@@ -113,21 +104,21 @@ pub async fn read(
 ///
 /// # Errors
 /// It stops halfway or takes too long.
-pub async fn skip(body: &mut Incoming) -> Result<(), Status> {
-    let mut meter = BodyLimiter::default();
-    while next(body, &mut meter).await?.is_some() {}
+pub async fn skip(body: &mut Incoming) -> Result<(), Error> {
+    let mut limiter = BodyLimiter::default();
+    while next(body, &mut limiter).await?.is_some() {}
     Ok(())
 }
 
 /// The next part of a body. `None`: it has ended.
-async fn next(body: &mut Incoming, meter: &mut BodyLimiter) -> Result<Option<Bytes>, Status> {
+async fn next(body: &mut Incoming, limiter: &mut BodyLimiter) -> Result<Option<Bytes>, Error> {
     let frame = tokio::select! {
         biased;
         frame = body.frame() => frame,
-        late = std::future::poll_fn(|cx| meter.poll_late(cx)) => return Err(late),
+        late = std::future::poll_fn(|cx| limiter.poll_late(cx)) => return Err(late),
     };
     // Go's text for the end of a body before its length.
-    let broken = |_| Status::new(Code::InvalidArgument, "unexpected EOF");
+    let broken = |_| Error::new(Code::InvalidArgument, "unexpected EOF");
     let frame = frame.transpose().map_err(broken)?;
     Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
 }
@@ -136,7 +127,7 @@ async fn next(body: &mut Incoming, meter: &mut BodyLimiter) -> Result<Option<Byt
 pub mod tests {
     use super::*;
 
-    /// A meter that runs out of patience at once.
+    /// A limiter whose time is up at once.
     pub fn impatient() -> BodyLimiter {
         BodyLimiter {
             timeout: Duration::ZERO,

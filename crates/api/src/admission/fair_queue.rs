@@ -9,21 +9,13 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
-use proto::error::{self, RpcError};
 use tokio::sync::oneshot;
-
-/// The client that makes a call. The users of a proxy share a connection, and a user may have many.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Client {
-    /// Name of the user. Without one, each connection counts as a user.
-    pub user: Option<String>,
-    pub connection: usize,
-}
+use transport::client_id::ClientId;
 
 /// Queues of one thread.
 pub struct FairQueue {
     /// No further call passes while those under way cost at least this. So one call may cost more.
-    cost_max: usize,
+    weight_max: usize,
     /// Calls that may wait. A client that takes more places than it leaves free is refused.
     waiting_max: usize,
     state: RefCell<State>,
@@ -31,12 +23,12 @@ pub struct FairQueue {
 
 #[derive(Default)]
 struct State {
-    /// Cost of the calls under way.
-    cost: usize,
+    /// Weight of the calls under way.
+    weight: usize,
     /// Calls that came since the queues were searched for cancelled ones.
     since_search: usize,
     /// Calls by user, and then by connection.
-    waiting: Round<Client, Round<usize, VecDeque<Waiting>>>,
+    waiting: Round<u64, Round<u64, VecDeque<Waiting>>>,
 }
 
 /// Queues that take turns. None of them is empty.
@@ -50,9 +42,9 @@ struct Round<K, Q> {
 /// Calls that wait.
 trait Queue: Default {
     /// Says in which of the inner queues a call waits.
-    type Place;
+    type Key;
 
-    fn push(&mut self, place: Self::Place, call: Waiting);
+    fn push(&mut self, place: Self::Key, call: Waiting);
 
     fn pop(&mut self) -> Option<Waiting>;
 
@@ -62,58 +54,57 @@ trait Queue: Default {
 }
 
 struct Waiting {
-    cost: usize,
+    weight: usize,
     turn: oneshot::Sender<Turn>,
 }
 
 /// Permission to go on. The next call passes when this is dropped.
 pub struct Turn {
     turns: Rc<FairQueue>,
-    cost: usize,
+    weight: usize,
 }
 
 impl FairQueue {
-    pub fn new(cost_max: usize, waiting_max: usize) -> Rc<Self> {
+    pub fn new(weight_max: usize, waiting_max: usize) -> Rc<Self> {
         Rc::new(FairQueue {
-            cost_max,
+            weight_max,
             waiting_max,
             state: RefCell::default(),
         })
     }
 
-    /// Waits until a call may go on. Its client is asked for only if it must wait.
-    ///
-    /// # Errors
-    /// Too many calls of this client wait already.
+    /// Waits until a call may go on. Its client is asked for only if it must wait. `None`: too many
+    /// calls of this client wait already.
     pub async fn take(
         self: &Rc<Self>,
-        cost: usize,
-        client: impl FnOnce() -> Client,
-    ) -> Result<Turn, &'static RpcError> {
-        if let Some(turn) = self.pass(cost) {
-            return Ok(turn);
+        weight: usize,
+        client: impl FnOnce() -> ClientId,
+    ) -> Option<Turn> {
+        match self.pass(weight) {
+            None => self.queue(weight, client())?.await.ok(),
+            turn => turn,
         }
-        let turn = self.queue(cost, client())?;
-        turn.await.map_err(|_| &error::STOPPED)
     }
 
-    fn pass(self: &Rc<Self>, cost: usize) -> Option<Turn> {
+    /// Weight of the calls under way.
+    pub fn weight(&self) -> usize {
+        self.state.borrow().weight
+    }
+
+    /// A turn, if the call need not wait for it.
+    pub fn pass(self: &Rc<Self>, weight: usize) -> Option<Turn> {
         let mut state = self.state.borrow_mut();
-        let is_free = state.waiting.len() == 0 && state.cost < self.cost_max;
+        let is_free = state.waiting.len() == 0 && state.weight < self.weight_max;
         is_free.then(|| {
-            state.cost += cost;
+            state.weight += weight;
             Turn {
                 turns: self.clone(),
-                cost,
+                weight,
             }
         })
     }
 
-    fn queue(
-        &self,
-        cost: usize,
-        client: Client,
-    ) -> Result<oneshot::Receiver<Turn>, &'static RpcError> {
+    fn queue(&self, weight: usize, client: ClientId) -> Option<oneshot::Receiver<Turn>> {
         let State {
             since_search,
             waiting,
@@ -125,28 +116,23 @@ impl FairQueue {
             waiting.forget_cancelled();
             *since_search = 0;
         }
-        let connection = client.connection;
-        let user = match client.user {
-            Some(_) => Client {
-                connection: 0,
-                ..client
-            },
-            None => client,
-        };
+        let ClientId {
+            user, connection, ..
+        } = client;
         let own = waiting.queues.get(&user).map_or(0, Queue::len);
         if own >= self.waiting_max - waiting.len() {
-            return Err(&error::REQUEST_TOO_MANY_REQUESTS);
+            return None;
         }
         let (turn, receiver) = oneshot::channel();
-        waiting.push((user, (connection, ())), Waiting { cost, turn });
-        Ok(receiver)
+        waiting.push((user, (connection, ())), Waiting { weight, turn });
+        Some(receiver)
     }
 
     /// Lets waiting calls go on, as far as the limit allows.
     fn pass_on(self: &Rc<Self>) {
         loop {
             let mut state = self.state.borrow_mut();
-            if state.cost >= self.cost_max {
+            if state.weight >= self.weight_max {
                 return;
             }
             let Some(next) = state.waiting.pop() else {
@@ -156,11 +142,11 @@ impl FairQueue {
             if next.turn.is_closed() {
                 continue;
             }
-            state.cost += next.cost;
+            state.weight += next.weight;
             drop(state);
             let turn = Turn {
                 turns: self.clone(),
-                cost: next.cost,
+                weight: next.weight,
             };
             let _ = next.turn.send(turn);
         }
@@ -178,9 +164,9 @@ impl<K, Q> Default for Round<K, Q> {
 }
 
 impl<K: Ord + Clone, Q: Queue> Queue for Round<K, Q> {
-    type Place = (K, Q::Place);
+    type Key = (K, Q::Key);
 
-    fn push(&mut self, (key, place): Self::Place, call: Waiting) {
+    fn push(&mut self, (key, place): Self::Key, call: Waiting) {
         self.len += 1;
         if !self.queues.contains_key(&key) {
             self.order.push_back(key.clone());
@@ -218,7 +204,7 @@ impl<K: Ord + Clone, Q: Queue> Queue for Round<K, Q> {
 }
 
 impl Queue for VecDeque<Waiting> {
-    type Place = ();
+    type Key = ();
 
     fn push(&mut self, (): (), call: Waiting) {
         self.push_back(call);
@@ -239,7 +225,7 @@ impl Queue for VecDeque<Waiting> {
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        self.turns.state.borrow_mut().cost -= self.cost;
+        self.turns.state.borrow_mut().weight -= self.weight;
         self.turns.pass_on();
     }
 }
@@ -252,9 +238,9 @@ mod tests {
 
     use super::*;
 
-    type Taking = Pin<Box<dyn Future<Output = Result<Turn, &'static RpcError>>>>;
+    type Taking = Pin<Box<dyn Future<Output = Option<Turn>>>>;
 
-    fn poll(taking: &mut Taking) -> Option<Result<Turn, &'static RpcError>> {
+    fn poll(taking: &mut Taking) -> Option<Option<Turn>> {
         match taking
             .as_mut()
             .poll(&mut Context::from_waker(Waker::noop()))
@@ -265,13 +251,13 @@ mod tests {
     }
 
     /// Begins to wait.
-    fn take(turns: &Rc<FairQueue>, connection: usize, cost: usize) -> Taking {
-        take_as(turns, client(connection), cost)
+    fn take(turns: &Rc<FairQueue>, connection: u64, weight: usize) -> Taking {
+        take_as(turns, client(connection), weight)
     }
 
-    fn take_as(turns: &Rc<FairQueue>, client: Client, cost: usize) -> Taking {
+    fn take_as(turns: &Rc<FairQueue>, client: ClientId, weight: usize) -> Taking {
         let turns = turns.clone();
-        let mut taking: Taking = Box::pin(async move { turns.take(cost, || client).await });
+        let mut taking: Taking = Box::pin(async move { turns.take(weight, || client).await });
         assert!(poll(&mut taking).is_none(), "this call must wait");
         taking
     }
@@ -295,30 +281,29 @@ mod tests {
     #[tokio::test]
     async fn calls_pass_together_up_to_the_limit_and_one_may_cost_more() {
         let turns = FairQueue::new(10, 100);
-        let all = [9, 500].map(|cost| turns.take(cost, || client(0)));
+        let all = [9, 500].map(|weight| turns.take(weight, || client(0)));
         let all = futures_util::future::join_all(all).await;
         let mut waiting = take(&turns, 1, 1);
         let mut also = take(&turns, 1, 1);
         drop(all);
         assert!(poll(&mut waiting).is_some() && poll(&mut also).is_some());
-        assert_eq!(turns.state.borrow().cost, 0);
-        assert!(pin!(turns.take(1, || client(0))).await.is_ok());
+        assert_eq!(turns.state.borrow().weight, 0);
+        assert!(pin!(turns.take(1, || client(0))).await.is_some());
     }
 
     #[tokio::test]
     async fn a_greedy_client_is_refused_before_others_and_cancelled_calls_leave_no_trace() {
         let turns = FairQueue::new(1, 30);
-        let running = turns.take(1, || client(0)).await.ok();
+        let running = turns.take(1, || client(0)).await;
         let greedy: Vec<Taking> = (0..15).map(|_| take(&turns, 1, 1)).collect();
-        let refused = turns.take(1, || client(1)).await.err();
-        assert_eq!(refused, Some(&error::REQUEST_TOO_MANY_REQUESTS));
+        assert!(turns.take(1, || client(1)).await.is_none());
         let mut other = take(&turns, 2, 1);
         drop(greedy);
         drop(running);
         assert!(poll(&mut other).is_some());
         let state = turns.state.borrow();
         let left = (
-            state.cost,
+            state.weight,
             state.waiting.len(),
             state.waiting.queues.len(),
             state.waiting.order.len(),
@@ -330,15 +315,15 @@ mod tests {
     async fn a_user_with_many_connections_gets_no_more_turns_than_one_with_one() {
         let turns = FairQueue::new(1, 100);
         let running = turns.take(1, || client(0)).await;
-        let of = |user: &str, connection| Client {
-            user: Some(user.to_owned()),
-            connection,
+        let of = |user, connection| ClientId {
+            user,
+            ..client(connection)
         };
         let mut many: Vec<Taking> = (0..10)
-            .map(|connection| take_as(&turns, of("ann", connection % 5), 1))
+            .map(|connection| take_as(&turns, of(100, connection % 5), 1))
             .collect();
-        let mut bob: Vec<Taking> = (0..2).map(|_| take_as(&turns, of("bob", 7), 1)).collect();
-        let mut running = running.ok();
+        let mut bob: Vec<Taking> = (0..2).map(|_| take_as(&turns, of(101, 7), 1)).collect();
+        let mut running = running;
         let mut served = Vec::new();
         while served.len() < 12 {
             drop(running.take());
@@ -347,14 +332,15 @@ mod tests {
             let next = left.find_map(|(number, taking)| Some((number, poll(taking)?)));
             let (number, turn) = next.expect("one call goes on");
             served.push(number);
-            running = turn.ok();
+            running = turn;
         }
         assert_eq!(served, [0, 10, 1, 11, 2, 3, 4, 5, 6, 7, 8, 9]);
     }
 
-    fn client(connection: usize) -> Client {
-        Client {
-            user: None,
+    fn client(connection: u64) -> ClientId {
+        ClientId {
+            network: transport::client_id::Network::Local,
+            user: connection,
             connection,
         }
     }

@@ -1,6 +1,237 @@
-//! The limits on clients.
+//! The one door for load: [`admit`] gives a client a [`Permit`] for a [`Cost`], or the reason why not.
+//!
+//! Only a permit lets a request reach the replica, or a large message stay in memory. A new limit on
+//! clients is a variant of [`Cost`], its rule in [`try_admit`], and a row of [`Overload`].
+//!
+//! | cost | limit | at the limit |
+//! |---|---|---|
+//! | [`Cost::Received`] | memory is not short, if the request is large | refused |
+//! | [`Cost::Body`] | a fair share of the memory for bodies | refused |
+//! | [`Cost::Request`], [`Cost::LongCall`] | requests of one connection | refused |
+//! | [`Cost::Lease`] | memory is not short | refused |
+//! | [`Cost::Write`], [`Cost::V2Write`] | memory, unless it only deletes; writes under way | refused; waits for its turn |
+//! | [`Cost::LongRange`] | one on each thread | waits for its turn |
+//! | [`Cost::Response`] | a fair share of the memory for responses | waits; refused after 30 s |
+//!
+//! Behind the door, some work has places of its own: hashes and snapshots, which other members ask
+//! for too (`member::calls::long_calls`), and passwords. The hubs bound the events of watches
+//! (`replica::watch`), and `transport` the connections and what they buffer.
 
 pub mod body_limit;
-pub mod fair_queue;
-pub mod refused;
-pub mod response_budget;
+mod client;
+mod fair_queue;
+mod limits;
+mod permit;
+pub mod quota;
+mod refusals;
+mod waiting;
+
+use futures_util::future::Either;
+use member::{Error, Overload};
+
+pub use client::{Anonymous, Client};
+pub use limits::{Budgets, Limits};
+use permit::Held;
+pub use permit::Permit;
+pub use refusals::note as refused;
+
+/// Bytes of a write that cost as much as the write itself.
+const WRITE_BYTES: u64 = 4 << 10;
+/// Smaller requests and responses need no memory of a budget. `transport` has a bound for them.
+const FREE_BYTES: usize = 64 << 10;
+/// The same for a client that is past this bound. Its writes that are under way still get answers.
+const FREE_BYTES_BEHIND: usize = 1 << 10;
+/// Requests of one connection that may wait for the replica.
+const REQUESTS_MAX: u32 = 100_000;
+
+/// What a request is about to use.
+#[derive(Clone, Copy, Debug)]
+pub enum Cost {
+    /// This many bytes of a request are in memory.
+    Received(usize),
+    /// The same for a body of plain HTTP that has not ended yet.
+    Body(usize),
+    /// A request to the replica that stores nothing for the client, or very little.
+    Request,
+    /// The same, and it may hold something that other clients wait for.
+    LongCall,
+    /// A new lease.
+    Lease,
+    /// A change of keys that adds about this many bytes. 0 if it only deletes.
+    Write(u64),
+    V2Write(u64),
+    /// A read over many keys, on another thread.
+    LongRange,
+    /// Memory for a response until it is sent. The call keeps `kept` bytes while it waits, besides its
+    /// request.
+    Response {
+        bytes: usize,
+        kept: usize,
+    },
+}
+
+/// Waits until the client may have a permit.
+///
+/// # Errors
+/// The limit that refuses it. The log and the metrics have it too.
+pub fn admit<C: Client>(client: &C, cost: Cost) -> impl Future<Output = Result<Permit, Overload>> {
+    match try_admit(client, cost).transpose() {
+        Some(decided) => Either::Left(std::future::ready(decided)),
+        // On the heap, because it would make every call larger.
+        None => Either::Right(Box::pin(async move {
+            waiting::wait(client, cost)
+                .await
+                .map_err(|why| refusals::note(client, why))
+        })),
+    }
+}
+
+/// Like [`admit`], where the call can't wait.
+pub fn admit_now(client: &impl Client, cost: Cost) -> Result<Permit, Overload> {
+    try_admit(client, cost)?.ok_or_else(|| refusals::note(client, waiting::overload(cost)))
+}
+
+/// Admits `work`, and runs it; see [`Permit::run`].
+pub async fn admitted<T, E: Into<Error>>(
+    client: &impl Client,
+    cost: Cost,
+    work: impl Future<Output = Result<T, E>>,
+) -> Result<T, Error> {
+    admit(client, cost).await?.run(client, work).await
+}
+
+/// Makes a response, which `make` returns with its bytes of memory. Without a permit for them, it is
+/// dropped, and made again when there is one.
+pub async fn admit_response<T>(
+    client: &impl Client,
+    kept: usize,
+    mut make: impl AsyncFnMut() -> Result<(usize, T), Error>,
+) -> Result<(T, Permit), Error> {
+    let mut waited_for: Option<Permit> = None;
+    loop {
+        let (bytes, response) = make().await?;
+        let cost = Cost::Response { bytes, kept };
+        let enough =
+            |permit: Permit| permit.shrunk_to(bytes.min(client.shard().limits.response_max()));
+        // A call that waits has no permit, so no two calls can wait for each other.
+        let permit = match waited_for.take().and_then(enough) {
+            None => try_admit(client, cost)?,
+            permit => permit,
+        };
+        if let Some(permit) = permit {
+            return Ok((response, permit));
+        }
+        drop(response);
+        waited_for = Some(admit(client, cost).await?);
+    }
+}
+
+/// The rule of each cost. `None`: the call must wait.
+fn try_admit(client: &impl Client, cost: Cost) -> Result<Option<Permit>, Overload> {
+    let (limits, caller) = (&client.shard().limits, client.caller());
+    let refuse = |why| refusals::note(client, why);
+    limits
+        .check_memory(&client.shard().member, cost)
+        .map_err(refuse)?;
+    let held = match cost {
+        Cost::Received(_) | Cost::Body(..=FREE_BYTES) => Some(Held::Nothing),
+        Cost::Body(bytes) => {
+            let part = limits
+                .budgets
+                .bodies
+                .take(client.address_id(), bytes - FREE_BYTES);
+            Some(Held::Memory(part.ok_or_else(|| refuse(Overload::Bodies))?))
+        }
+        Cost::Request | Cost::LongCall | Cost::Lease => {
+            if caller.requests.get() >= REQUESTS_MAX {
+                return Err(refuse(Overload::Requests));
+            }
+            Some(Held::request(caller, matches!(cost, Cost::LongCall)))
+        }
+        // A client that leaves its answers unread gets no turn.
+        Cost::Write(_) | Cost::V2Write(_) | Cost::LongRange if caller.is_behind() => None,
+        Cost::Write(_) | Cost::V2Write(_) | Cost::LongRange => {
+            let (queue, weight) = limits.queue_for(cost);
+            queue.pass(weight).map(Held::Turn)
+        }
+        Cost::Response {
+            bytes: ..=FREE_BYTES_BEHIND,
+            ..
+        } => Some(Held::Nothing),
+        Cost::Response {
+            bytes: ..=FREE_BYTES,
+            ..
+        } if !caller.is_behind() => Some(Held::Nothing),
+        Cost::Response { bytes, .. } => {
+            let part = limits
+                .budgets
+                .responses
+                .take(client.id(), bytes.min(limits.response_max()));
+            part.map(Held::Memory)
+        }
+    };
+    Ok(held.map(Permit))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use futures_util::FutureExt as _;
+    use proto::methods::Method;
+
+    use super::*;
+    use crate::call::Work;
+    use crate::call::tests::call;
+
+    const LARGEST: Cost = Cost::Response {
+        bytes: usize::MAX,
+        kept: 0,
+    };
+
+    #[tokio::test(start_paused = true)]
+    async fn a_call_waits_until_an_earlier_answer_is_sent_but_not_for_ever() {
+        let call = call(Method::Range, &[]);
+        let answer = || admit_now(&call, LARGEST).map(|permit| permit.into_hold().attach("answer"));
+        let (_other, unsent) = (answer().expect("room"), answer().expect("room").slice(3..));
+        assert!(
+            admit_now(
+                &call,
+                Cost::Response {
+                    bytes: FREE_BYTES,
+                    kept: 0
+                }
+            )
+            .is_ok()
+        );
+        assert_eq!(admit(&call, LARGEST).await.err(), Some(Overload::Responses));
+        call.work.set(Work::Write { index: 1 });
+        assert_eq!(answer().err(), Some(Overload::ResponseOfWrite));
+
+        let mut waiting = Box::pin(admit(&call, LARGEST));
+        assert!(
+            tokio::time::timeout(Duration::from_secs(15), &mut waiting)
+                .await
+                .is_err()
+        );
+        drop(unsent);
+        assert!(
+            matches!(waiting.now_or_never(), Some(Ok(_))),
+            "without any time passing"
+        );
+    }
+
+    #[tokio::test]
+    async fn a_connection_has_a_bound_for_its_requests() {
+        let call = call(Method::Range, &[]);
+        let mut permits: Vec<_> =
+            std::iter::from_fn(|| admit_now(&call, Cost::Request).ok()).collect();
+        assert_eq!(permits.len(), REQUESTS_MAX as usize);
+        assert_eq!(
+            admit_now(&call, Cost::Lease).err(),
+            Some(Overload::Requests)
+        );
+        permits.pop();
+        assert!(admit_now(&call, Cost::Lease).is_ok());
+    }
+}

@@ -4,39 +4,39 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream;
+use member::Error;
 use proto::error;
 use proto::grpc::health::v1 as pb;
 use proto::grpc::health::v1::health_check_response::ServingStatus;
-use transport::grpc::body::{Piece, Pieces};
-use transport::grpc::frame::{self, Messages};
-use transport::grpc::status::Status;
 
 use crate::call::Call;
+use crate::message::{Encoded, Requests, Responses};
 
-pub async fn check(_call: &Call, request: pb::HealthCheckRequest) -> Result<Bytes, Status> {
+pub async fn check(
+    _call: &Call,
+    request: pb::HealthCheckRequest,
+) -> Result<pb::HealthCheckResponse, Error> {
     match status_of(&request.service) {
-        ServingStatus::ServiceUnknown => Err(Status::from(&error::HEALTH_UNKNOWN_SERVICE)),
-        status => Ok(frame::encode(&response(status))),
+        ServingStatus::ServiceUnknown => Err(Error::from(&error::HEALTH_UNKNOWN_SERVICE)),
+        status => Ok(response(status)),
     }
 }
 
-pub async fn list(_call: &Call, _request: pb::HealthListRequest) -> Result<Bytes, Status> {
+pub async fn list(
+    _call: &Call,
+    _request: pb::HealthListRequest,
+) -> Result<pb::HealthListResponse, Error> {
     let statuses = BTreeMap::from([(String::new(), response(status_of("")))]);
-    Ok(frame::encode(&pb::HealthListResponse { statuses }))
+    Ok(pb::HealthListResponse { statuses })
 }
 
 /// Sends the status, which does not change while this process serves, and keeps the stream open.
-pub async fn watch(call: Rc<Call>, mut messages: Messages) -> Result<Pieces, Status> {
-    let request: pb::HealthCheckRequest = call.only(&mut messages).await?;
-    let first = Piece::one(frame::encode(&response(status_of(&request.service))));
-    let first = stream::once(async move {
-        let _kept_open = messages;
-        Ok(first)
-    });
-    Ok(Box::pin(first.chain(stream::pending())))
+pub async fn watch(call: Rc<Call>, requests: Requests) -> Result<Responses, Error> {
+    let request: pb::HealthCheckRequest = call.only(requests).await?;
+    let first = Encoded::of(&response(status_of(&request.service)));
+    Ok(Box::pin(stream::iter([Ok(first)]).chain(stream::pending())))
 }
 
 fn status_of(service: &str) -> ServingStatus {

@@ -7,30 +7,22 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use futures_util::stream;
+use futures_util::StreamExt as _;
 use proto::descriptors::{self, File};
 use proto::error::Code;
 use proto::grpc::reflection::v1 as pb;
 use proto::grpc::reflection::v1::server_reflection_request::MessageRequest;
 use proto::grpc::reflection::v1::server_reflection_response::MessageResponse;
 use proto::methods;
-use transport::grpc::body::{Piece, Pieces};
-use transport::grpc::frame::{self, Messages};
 
 use crate::call::Call;
+use crate::message::{self, Encoded, Requests, Responses};
 
 /// Answers each request of a stream.
-pub fn reflect(call: Rc<Call>, messages: Messages) -> Pieces {
-    Box::pin(stream::try_unfold(messages, move |mut messages| {
-        let call = call.clone();
-        async move {
-            let Some(message) = messages.next().await? else {
-                return Ok(None);
-            };
-            call.received(&message);
-            let response = respond(frame::decode(message)?);
-            Ok(Some((Piece::one(frame::encode(&response)), messages)))
-        }
+pub fn reflect(call: Rc<Call>, requests: Requests) -> Responses {
+    Box::pin(requests.map(move |request| {
+        let request = request.inspect(|request| call.received(request))?;
+        Ok(Encoded::of(&respond(message::decode(request)?)))
     }))
 }
 

@@ -6,7 +6,6 @@
 
 mod profile;
 
-use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use http::{HeaderMap, HeaderValue, Method as HttpMethod, Request, Response, StatusCode, header};
@@ -20,13 +19,14 @@ use transport::Caller;
 use transport::Incoming;
 use transport::grpc::body::Body;
 
+use super::routes::Exchange;
 use super::{Query, error, with_type, wrong_method};
 use crate::observe::audit;
 use crate::shard::Shard;
 
-const PROFILES: &str = "/debug/pprof";
+pub const PROFILES: &str = "/debug/pprof";
 /// Path of etcd up to 3.2.
-const LOG_LEVEL: &str = "/config/local/log";
+pub const LOG_LEVEL: &str = "/config/local/log";
 
 /// Duration of a profile in seconds if the request names none, and the longest one.
 const SECONDS: u64 = 30;
@@ -44,20 +44,11 @@ allocs     all memory allocated since the start
 cmdline    the program's arguments
 ";
 
-/// Whether a path belongs to these endpoints.
-pub fn is_path(path: &str) -> bool {
-    let rest = path.strip_prefix(PROFILES);
-    path == LOG_LEVEL || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-}
-
-/// Answers a request for a path that [`is_path`] knows.
-pub async fn answer(
-    shard: &Shard,
-    caller: &Rc<Caller>,
-    request: &Request<()>,
-    body: &mut Option<Incoming>,
-) -> Response<Body> {
-    let (method, path) = (request.method(), request.uri().path());
+/// Answers a request for [`LOG_LEVEL`] or a path below [`PROFILES`].
+pub async fn answer(exchange: Exchange<'_>) -> Response<Body> {
+    let Exchange { request, body, .. } = exchange;
+    let (shard, caller) = (&*exchange.client.shard, &exchange.client.caller);
+    let (method, path) = (request.method(), &*String::from_utf8_lossy(exchange.path));
     let line = audit::begin_http(shard, caller, Api::Debug, method, path.as_bytes());
     let response = if path == LOG_LEVEL {
         log_level(shard, caller, request, body).await
@@ -229,21 +220,6 @@ fn refuse(status: StatusCode, message: &str) -> Response<Body> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_paths_are_etcds() {
-        for path in [
-            "/debug/pprof",
-            "/debug/pprof/",
-            "/debug/pprof/heap",
-            LOG_LEVEL,
-        ] {
-            assert!(is_path(path), "{path}");
-        }
-        for path in ["/debug/pprofile", "/debug/vars", "/config/local/log/"] {
-            assert!(!is_path(path), "{path}");
-        }
-    }
 
     #[test]
     fn levels_have_the_names_of_every_release() {

@@ -4,40 +4,40 @@
 use std::time::Duration;
 
 use http::{HeaderValue, Response, StatusCode, header};
+use member::Error;
 use member::metrics::GivenUp;
-use member::reads::read_failed;
 use proto::etcdserverpb::{AlarmType, RangeRequest};
 use transport::grpc::body::Body;
-use transport::grpc::status::Status;
 
 use super::{Query, error, with_type};
+use crate::admission::Anonymous;
 use crate::shard::Shard;
 
 /// Answers `/health`. The member is healthy if it has no alarm, a leader, and a read succeeds.
-pub async fn health(shard: &Shard, query: &Query) -> Response<Body> {
+pub async fn health(client: &Anonymous, query: &Query) -> Response<Body> {
     let serializable = query.get("serializable") == "true";
-    let timeout = shard.member.settings().request_timeout;
-    let given_up = GivenUp::new(|| shard.member.metrics.health_failures.inc());
-    let outcome = match alarm(shard, query) {
+    let timeout = client.shard.member.settings().request_timeout;
+    let given_up = GivenUp::new(|| client.shard.member.metrics.health_failures.inc());
+    let outcome = match alarm(&client.shard, query) {
         Some(reason) => Err(reason),
-        None if !serializable && !shard.member.raft.has_leader() => {
+        None if !serializable && !client.shard.member.raft.has_leader() => {
             Err("RAFT NO LEADER".to_owned())
         }
-        None => read(shard, serializable, timeout)
+        None => read(client, serializable, timeout)
             .await
             .map_err(|why| format!("RANGE ERROR:{why}")),
     };
     given_up.disarm();
     match outcome {
         Ok(()) => {
-            shard.member.metrics.health_success.inc();
+            client.shard.member.metrics.health_success.inc();
             with_type(
                 "text/plain; charset=utf-8",
                 r#"{"health":"true","reason":""}"#,
             )
         }
         Err(reason) => {
-            shard.member.metrics.health_failures.inc();
+            client.shard.member.metrics.health_failures.inc();
             let reason = serde_json::Value::String(reason);
             error(
                 StatusCode::SERVICE_UNAVAILABLE,
@@ -93,7 +93,7 @@ fn checks(path: &str) -> Option<(Vec<&'static str>, bool)> {
 }
 
 /// Runs the checks of a path.
-pub async fn check(shard: &Shard, path: &str, query: &Query) -> Response<Body> {
+pub async fn check(client: &Anonymous, path: &str, query: &Query) -> Response<Body> {
     let (names, is_all) = checks(path).unwrap_or_default();
     let kind = if path.starts_with("/livez") {
         "livez"
@@ -106,9 +106,9 @@ pub async fn check(shard: &Shard, path: &str, query: &Query) -> Response<Body> {
         if is_all && query.includes("exclude", name) {
             continue;
         }
-        let metrics = &shard.member.metrics;
+        let metrics = &client.shard.member.metrics;
         let given_up = GivenUp::new(|| metrics.checked(kind, name, false));
-        let outcome = run(shard, name).await;
+        let outcome = run(client, name).await;
         given_up.disarm();
         metrics.checked(kind, name, outcome.is_ok());
         match outcome {
@@ -135,8 +135,8 @@ pub async fn check(shard: &Shard, path: &str, query: &Query) -> Response<Body> {
     response
 }
 
-async fn run(shard: &Shard, name: &str) -> Result<(), String> {
-    let member = &shard.member;
+async fn run(client: &Anonymous, name: &str) -> Result<(), String> {
+    let member = &client.shard.member;
     // Twice the request timeout, so that a read that waits for other members ends first, with its
     // own reason.
     let timeout = 2 * member.settings().request_timeout;
@@ -147,8 +147,8 @@ async fn run(shard: &Shard, name: &str) -> Result<(), String> {
         {
             Err("alarm activated: CORRUPT".to_owned())
         }
-        "serializable_read" => read(shard, true, timeout).await,
-        "linearizable_read" => read(shard, false, timeout).await,
+        "serializable_read" => read(client, true, timeout).await,
+        "linearizable_read" => read(client, false, timeout).await,
         "non_learner" if member.raft.get().is_learner => {
             Err("not supported for learner".to_owned())
         }
@@ -157,10 +157,10 @@ async fn run(shard: &Shard, name: &str) -> Result<(), String> {
 }
 
 /// Does the cheapest possible read.
-async fn read(shard: &Shard, serializable: bool, timeout: Duration) -> Result<(), String> {
+async fn read(client: &Anonymous, serializable: bool, timeout: Duration) -> Result<(), String> {
     let outcome = tokio::time::timeout(timeout, async {
-        let mut counted = shard.count_range();
-        let view = shard.view(serializable).await?;
+        let mut counted = client.shard.count_range();
+        let view = client.shard.view(client, serializable).await?;
         counted.reads(!serializable);
         let request = RangeRequest {
             key: "a".into(),
@@ -168,12 +168,12 @@ async fn read(shard: &Shard, serializable: bool, timeout: Duration) -> Result<()
             limit: 1,
             ..Default::default()
         };
-        view.range(&request).map_err(read_failed)?;
+        view.range(&request)?;
         counted.is_well = true;
         Ok(())
     });
     match outcome.await {
-        Ok(outcome) => outcome.map_err(|status: Status| status.message.into_owned()),
+        Ok(outcome) => outcome.map_err(|status: Error| status.to_string()),
         Err(_) => Err("context deadline exceeded".to_owned()),
     }
 }

@@ -298,6 +298,13 @@ const TABLE: &[Row] = &[
             lines.put(&[("code", code)], count);
         }),
 
+    gauge("quorate_memory_limit_bytes", "Memory that this member may use.", |now| now.member.settings().memory.limit()),
+    gauge("quorate_memory_used_bytes", "Memory that counts against the limit.", |now| now.member.settings().memory.used()),
+    gauge("quorate_memory_short", "Whether this member refuses puts for lack of memory. 1 if it does, 0 if not.", |now| now.member.settings().memory.is_short().into()),
+    row("quorate_refused_requests_total", "counter", "Requests that a limit on clients has refused.",
+        |lines, now| for why in member::Overload::ALL {
+            lines.put(&[("reason", why.label())], now.metrics.refused[why as usize].get());
+        }),
     row("quorate_audit_log_dropped_lines_total", "counter", "Lines of the audit log that were not written, because the file was too slow or failed.",
         |lines, now| if let Some(audit) = now.member.audit {
             lines.put(&[], audit.dropped.get());

@@ -1,7 +1,7 @@
 //! Answers plain HTTP on the client port: versions, health, metrics, the v2 API, and the v3 API as
 //! JSON. Other paths are not found.
 //!
-//! Start with [`answer`]. `access` checks whether a client may ask, and `health` whether the member
+//! Start with `routes`. `access` checks whether a client may ask, and `health` whether the member
 //! is healthy. Source: upstream `server/etcdserver/api/etcdhttp`, `server/embed/serve.go`.
 
 mod access;
@@ -9,42 +9,45 @@ mod debug;
 mod health;
 mod metrics;
 mod process;
-pub mod v2;
+mod routes;
+mod v2;
 mod v3;
 
 use std::rc::Rc;
 
 use bytes::Bytes;
-use config::VERSION_ETCD;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version, header};
 use member::Member;
-use member::auth::passwords::Passwords;
 use serde_json::json;
 use transport::Incoming;
 use transport::grpc::body::Body;
 use transport::origins::{self, Access};
-use transport::{Caller, Protocols, gzip};
+use transport::{Caller, gzip};
 
+use crate::admission::Anonymous;
 use crate::shard::Shard;
 use process::FileLimit;
+use routes::Exchange;
 
 /// Answers a request that is not gRPC.
 pub async fn answer(
-    shard: &Rc<Shard>,
-    passwords: &Passwords,
-    request: Request<Incoming>,
-    caller: &Rc<Caller>,
+    shard: Rc<Shard>,
+    caller: Rc<Caller>,
+    request: Request<()>,
+    body: Incoming,
 ) -> Response<Body> {
-    let (head, body) = request.into_parts();
-    let version = head.version;
-    let request = Request::from_parts(head, ());
-    let mut body = Some(body);
     let lists = access::lists(shard.member.settings());
     let access = lists.check(&origins::sender(&request, caller.remote.is_tls));
-    let mut response = respond(shard, passwords, &request, &mut body, caller, &access).await;
+    let client = Anonymous {
+        shard,
+        caller,
+        what: "HTTP",
+    };
+    let mut body = Some(body);
+    let mut response = respond(&client, &request, &mut body, &access).await;
     access.add_headers(response.headers_mut());
     // In HTTP/1 the connection does this.
-    if version == Version::HTTP_2
+    if request.version() == Version::HTTP_2
         && let Some(body) = body
     {
         transport::unread::discard(body).await;
@@ -53,90 +56,32 @@ pub async fn answer(
 }
 
 async fn respond(
-    shard: &Rc<Shard>,
-    passwords: &Passwords,
+    client: &Anonymous,
     request: &Request<()>,
     body: &mut Option<Incoming>,
-    caller: &Rc<Caller>,
     access: &Access,
 ) -> Response<Body> {
-    let settings = shard.member.settings();
     if let Err(refusal) = access::need_host(request) {
         return *refusal;
     }
     let path = v2::unescape(request.uri().path().as_bytes(), false);
-    let get_writes = path.as_deref() == Ok(v2::new_list::PATH);
+    let get_writes = path.as_deref() == Ok(v2::new_list::PATH.as_bytes());
     if let Some(refusal) = access.refusal(get_writes) {
         return access::refused(refusal);
     }
     if request.method() == Method::OPTIONS {
         return Response::new(Body::Empty);
     }
-    let Ok(path) = path else {
+    let Ok(path) = &path else {
         return malformed();
     };
-    let may_use_v3 = settings.grpc_gateway && caller.protocols != Protocols::Metrics;
-    match v2::path::moved(&path) {
-        // Before paths are made clean: a key may have slashes and dots anywhere.
-        _ if may_use_v3 && let Some(key) = path.strip_prefix(v3::text::PREFIX) => {
-            Box::pin(v3::text::answer(shard, caller, request, key, body)).await
-        }
-        Some(clean) if !path.is_empty() => {
-            v2::path::redirect(request.method(), &clean, request.uri().query())
-        }
-        _ if may_use_v3 && path == b"/v3" => {
-            v2::path::redirect(request.method(), b"/v3/", request.uri().query())
-        }
-        _ if (path.starts_with(b"/v2/") || path == v2::new_list::PATH)
-            && caller.protocols != Protocols::Metrics =>
-        {
-            let body = body.as_mut().expect("nobody has taken the body");
-            let asked = v2::answer(shard, caller, passwords, request, &path, body);
-            Box::pin(asked).await.unwrap_or_else(not_found)
-        }
-        _ if may_use_v3 && let Some(path) = str::from_utf8(&path).ok().and_then(v3::path_of) => {
-            Box::pin(v3::answer(shard, caller, request, path, body)).await
-        }
-        _ if settings.pprof
-            && caller.protocols != Protocols::Metrics
-            && debug::is_path(request.uri().path()) =>
-        {
-            Box::pin(debug::answer(shard, caller, request, body)).await
-        }
-        _ => route(shard, request, &path, caller.protocols).await,
-    }
-}
-
-/// Answers the fixed paths. `path` is decoded.
-async fn route(
-    shard: &Shard,
-    request: &Request<()>,
-    path: &[u8],
-    protocols: Protocols,
-) -> Response<Body> {
-    let member = &shard.member;
-    let query = Query::of(request);
-    match str::from_utf8(path).unwrap_or_default() {
-        // For any method, as in etcd.
-        "/metrics" => metrics(member, request.headers()),
-        "/health" => match get(request) {
-            Ok(()) => health::health(shard, &query).await,
-            Err(refusal) => *refusal,
-        },
-        path if health::is_check(path) => match get(request) {
-            Ok(()) => health::check(shard, path, &query).await,
-            Err(refusal) => *refusal,
-        },
-        "/version" if protocols != Protocols::Metrics => match get(request) {
-            Ok(()) => with_type("application/json", member.versions(VERSION_ETCD)),
-            Err(refusal) => *refusal,
-        },
-        "/debug/vars" if protocols != Protocols::Metrics => match get(request) {
-            Ok(()) => variables(member),
-            Err(refusal) => *refusal,
-        },
-        _ => not_found(),
-    }
+    routes::answer(Exchange {
+        client,
+        request,
+        path,
+        body,
+    })
+    .await
 }
 
 fn metrics(member: &Member, headers: &HeaderMap) -> Response<Body> {
@@ -177,14 +122,6 @@ pub fn only_grpc() -> Response<Body> {
         StatusCode::UNSUPPORTED_MEDIA_TYPE,
         "only gRPC is served here; HTTP is served at --listen-client-http-urls",
     )
-}
-
-/// Refuses all methods except GET.
-fn get<B>(request: &Request<B>) -> Result<(), Box<Response<Body>>> {
-    if request.method() == Method::GET {
-        return Ok(());
-    }
-    Err(Box::new(wrong_method("GET")))
 }
 
 /// Refuses a method. `allowed` is a list with commas.

@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use member::Error;
 use member::audit::{Api, Line};
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
@@ -17,7 +18,6 @@ use proto::etcdserverpb::request_op::Request;
 use proto::methods::Method;
 use proto::{authpb, nested, v3electionpb, v3lockpb};
 use transport::Caller;
-use transport::grpc::status::Status;
 
 use crate::call::Call;
 use crate::shard::Shard;
@@ -58,7 +58,7 @@ pub fn begin(call: &Call, message: Option<&Bytes>) {
 }
 
 /// Completes the line of a call that has ended `now`.
-pub fn end(call: &Call, outcome: Result<(), &Status>, now: Instant) {
+pub fn end(call: &Call, outcome: Result<(), &Error>, now: Instant) {
     if call.shard.audit.is_none() {
         return;
     }
@@ -75,10 +75,10 @@ pub fn end(call: &Call, outcome: Result<(), &Status>, now: Instant) {
         Ok(()) => line.end(OK, now),
         Err(status) => {
             // Other texts are made from data, and may contain some of it.
-            if let Cow::Borrowed(text) = &status.message {
+            if let Cow::Borrowed(text) = status.message() {
                 line.text("error", text);
             }
-            line.end(status.code.name(), now);
+            line.end(status.code().name(), now);
         }
     }
 }

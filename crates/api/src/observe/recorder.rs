@@ -8,19 +8,17 @@ use std::time::{Duration, Instant, SystemTime};
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use logging::timestamp;
+use member::Error;
 use member::stages::Split;
 use proto::error::Code;
 use proto::methods::{Kind, Method};
 use state::membership::id_to_hex;
 use transport::Caller;
-use transport::grpc::body::Pieces;
-use transport::grpc::frame::PREFIX_BYTES;
-use transport::grpc::status::Status;
 
 use super::spans;
 use super::stats;
-use crate::admission::refused;
 use crate::call::{Call, Work};
+use crate::message::Pieces;
 
 /// Records one call. If it is dropped before [`CallRecorder::end`], the client has cancelled the call.
 pub struct CallRecorder<C: Deref<Target = Call>> {
@@ -75,7 +73,7 @@ impl<C: Deref<Target = Call>> CallRecorder<C> {
             self.call.metrics().sent.add(messages as u64);
         }
         let sent = &self.call.shard.metrics.sent_bytes;
-        sent.add(bytes.saturating_sub(messages * PREFIX_BYTES) as u64);
+        sent.add(bytes as u64);
         self.sent_bytes.set(self.sent_bytes.get() + bytes);
     }
 
@@ -97,16 +95,13 @@ impl<C: Deref<Target = Call>> CallRecorder<C> {
     }
 
     /// Returns the time of the end.
-    pub fn end(&self, outcome: Result<(), &Status>) -> Instant {
+    pub fn end(&self, outcome: Result<(), &Error>) -> Instant {
         let now = Instant::now();
         self.ended.set(Some(now));
         self.code
-            .set(outcome.map_or_else(|status| status.code, |()| Code::Ok));
-        if let Err(status) = outcome {
-            refused::note(&self.call, status);
-            if let Some(trace) = &self.call.trace {
-                trace.fail(status);
-            }
+            .set(outcome.map_or_else(|status| status.code(), |()| Code::Ok));
+        if let (Err(status), Some(trace)) = (outcome, &self.call.trace) {
+            trace.fail(status);
         }
         now
     }
@@ -245,7 +240,7 @@ fn log_slow(call: &Call, code: Code, (begun, took): (Instant, Duration), receive
         let split = split(call, begun);
         let show = |part: fn(&Split) -> Duration| split.map(|split| format!("{:?}", part(&split)));
         let cause = split.map(|split| split.cause());
-        let cause = lack_of_room(call).or(cause);
+        let cause = wait_for_memory(call).or(cause);
         tracing::warn!(
             "time spent" = format!("{took:?}"),
             remote = call.caller.address(),
@@ -292,9 +287,9 @@ fn waited(call: &Call) -> Option<String> {
 const KEYS_SLOW: usize = 10_000;
 const BYTES_SLOW: usize = 10 << 20;
 
-fn lack_of_room(call: &Call) -> Option<String> {
+fn wait_for_memory(call: &Call) -> Option<String> {
     let cause = "many large answers at once: this one waited for memory";
-    call.response_budget.was_lacking.get().then(|| cause.into())
+    call.has_waited.get().then(|| cause.into())
 }
 
 fn cause_of_read(call: &Call, took: Duration) -> Option<String> {
@@ -318,7 +313,7 @@ fn cause_of_read(call: &Call, took: Duration) -> Option<String> {
                 )
             }
         }
-    } else if let Some(cause) = lack_of_room(call) {
+    } else if let Some(cause) = wait_for_memory(call) {
         cause
     } else if keys > KEYS_SLOW || bytes > BYTES_SLOW {
         format!("this query: it reads {keys} keys, and the answer has {bytes} bytes")

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use http::HeaderMap;
+use member::Error;
 use member::Member;
 use member::traces::Traces;
 use opentelemetry::trace::{SpanBuilder, Status as Outcome, TraceContextExt as _};
@@ -20,7 +21,6 @@ use proto::error::Code;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
 use proto::methods::Method;
-use transport::grpc::status::Status;
 
 use super::recorder;
 use crate::call::{Call, Work};
@@ -52,13 +52,13 @@ impl Trace {
     }
 
     /// Notes why the call has failed. Mistakes of the client are no errors of the server.
-    pub fn fail(&self, status: &Status) {
+    pub fn fail(&self, status: &Error) {
         use Code::{DataLoss, DeadlineExceeded, Internal, Unavailable, Unimplemented, Unknown};
         if matches!(
-            status.code,
+            status.code(),
             Unknown | DeadlineExceeded | Unimplemented | Internal | Unavailable | DataLoss
         ) {
-            let text = status.message.clone();
+            let text = status.message();
             self.context.span().set_status(Outcome::error(text));
         }
     }

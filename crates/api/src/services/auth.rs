@@ -5,17 +5,15 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
-use member::auth::passwords::Client;
-use prost::Message;
+use member::Error;
 use proto::error::{self, Code};
 use proto::etcdserverpb as pb;
 use state::Response;
-use state::auth::check_name;
-use transport::grpc::frame;
-use transport::grpc::status::Status;
+use state::auth::{Caller, check_name};
+use transport::client_id::ClientId;
 
 use super::kv::unexpected;
+use crate::admission::{Cost, admit, admitted};
 use crate::call::Call;
 
 /// Attempts to log in while other clients change users and roles.
@@ -25,13 +23,13 @@ const PASSWORD_TOO_LONG: &str = "bcrypt: password length exceeds 72 bytes";
 
 /// Defines functions that put their request through the log.
 macro_rules! proposed {
-    ($($name:ident($request:ident) as $field:ident -> $response:ident;)*) => {$(
-        pub async fn $name(call: &Call, request: pb::$request) -> Result<Bytes, Status> {
+    ($($name:ident($request:ident) as $field:ident -> $response:ident($reply:ident);)*) => {$(
+        pub async fn $name(call: &Call, request: pb::$request) -> Result<pb::$reply, Error> {
             let request = pb::InternalRaftRequest { $field: Some(request), ..Default::default() };
-            match call.response(request).await? {
+            match call.response(Cost::Request, request).await? {
                 Response::$response(mut response) => {
                     call.member().complete(&mut response.header);
-                    Ok(encode(&response))
+                    Ok(response)
                 }
                 other => Err(unexpected(&other)),
             }
@@ -40,34 +38,37 @@ macro_rules! proposed {
 }
 
 proposed! {
-    enable(AuthEnableRequest) as auth_enable -> AuthEnable;
-    disable(AuthDisableRequest) as auth_disable -> AuthDisable;
-    user_get(AuthUserGetRequest) as auth_user_get -> AuthUserGet;
-    user_list(AuthUserListRequest) as auth_user_list -> AuthUserList;
-    user_delete(AuthUserDeleteRequest) as auth_user_delete -> AuthUserDelete;
-    user_grant_role(AuthUserGrantRoleRequest) as auth_user_grant_role -> AuthUserGrantRole;
-    user_revoke_role(AuthUserRevokeRoleRequest) as auth_user_revoke_role -> AuthUserRevokeRole;
-    role_get(AuthRoleGetRequest) as auth_role_get -> AuthRoleGet;
-    role_list(AuthRoleListRequest) as auth_role_list -> AuthRoleList;
-    role_delete(AuthRoleDeleteRequest) as auth_role_delete -> AuthRoleDelete;
-    role_revoke_permission(AuthRoleRevokePermissionRequest) as auth_role_revoke_permission -> AuthRoleRevokePermission;
-    add_user(AuthUserAddRequest) as auth_user_add -> AuthUserAdd;
-    change_password(AuthUserChangePasswordRequest) as auth_user_change_password -> AuthUserChangePassword;
-    add_role(AuthRoleAddRequest) as auth_role_add -> AuthRoleAdd;
-    grant_permission(AuthRoleGrantPermissionRequest) as auth_role_grant_permission -> AuthRoleGrantPermission;
+    enable(AuthEnableRequest) as auth_enable -> AuthEnable(AuthEnableResponse);
+    disable(AuthDisableRequest) as auth_disable -> AuthDisable(AuthDisableResponse);
+    user_get(AuthUserGetRequest) as auth_user_get -> AuthUserGet(AuthUserGetResponse);
+    user_list(AuthUserListRequest) as auth_user_list -> AuthUserList(AuthUserListResponse);
+    user_delete(AuthUserDeleteRequest) as auth_user_delete -> AuthUserDelete(AuthUserDeleteResponse);
+    user_grant_role(AuthUserGrantRoleRequest) as auth_user_grant_role -> AuthUserGrantRole(AuthUserGrantRoleResponse);
+    user_revoke_role(AuthUserRevokeRoleRequest) as auth_user_revoke_role -> AuthUserRevokeRole(AuthUserRevokeRoleResponse);
+    role_get(AuthRoleGetRequest) as auth_role_get -> AuthRoleGet(AuthRoleGetResponse);
+    role_list(AuthRoleListRequest) as auth_role_list -> AuthRoleList(AuthRoleListResponse);
+    role_delete(AuthRoleDeleteRequest) as auth_role_delete -> AuthRoleDelete(AuthRoleDeleteResponse);
+    role_revoke_permission(AuthRoleRevokePermissionRequest) as auth_role_revoke_permission -> AuthRoleRevokePermission(AuthRoleRevokePermissionResponse);
+    add_user(AuthUserAddRequest) as auth_user_add -> AuthUserAdd(AuthUserAddResponse);
+    change_password(AuthUserChangePasswordRequest) as auth_user_change_password -> AuthUserChangePassword(AuthUserChangePasswordResponse);
+    add_role(AuthRoleAddRequest) as auth_role_add -> AuthRoleAdd(AuthRoleAddResponse);
+    grant_permission(AuthRoleGrantPermissionRequest) as auth_role_grant_permission -> AuthRoleGrantPermission(AuthRoleGrantPermissionResponse);
 }
 
 /// Returns whether authentication is enabled. Reads a view instead of using the log as etcd does:
 /// etcd 3.4 does not know such an entry, and would stop at it after each restart. Anyone may ask, but
 /// not with a wrong token.
-pub async fn status(call: &Call, _request: pb::AuthStatusRequest) -> Result<Bytes, Status> {
-    let view = call.shard.view(false).await?;
+pub async fn status(
+    call: &Call,
+    _request: pb::AuthStatusRequest,
+) -> Result<pb::AuthStatusResponse, Error> {
+    let view = call.view(false).await?;
     call.user(&view)?;
-    Ok(encode(&pb::AuthStatusResponse {
+    Ok(pb::AuthStatusResponse {
         header: call.member().header(view.revision()),
         enabled: view.auth().is_enabled(),
         auth_revision: view.auth().revision(),
-    }))
+    })
 }
 
 /// Checks the permission before the log, because members older than 3.5.2 accept some that newer
@@ -75,7 +76,7 @@ pub async fn status(call: &Call, _request: pb::AuthStatusRequest) -> Result<Byte
 pub async fn role_grant_permission(
     call: &Call,
     request: pb::AuthRoleGrantPermissionRequest,
-) -> Result<Bytes, Status> {
+) -> Result<pb::AuthRoleGrantPermissionResponse, Error> {
     state::auth::check_permission(request.perm.as_ref())?;
     grant_permission(call, request).await
 }
@@ -85,7 +86,10 @@ pub async fn role_grant_permission(
 /// The login goes through the log, so that every member knows the token; the password does not. If
 /// users have changed since the password was checked, it is checked again: the entry could be behind
 /// one that changes the password. Source: upstream `server/etcdserver/v3_server.go`.
-pub async fn authenticate(call: &Call, request: pb::AuthenticateRequest) -> Result<Bytes, Status> {
+pub async fn authenticate(
+    call: &Call,
+    request: pb::AuthenticateRequest,
+) -> Result<pb::AuthenticateResponse, Error> {
     let credentials = &call.member().credentials;
     for _ in 0..LOGIN_ATTEMPTS {
         let revision = check_password(call, &request).await?;
@@ -99,29 +103,33 @@ pub async fn authenticate(call: &Call, request: pb::AuthenticateRequest) -> Resu
             ..Default::default()
         };
         // Without a caller: the token that a client may still send here is an old one.
-        let applied = call.shard.propose(login).await?;
+        let permit = admit(call, Cost::Request).await?;
+        let applied = call
+            .shard
+            .propose(call, permit, Caller::NOBODY, login)
+            .await?;
         let mut response = match applied.outcome {
             Ok(Response::Authenticate(response)) => response,
             Ok(other) => return Err(unexpected(&other)),
-            Err(rejected) => return Err(Status::from(rejected.0)),
+            Err(rejected) => return Err(Error::from(rejected.0)),
         };
         if call.member().view.load().auth().revision() == revision {
             let assigned = std::mem::take(&mut response.token);
             response.token = credentials.finish_token(assigned, &request.name, revision)?;
             call.member().complete(&mut response.header);
-            return Ok(encode(&response));
+            return Ok(response);
         }
         tracing::info!("revision when password checked became stale; retrying");
     }
-    Err(Status::from(&error::AUTH_OLD_REVISION))
+    Err(Error::from(&error::AUTH_OLD_REVISION))
 }
 
 /// Returns the auth revision at which the password was right. A wrong password takes as long for a
 /// user who does not exist.
-async fn check_password(call: &Call, request: &pb::AuthenticateRequest) -> Result<u64, Status> {
-    let view = call.shard.view(false).await?;
+async fn check_password(call: &Call, request: &pb::AuthenticateRequest) -> Result<u64, Error> {
+    let view = call.view(false).await?;
     if !view.auth().is_enabled() {
-        return Err(Status::from(&error::AUTH_NOT_ENABLED));
+        return Err(Error::from(&error::AUTH_NOT_ENABLED));
     }
     let user = view.auth().user(&request.name);
     let has_none = user.is_some_and(|user| user.has_no_password());
@@ -130,8 +138,9 @@ async fn check_password(call: &Call, request: &pb::AuthenticateRequest) -> Resul
     // An empty password was set, which leaves no hash. Comparing with that would take no time.
     let hash = hash.filter(|hash| hash.starts_with("$2"));
     let passwords = &call.member().credentials.passwords;
-    let client = client(call, &request.name);
-    let is_right = passwords.check(client, hash, &request.password).await?;
+    let client = ClientId::claimed(&call.caller.remote, &request.name);
+    let check = passwords.check(client, hash, &request.password);
+    let is_right = admitted(call, Cost::Request, check).await?;
     let why = match is_right {
         true => return Ok(view.auth().revision()),
         false if has_none => &error::NO_PASSWORD_USER,
@@ -143,20 +152,18 @@ async fn check_password(call: &Call, request: &pb::AuthenticateRequest) -> Resul
         "invalid authentication was requested"
     );
     // The other text would show that the user exists.
-    Err(Status::from(&error::AUTH_FAILED))
-}
-
-fn client<'a>(call: &'a Call, user: &'a str) -> Client<'a> {
-    let remote = &call.caller.remote;
-    Client { remote, user }
+    Err(Error::from(&error::AUTH_FAILED))
 }
 
 /// Replaces a password by its hash. The password itself never gets into the log.
-async fn hashed(call: &Call, user: &str, password: &mut String) -> Result<String, Status> {
+async fn hashed(call: &Call, user: &str, password: &mut String) -> Result<String, Error> {
     let passwords = &call.member().credentials.passwords;
-    let hash = passwords.hash(client(call, user), std::mem::take(password));
-    let hash = hash.await?;
-    let hash = hash.ok_or_else(|| Status::new(Code::Unknown, PASSWORD_TOO_LONG))?;
+    let hash = passwords.hash(
+        ClientId::claimed(&call.caller.remote, user),
+        std::mem::take(password),
+    );
+    let hash = admitted(call, Cost::Request, hash).await?;
+    let hash = hash.ok_or_else(|| Error::new(Code::Unknown, PASSWORD_TOO_LONG))?;
     Ok(STANDARD.encode(hash))
 }
 
@@ -164,14 +171,17 @@ async fn hashed(call: &Call, user: &str, password: &mut String) -> Result<String
 pub async fn user_change_password(
     call: &Call,
     mut request: pb::AuthUserChangePasswordRequest,
-) -> Result<Bytes, Status> {
+) -> Result<pb::AuthUserChangePasswordResponse, Error> {
     if !request.password.is_empty() {
         request.hashed_password = hashed(call, &request.name, &mut request.password).await?;
     }
     change_password(call, request).await
 }
 
-pub async fn user_add(call: &Call, mut request: pb::AuthUserAddRequest) -> Result<Bytes, Status> {
+pub async fn user_add(
+    call: &Call,
+    mut request: pb::AuthUserAddRequest,
+) -> Result<pb::AuthUserAddResponse, Error> {
     check_name(&request.name, &error::USER_EMPTY).map_err(|rejected| rejected.0)?;
     if request.options.is_some_and(|options| options.no_password) {
         request.password.clear();
@@ -181,11 +191,10 @@ pub async fn user_add(call: &Call, mut request: pb::AuthUserAddRequest) -> Resul
     add_user(call, request).await
 }
 
-pub async fn role_add(call: &Call, request: pb::AuthRoleAddRequest) -> Result<Bytes, Status> {
+pub async fn role_add(
+    call: &Call,
+    request: pb::AuthRoleAddRequest,
+) -> Result<pb::AuthRoleAddResponse, Error> {
     check_name(&request.name, &error::ROLE_EMPTY).map_err(|rejected| rejected.0)?;
     add_role(call, request).await
-}
-
-fn encode<M: Message>(response: &M) -> Bytes {
-    frame::encode(response)
 }

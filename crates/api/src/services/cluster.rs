@@ -1,58 +1,89 @@
 //! Answers `etcdserverpb.Cluster`: lists and changes the members. The headers have no revision, as
 //! in etcd.
 
-use bytes::Bytes;
+use member::Error;
 use member::cluster::changes;
 use proto::etcdserverpb as pb;
 use state::membership::Member;
-use transport::grpc::frame;
-use transport::grpc::status::Status;
 
+use crate::admission::{Cost, admitted};
 use crate::call::Call;
 
 /// Lists all members by ascending id.
-pub async fn member_list(call: &Call, request: pb::MemberListRequest) -> Result<Bytes, Status> {
-    let view = call.shard.view(!request.linearizable).await?;
-    Ok(frame::encode(&pb::MemberListResponse {
+pub async fn member_list(
+    call: &Call,
+    request: pb::MemberListRequest,
+) -> Result<pb::MemberListResponse, Error> {
+    let view = call.view(!request.linearizable).await?;
+    Ok(pb::MemberListResponse {
         header: call.member().header(0),
         members: members(view.members().list()),
-    }))
+    })
 }
 
-pub async fn member_add(call: &Call, request: pb::MemberAddRequest) -> Result<Bytes, Status> {
-    let (added, all) = changes::add(call.member(), &request.peer_ur_ls, request.is_learner).await?;
-    Ok(frame::encode(&pb::MemberAddResponse {
+pub async fn member_add(
+    call: &Call,
+    request: pb::MemberAddRequest,
+) -> Result<pb::MemberAddResponse, Error> {
+    let (added, all) = admitted(
+        call,
+        Cost::Request,
+        changes::add(call.member(), &request.peer_ur_ls, request.is_learner),
+    )
+    .await?;
+    Ok(pb::MemberAddResponse {
         header: call.member().header(0),
         member: Some(member(added)),
         members: members(all),
-    }))
+    })
 }
 
-pub async fn member_remove(call: &Call, request: pb::MemberRemoveRequest) -> Result<Bytes, Status> {
-    let left = changes::remove(call.member(), request.id).await?;
-    Ok(frame::encode(&pb::MemberRemoveResponse {
+pub async fn member_remove(
+    call: &Call,
+    request: pb::MemberRemoveRequest,
+) -> Result<pb::MemberRemoveResponse, Error> {
+    let left = admitted(
+        call,
+        Cost::Request,
+        changes::remove(call.member(), request.id),
+    )
+    .await?;
+    Ok(pb::MemberRemoveResponse {
         header: call.member().header(0),
         members: members(left),
-    }))
+    })
 }
 
-pub async fn member_update(call: &Call, request: pb::MemberUpdateRequest) -> Result<Bytes, Status> {
-    let all = changes::update(call.member(), request.id, request.peer_ur_ls).await?;
-    Ok(frame::encode(&pb::MemberUpdateResponse {
+pub async fn member_update(
+    call: &Call,
+    request: pb::MemberUpdateRequest,
+) -> Result<pb::MemberUpdateResponse, Error> {
+    let all = admitted(
+        call,
+        Cost::Request,
+        changes::update(call.member(), request.id, request.peer_ur_ls),
+    )
+    .await?;
+    Ok(pb::MemberUpdateResponse {
         header: call.member().header(0),
         members: members(all),
-    }))
+    })
 }
 
 pub async fn member_promote(
     call: &Call,
     request: pb::MemberPromoteRequest,
-) -> Result<Bytes, Status> {
-    let all = changes::promote(call.member(), request.id, call.metadata.token.as_ref()).await?;
-    Ok(frame::encode(&pb::MemberPromoteResponse {
+) -> Result<pb::MemberPromoteResponse, Error> {
+    let all = admitted(
+        call,
+        Cost::Request,
+        changes::promote(call.member(), request.id, call.metadata.token.as_ref()),
+    )
+    .await?;
+    Ok(pb::MemberPromoteResponse {
         header: call.member().header(0),
         members: members(all),
-    }))
+    })
 }
 
 fn members(list: Vec<Member>) -> Vec<pb::Member> {

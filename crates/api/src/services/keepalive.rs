@@ -8,8 +8,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use bytes::BytesMut;
 use futures_util::Stream;
+use member::Error;
 use member::Member;
 use member::calls;
 use member::cluster::forward;
@@ -17,12 +17,11 @@ use proto::error::{self, RpcError};
 use proto::etcdserverpb as pb;
 use replica::{Reply, Request};
 use tokio::task::JoinHandle;
-use transport::grpc::body::{Piece, Pieces};
-use transport::grpc::frame::{self, Messages};
-use transport::grpc::status::Status;
 
 use crate::access;
+use crate::admission::{Cost, Permit, admit_now};
 use crate::call::Call;
+use crate::message::{self, Encoded, Encoder, Requests, Responses};
 use crate::shard::Shard;
 
 /// Keepalives of one stream that may wait for their answers. Further requests stay in the
@@ -32,10 +31,10 @@ const UNDER_WAY_MAX: usize = 128;
 const PIECE_BYTES: usize = 16 << 10;
 
 /// Serves a stream of keepalives. If a lease does not exist, the answer has a TTL of 0.
-pub fn keep_alive(call: Rc<Call>, messages: Messages) -> Pieces {
+pub fn keep_alive(call: Rc<Call>, requests: Requests) -> Responses {
     Box::pin(KeepAlives {
         call,
-        messages,
+        requests,
         under_way: VecDeque::new(),
         is_over: false,
         failed: None,
@@ -44,12 +43,12 @@ pub fn keep_alive(call: Rc<Call>, messages: Messages) -> Pieces {
 
 struct KeepAlives {
     call: Rc<Call>,
-    messages: Messages,
+    requests: Requests,
     under_way: VecDeque<UnderWay>,
     /// Whether the client has closed its direction.
     is_over: bool,
     /// Error that ends the stream after the answers before it are sent.
-    failed: Option<Status>,
+    failed: Option<Error>,
 }
 
 struct UnderWay {
@@ -57,6 +56,7 @@ struct UnderWay {
     /// Made before the renewal, so that its revision may be too old, but never too new.
     header: Option<pb::ResponseHeader>,
     renewal: Renewal,
+    _permit: Permit,
 }
 
 /// The member that renews the lease.
@@ -68,12 +68,14 @@ enum Renewal {
 }
 
 impl Renewal {
-    fn begin(shard: &Shard, id: i64) -> Result<Self, Status> {
+    fn begin(shard: &Shard, permit: &Permit, id: i64) -> Result<Self, Error> {
         let member = &shard.member;
         if !member.raft.get().is_leader {
             return Ok(Renewal::forwarded(member, id));
         }
-        Ok(Renewal::Here(shard.send(Request::LeaseRenew { id })?))
+        Ok(Renewal::Here(
+            shard.send(permit, Request::LeaseRenew { id })?,
+        ))
     }
 
     fn forwarded(member: &Arc<Member>, id: i64) -> Self {
@@ -90,7 +92,7 @@ impl Renewal {
         member: &Arc<Member>,
         id: i64,
         cx: &mut Context<'_>,
-    ) -> Poll<Result<i64, Status>> {
+    ) -> Poll<Result<i64, Error>> {
         loop {
             match self {
                 Renewal::Here(call) => match ready!(Pin::new(call).poll(cx)) {
@@ -98,20 +100,20 @@ impl Renewal {
                         return Poll::Ready(Ok(ttl_s.unwrap_or(0)));
                     }
                     Ok(other) => {
-                        return Poll::Ready(Err(Status::internal(format!(
+                        return Poll::Ready(Err(Error::internal(format!(
                             "a renewal was answered with {other:?}"
                         ))));
                     }
                     Err(why) if forward::is_not_leading(why) => {
                         *self = Renewal::forwarded(member, id);
                     }
-                    Err(why) => return Poll::Ready(Err(Status::from(why))),
+                    Err(why) => return Poll::Ready(Err(Error::from(why))),
                 },
                 Renewal::Forwarded(task) => {
                     return Poll::Ready(match ready!(Pin::new(task).poll(cx)) {
                         Ok(Ok(ttl_s)) => Ok(ttl_s.unwrap_or(0)),
-                        Ok(Err(why)) => Err(Status::from(why)),
-                        Err(_) => Err(Status::from(&error::STOPPED)),
+                        Ok(Err(why)) => Err(Error::from(why)),
+                        Err(_) => Err(Error::from(&error::STOPPED)),
                     });
                 }
             }
@@ -133,9 +135,9 @@ impl KeepAlives {
     }
 
     /// Reads the client's requests while fewer than [`UNDER_WAY_MAX`] are waiting.
-    fn poll_questions(&mut self, cx: &mut Context<'_>) -> Result<(), Status> {
+    fn poll_questions(&mut self, cx: &mut Context<'_>) -> Result<(), Error> {
         while !self.is_over && self.under_way.len() < UNDER_WAY_MAX {
-            let Poll::Ready(message) = self.messages.poll_next(cx)? else {
+            let Poll::Ready(message) = self.requests.as_mut().poll_next(cx)? else {
                 break;
             };
             let Some(message) = message else {
@@ -143,7 +145,7 @@ impl KeepAlives {
                 break;
             };
             self.call.received(&message);
-            let pb::LeaseKeepAliveRequest { id } = frame::decode(message)?;
+            let pb::LeaseKeepAliveRequest { id } = message::decode(message)?;
             access::need_service(self.member())?;
             let view = self.member().view.load();
             // Authentication may be newer than the stream.
@@ -151,44 +153,39 @@ impl KeepAlives {
             self.call
                 .permit(&view, |auth, user| auth.may_renew(user, view.leases(), id))?;
             let header = self.member().header(view.revision());
-            let renewal = Renewal::begin(&self.call.shard, id)?;
+            let permit = admit_now(&*self.call, Cost::Request)?;
+            let renewal = Renewal::begin(&self.call.shard, &permit, id)?;
             self.under_way.push_back(UnderWay {
                 id,
                 header,
                 renewal,
+                _permit: permit,
             });
         }
         Ok(())
     }
 
     /// Collects finished answers from the front of the queue.
-    fn poll_answers(&mut self, cx: &mut Context<'_>) -> Piece {
-        let mut data = BytesMut::new();
-        let mut messages = 0;
+    fn poll_answers(&mut self, cx: &mut Context<'_>) -> Encoder {
+        let mut answers = Encoder::default();
         while self.failed.is_none()
-            && data.len() < PIECE_BYTES
+            && answers.len() < PIECE_BYTES
             && let Some(front) = self.under_way.front_mut()
             && let Poll::Ready(answer) = front.renewal.poll(self.call.member(), front.id, cx)
         {
             let UnderWay { id, header, .. } =
                 self.under_way.pop_front().expect("the front was just seen");
             match answer {
-                Ok(ttl) => {
-                    frame::append(&mut data, &pb::LeaseKeepAliveResponse { header, id, ttl });
-                    messages += 1;
-                }
+                Ok(ttl) => answers.push(&pb::LeaseKeepAliveResponse { header, id, ttl }, &[]),
                 Err(status) => self.failed = Some(status),
             }
         }
-        Piece {
-            data: data.freeze(),
-            messages,
-        }
+        answers
     }
 }
 
 impl Stream for KeepAlives {
-    type Item = Result<Piece, Status>;
+    type Item = Result<Encoded, Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         if self.failed.is_none()
@@ -196,9 +193,9 @@ impl Stream for KeepAlives {
         {
             self.failed = Some(status);
         }
-        let piece = self.poll_answers(cx);
-        if piece.messages > 0 {
-            return Poll::Ready(Some(Ok(piece)));
+        let answers = self.poll_answers(cx);
+        if !answers.is_empty() {
+            return Poll::Ready(Some(Ok(answers.finish())));
         }
         if let Some(status) = self.failed.take() {
             self.under_way.clear();

@@ -11,19 +11,16 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::stream;
+use member::Error;
 use member::Member;
-use member::calls::fair_budget::Reservation;
-use member::reads::read_failed;
 use proto::error;
 use state::{ReadView, Unread};
 use tokio::task::JoinHandle;
-use transport::grpc::body::{Piece, Pieces};
-use transport::grpc::frame;
-use transport::grpc::status::Status;
 
 use super::lazy_response::{self, LazyResponse, Part};
+use crate::admission::Permit;
 use crate::call::Call;
-use crate::invoke::Answer;
+use crate::message::{Encoded, Hold, Pieces, Response};
 
 /// Bytes read at once. They take about as long as a few small calls.
 const PIECE_BYTES: usize = 256 << 10;
@@ -33,19 +30,25 @@ const PIECE_BYTES: usize = 256 << 10;
 /// if the client reads nothing during one such period.
 const VIEW_KEPT: Duration = Duration::from_secs(60);
 
-/// Frames a draft that was made of this view.
-pub fn answer(call: &Call, view: Arc<ReadView>, draft: LazyResponse) -> Result<Answer, Status> {
-    lazy_response::check_length(draft.length)?;
-    let (length, mut parts) = (frame::PREFIX_BYTES + draft.length, draft.parts);
-    let mut start = BytesMut::with_capacity(length.min(PIECE_BYTES));
-    frame::put_prefix(&mut start, draft.length);
-    take_ready(&mut parts, &mut start);
-    if parts.is_empty() {
-        return Ok(Answer::Whole(start.freeze()));
+/// Answers with a response that was begun in this view.
+pub fn answer(
+    call: &Call,
+    view: Arc<ReadView>,
+    (begun, permit): (LazyResponse, Permit),
+) -> Result<Response, Error> {
+    let LazyResponse {
+        length, mut parts, ..
+    } = begun;
+    lazy_response::check_length(length)?;
+    if parts.iter().all(|part| matches!(part, Part::Ready(_))) {
+        let whole = Encoded::written(length, |to| take_ready(&mut parts, to));
+        return Ok(Response::Whole(whole.holding(permit.into_hold())));
     }
+    let mut start = BytesMut::with_capacity(length.min(PIECE_BYTES));
+    take_ready(&mut parts, &mut start);
     parts.push_front(Part::Ready(start.freeze()));
-    let range = LargeRange::new(call, view, parts);
-    Ok(Answer::Large(length, range.pieces()))
+    let range = LargeRange::new(call, view, parts, permit.into_hold());
+    Ok(Response::Large(length, range.pieces()))
 }
 
 /// Moves the parts before the next unread pair.
@@ -56,11 +59,11 @@ fn take_ready(parts: &mut VecDeque<Part>, to: &mut BytesMut) {
     }
 }
 
-/// The pieces of one framed message.
+/// The pieces of one message.
 struct LargeRange {
     rest: Rc<RefCell<Rest>>,
     letting_go: JoinHandle<()>,
-    _room: Option<Box<Reservation>>,
+    hold: Hold,
 }
 
 /// The parts that are not sent yet, and where they are read.
@@ -74,7 +77,7 @@ struct Rest {
 }
 
 impl LargeRange {
-    fn new(call: &Call, view: Arc<ReadView>, parts: VecDeque<Part>) -> Self {
+    fn new(call: &Call, view: Arc<ReadView>, parts: VecDeque<Part>, hold: Hold) -> Self {
         let rest = Rc::new(RefCell::new(Rest {
             member: call.member().clone(),
             view: Some(view),
@@ -92,7 +95,7 @@ impl LargeRange {
         LargeRange {
             rest,
             letting_go,
-            _room: call.response_budget.share.take(),
+            hold,
         }
     }
 
@@ -102,7 +105,8 @@ impl LargeRange {
             // Lets the thread look for requests on other connections, whatever else is ready.
             tokio::task::yield_now().await;
             let piece = range.rest.borrow_mut().next();
-            piece.map(|piece| (piece, range))
+            let piece = piece?.map(|piece| range.hold.clone().attach(piece));
+            Some((piece, range))
         }))
     }
 }
@@ -119,21 +123,19 @@ impl Rest {
         }
     }
 
-    fn next(&mut self) -> Option<Result<Piece, Status>> {
+    fn next(&mut self) -> Option<Result<Bytes, Error>> {
         self.has_moved = true;
         if std::mem::take(&mut self.is_given_up) {
-            return Some(Err(Status::from(&error::TIMEOUT)));
+            return Some(Err(Error::from(&error::TIMEOUT)));
         }
-        let data = match self.parts.pop_front()? {
+        Some(match self.parts.pop_front()? {
             Part::Ready(data) => Ok(data),
             Part::Unread(unread, number) => self.read_on(unread, number),
-        };
-        let messages = usize::from(self.parts.is_empty());
-        Some(data.map(|data| Piece { data, messages }))
+        })
     }
 
     /// Reads a piece, and keeps the rest for the next one.
-    fn read_on(&mut self, mut unread: Unread, number: u32) -> Result<Bytes, Status> {
+    fn read_on(&mut self, mut unread: Unread, number: u32) -> Result<Bytes, Error> {
         let view = self.view.clone();
         let view = view.unwrap_or_else(|| self.member.view.load_full());
         let kvs = view.read_on(&mut unread, PIECE_BYTES);
@@ -141,7 +143,7 @@ impl Rest {
             self.parts.push_front(Part::Unread(unread, number));
         }
         let mut data = BytesMut::new();
-        lazy_response::put_pairs(number, &kvs.map_err(read_failed)?, &mut data);
+        lazy_response::put_pairs(number, &kvs?, &mut data);
         take_ready(&mut self.parts, &mut data);
         Ok(data.freeze())
     }
@@ -165,6 +167,7 @@ mod tests {
 
     use super::lazy_response::ResponseEncoder;
     use super::*;
+    use crate::admission::{Cost, admit_now};
     use crate::call::tests::call;
 
     /// The answer to a deletion of ten large pairs.
@@ -200,12 +203,10 @@ mod tests {
         let view = Arc::new(output.published.view);
         let deferred = &mut output.answers[10].applied.deferred;
         let draft = ResponseEncoder::new(&view, usize::MAX).deletion(&Default::default(), deferred);
-        match answer(
-            &call(Method::DeleteRange, &[]),
-            view,
-            draft.expect("a draft"),
-        ) {
-            Ok(Answer::Large(_, pieces)) => pieces,
+        let call = call(Method::DeleteRange, &[]);
+        let permit = admit_now(&call, Cost::Response { bytes: 0, kept: 0 }).expect("no limit");
+        match answer(&call, view, (draft.expect("a draft"), permit)) {
+            Ok(Response::Large(_, pieces)) => pieces,
             _ => panic!("no large answer"),
         }
     }
@@ -222,7 +223,7 @@ mod tests {
         };
         let tasks = tokio::task::LocalSet::new();
         assert_eq!(tasks.run_until(read(VIEW_KEPT * 3 / 4)).await, Ok(()));
-        let late = Status::from(&error::TIMEOUT);
+        let late = Error::from(&error::TIMEOUT);
         assert_eq!(tasks.run_until(read(VIEW_KEPT * 3)).await, Err(late));
     }
 }

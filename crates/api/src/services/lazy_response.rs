@@ -6,20 +6,20 @@
 use std::collections::VecDeque;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use member::reads::read_failed;
+use member::Error;
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
 use proto::error::Code;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::response_op::Response;
 use state::{Deferred, RangeResult, ReadView, Unread};
-use transport::grpc::frame;
-use transport::grpc::status::Status;
 
-use crate::admission::response_budget;
+use crate::message::Encoded;
 
 /// Larger answers are read while they are sent.
 pub const WHOLE_BYTES: usize = 1 << 20;
+/// Memory of an answer that is read while it is sent: its first MiB, as JSON, and the next piece.
+const STREAMED_BYTES: usize = 2 << 20;
 /// Largest message. Source: upstream `server/etcdserver/api/v3rpc/grpc.go`.
 const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
 /// Memory for the order of the sorted ranges in one answer, besides the last of them.
@@ -65,7 +65,7 @@ impl LazyResponse {
             Part::Ready(_) => 0,
             Part::Unread(unread, _) => unread.list_bytes(),
         });
-        self.length.min(response_budget::STREAMED_BYTES) + lists.sum::<usize>()
+        self.length.min(STREAMED_BYTES) + lists.sum::<usize>()
     }
 
     fn of(message: &impl Message) -> LazyResponse {
@@ -99,18 +99,18 @@ impl LazyResponse {
 pub struct ResponseEncoder<'a> {
     view: &'a ReadView,
     /// Bytes that may still be read.
-    response_budget: usize,
+    bytes_left: usize,
     /// Bytes that lists may still take.
-    lists_room: usize,
+    list_bytes_left: usize,
 }
 
 impl<'a> ResponseEncoder<'a> {
-    /// `share_max` comes from [`response_budget::share_max`].
+    /// `share_max` is the most memory that one response counts for.
     pub fn new(view: &'a ReadView, share_max: usize) -> Self {
         ResponseEncoder {
             view,
-            response_budget: WHOLE_BYTES,
-            lists_room: share_max.min(LISTS_BYTES_MAX),
+            bytes_left: WHOLE_BYTES,
+            list_bytes_left: share_max.min(LISTS_BYTES_MAX),
         }
     }
 
@@ -120,7 +120,7 @@ impl<'a> ResponseEncoder<'a> {
         header: Option<pb::ResponseHeader>,
         result: &RangeResult,
         unread: Unread,
-    ) -> Result<LazyResponse, Status> {
+    ) -> Result<LazyResponse, Error> {
         let fields = RangeFields::of(header, result);
         let mut draft = LazyResponse::of(&fields.head);
         self.add_pairs(&mut draft, KVS, &result.kvs, unread)?;
@@ -133,8 +133,8 @@ impl<'a> ResponseEncoder<'a> {
         &mut self,
         header: Option<pb::ResponseHeader>,
         request: &pb::TxnRequest,
-    ) -> Result<LazyResponse, Status> {
-        let branch = self.view.txn_branch(request).map_err(read_failed)?;
+    ) -> Result<LazyResponse, Error> {
+        let branch = self.view.txn_branch(request)?;
         let mut draft = LazyResponse::of(&pb::TxnResponse {
             header,
             succeeded: branch.succeeded,
@@ -142,10 +142,7 @@ impl<'a> ResponseEncoder<'a> {
         });
         draft.reads = u64::from(branch.compared) + branch.ranges.len() as u64;
         for range in branch.ranges {
-            let (result, unread) = self
-                .view
-                .range_head(range, self.response_budget)
-                .map_err(read_failed)?;
+            let (result, unread) = self.view.range_head(range, self.bytes_left)?;
             draft.append(self.range_in_txn(&result, unread)?.into_field(RESPONSES));
             check_length(draft.length)?;
         }
@@ -157,15 +154,14 @@ impl<'a> ResponseEncoder<'a> {
         &mut self,
         mut response: pb::TxnResponse,
         deferred: &mut Deferred,
-    ) -> Result<LazyResponse, Status> {
+    ) -> Result<LazyResponse, Error> {
         let operations = std::mem::take(&mut response.responses);
         let mut draft = LazyResponse::of(&response);
         for operation in operations {
             let operation = match operation.response {
                 Some(Response::ResponseRange(_)) => match deferred.take_next() {
                     Some(range) => {
-                        let (result, unread) =
-                            range.head(self.response_budget).map_err(read_failed)?;
+                        let (result, unread) = range.head(self.bytes_left)?;
                         self.range_in_txn(&result, unread)?
                     }
                     None => LazyResponse::of(&operation),
@@ -193,7 +189,7 @@ impl<'a> ResponseEncoder<'a> {
         &mut self,
         response: &pb::DeleteRangeResponse,
         deferred: &mut Deferred,
-    ) -> Result<LazyResponse, Status> {
+    ) -> Result<LazyResponse, Error> {
         self.with_previous(LazyResponse::of(response), PREV_KVS, deferred)
     }
 
@@ -202,7 +198,7 @@ impl<'a> ResponseEncoder<'a> {
         &mut self,
         response: &pb::PutResponse,
         deferred: &mut Deferred,
-    ) -> Result<LazyResponse, Status> {
+    ) -> Result<LazyResponse, Error> {
         self.with_previous(LazyResponse::of(response), PREV_KV, deferred)
     }
 
@@ -211,9 +207,9 @@ impl<'a> ResponseEncoder<'a> {
         mut draft: LazyResponse,
         number: u32,
         deferred: &mut Deferred,
-    ) -> Result<LazyResponse, Status> {
+    ) -> Result<LazyResponse, Error> {
         if let Some(range) = deferred.take_next() {
-            let (result, unread) = range.head(self.response_budget).map_err(read_failed)?;
+            let (result, unread) = range.head(self.bytes_left)?;
             self.add_pairs(&mut draft, number, &result.kvs, unread)?;
         }
         Ok(draft)
@@ -224,7 +220,7 @@ impl<'a> ResponseEncoder<'a> {
         &mut self,
         result: &RangeResult,
         unread: Unread,
-    ) -> Result<LazyResponse, Status> {
+    ) -> Result<LazyResponse, Error> {
         let header = pb::ResponseHeader {
             revision: result.revision,
             ..Default::default()
@@ -239,37 +235,37 @@ impl<'a> ResponseEncoder<'a> {
         number: u32,
         read: &[Bytes],
         unread: Unread,
-    ) -> Result<(), Status> {
+    ) -> Result<(), Error> {
         let mut fields = BytesMut::new();
         put_pairs(number, read, &mut fields);
-        self.response_budget = self.response_budget.saturating_sub(fields.len());
+        self.bytes_left = self.bytes_left.saturating_sub(fields.len());
         draft.pairs += read.len();
         draft.push(fields.freeze());
         if unread.is_empty() {
             return Ok(());
         }
-        if self.lists_room == 0 && unread.list_bytes() > 0 {
+        if self.list_bytes_left == 0 && unread.list_bytes() > 0 {
             let why = "quorate: the answer has too many large sorted ranges; ask for them singly";
-            return Err(Status::new(Code::ResourceExhausted, why));
+            return Err(Error::new(Code::ResourceExhausted, why));
         }
-        self.lists_room = self.lists_room.saturating_sub(unread.list_bytes());
+        self.list_bytes_left = self.list_bytes_left.saturating_sub(unread.list_bytes());
         let measured = self.view.measure(&unread, |length| {
             draft.pairs += 1;
             draft.length += field_bytes(length);
         });
         draft.parts.push_back(Part::Unread(unread, number));
-        measured.map_err(read_failed)
+        measured.map_err(Error::from)
     }
 }
 
 /// Refuses an answer that is too large for one message, in grpc-go's words.
-pub fn check_length(length: usize) -> Result<(), Status> {
+pub fn check_length(length: usize) -> Result<(), Error> {
     if length <= MESSAGE_BYTES_MAX {
         return Ok(());
     }
     let why =
         format!("grpc: trying to send message larger than max ({length} vs. {MESSAGE_BYTES_MAX})");
-    Err(Status::new(Code::ResourceExhausted, why))
+    Err(Error::new(Code::ResourceExhausted, why))
 }
 
 /// Length of an encoded message, such as a pair, as a field whose number is below 16.
@@ -318,79 +314,27 @@ impl<'a> RangeFields<'a> {
         }
     }
 
-    /// Builds a framed `RangeResponse`.
-    pub fn frame(&self) -> Bytes {
-        self.write(begin_frame(self.length()))
+    /// A `RangeResponse`.
+    pub fn encode(&self) -> Encoded {
+        Encoded::written(self.length(), |to| self.write(to))
     }
 
-    /// Builds a framed `RangeStreamResponse`.
-    pub fn frame_streamed(&self) -> Bytes {
+    /// A `RangeStreamResponse`.
+    pub fn encode_streamed(&self) -> Encoded {
         let length = self.length();
-        let mut framed = begin_frame(field_bytes(length));
-        begin_field(RANGE_RESPONSE, length, &mut framed);
-        self.write(framed)
+        Encoded::written(field_bytes(length), |to| {
+            begin_field(RANGE_RESPONSE, length, to);
+            self.write(to);
+        })
     }
 
     fn length(&self) -> usize {
         self.head.encoded_len() + pairs_bytes(self.kvs) + self.tail.encoded_len()
     }
 
-    fn write(&self, mut to: BytesMut) -> Bytes {
-        self.head.encode(&mut to).expect("the buffer grows");
-        put_pairs(KVS, self.kvs, &mut to);
-        self.tail.encode(&mut to).expect("the buffer grows");
-        to.freeze()
-    }
-}
-
-fn begin_frame(length: usize) -> BytesMut {
-    let mut framed = BytesMut::with_capacity(frame::PREFIX_BYTES + length);
-    frame::put_prefix(&mut framed, length);
-    framed
-}
-
-#[cfg(test)]
-mod tests {
-    use proto::mvccpb::KeyValue;
-
-    use super::*;
-
-    #[test]
-    fn a_range_framed_by_hand_is_what_the_encoder_would_write() {
-        let kv = |key: &'static str| KeyValue {
-            key: key.into(),
-            value: "v".into(),
-            mod_revision: 7,
-            ..Default::default()
-        };
-        let header = Some(pb::ResponseHeader {
-            cluster_id: 1,
-            member_id: 2,
-            revision: 3,
-            raft_term: 4,
-        });
-        let expected = pb::RangeResponse {
-            header,
-            kvs: vec![kv("a"), kv("b")],
-            more: true,
-            count: 9,
-        };
-        let kvs = expected
-            .kvs
-            .iter()
-            .map(|kv| kv.encode_to_vec().into())
-            .collect();
-        let result = RangeResult {
-            revision: 3,
-            kvs,
-            more: true,
-            count: 9,
-        };
-        let fields = RangeFields::of(header, &result);
-        assert_eq!(fields.frame(), frame::encode(&expected));
-        let expected = pb::RangeStreamResponse {
-            range_response: Some(expected),
-        };
-        assert_eq!(fields.frame_streamed(), frame::encode(&expected));
+    fn write(&self, to: &mut BytesMut) {
+        self.head.encode(to).expect("the buffer grows");
+        put_pairs(KVS, self.kvs, to);
+        self.tail.encode(to).expect("the buffer grows");
     }
 }

@@ -1,20 +1,22 @@
 //! Answers `etcdserverpb.Lease`, except for keepalives.
 
-use bytes::Bytes;
+use member::Error;
 use member::cluster::forward;
 use proto::etcdserverpb as pb;
 use state::auth::Store;
 use state::{Response, quota};
-use transport::grpc::frame;
-use transport::grpc::status::Status;
 
-use super::kv::{need_room, unexpected};
+use super::kv::unexpected;
+use crate::admission::{self, Cost, admitted};
 use crate::call::Call;
 
 /// Grants a lease. For id 0 the server chooses one: a request id, which is unique unless a client
 /// has guessed it.
-pub async fn grant(call: &Call, mut request: pb::LeaseGrantRequest) -> Result<Bytes, Status> {
-    need_room(call, quota::LEASE_COST).await?;
+pub async fn grant(
+    call: &Call,
+    mut request: pb::LeaseGrantRequest,
+) -> Result<pb::LeaseGrantResponse, Error> {
+    admission::quota::check(call, quota::LEASE_COST).await?;
     while request.id == 0 {
         request.id = (call.member().ids.next() & i64::MAX as u64) as i64;
     }
@@ -23,24 +25,27 @@ pub async fn grant(call: &Call, mut request: pb::LeaseGrantRequest) -> Result<By
         lease_grant: Some(request),
         ..Default::default()
     };
-    match call.response(request).await? {
+    match call.response(Cost::Lease, request).await? {
         Response::LeaseGrant(mut response) => {
             call.member().complete(&mut response.header);
-            Ok(frame::encode(&response))
+            Ok(response)
         }
         other => Err(unexpected(&other)),
     }
 }
 
-pub async fn revoke(call: &Call, request: pb::LeaseRevokeRequest) -> Result<Bytes, Status> {
+pub async fn revoke(
+    call: &Call,
+    request: pb::LeaseRevokeRequest,
+) -> Result<pb::LeaseRevokeResponse, Error> {
     let request = pb::InternalRaftRequest {
         lease_revoke: Some(request),
         ..Default::default()
     };
-    match call.response(request).await? {
+    match call.response(Cost::Request, request).await? {
         Response::LeaseRevoke(mut response) => {
             call.member().complete(&mut response.header);
-            Ok(frame::encode(&response))
+            Ok(response)
         }
         other => Err(unexpected(&other)),
     }
@@ -54,8 +59,13 @@ const CHECKED_AT_ONCE: usize = 256;
 pub async fn time_to_live(
     call: &Call,
     request: pb::LeaseTimeToLiveRequest,
-) -> Result<Bytes, Status> {
-    let known = forward::time_to_live(call.member(), &request).await?;
+) -> Result<pb::LeaseTimeToLiveResponse, Error> {
+    let known = admitted(
+        call,
+        Cost::Request,
+        forward::time_to_live(call.member(), &request),
+    )
+    .await?;
     let mut response = known.unwrap_or(pb::LeaseTimeToLiveResponse {
         id: request.id,
         ttl: -1,
@@ -67,12 +77,15 @@ pub async fn time_to_live(
         keys.try_for_each(|key| auth.may_read(user, key, &[]))
     })?;
     response.header = call.member().header(view.revision());
-    Ok(frame::encode(&response))
+    Ok(response)
 }
 
 /// Lists all leases by ascending id. etcd sorts them by their remaining time, which only the leader
 /// knows. The user must be allowed to read the keys of all leases.
-pub async fn leases(call: &Call, _request: pb::LeaseLeasesRequest) -> Result<Bytes, Status> {
+pub async fn leases(
+    call: &Call,
+    _request: pb::LeaseLeasesRequest,
+) -> Result<pb::LeaseLeasesResponse, Error> {
     let view = call.member().view.load_full();
     let all = view.leases().all();
     if view.auth().is_enabled() && call.permit(&view, Store::may_administer).is_err() {
@@ -89,8 +102,8 @@ pub async fn leases(call: &Call, _request: pb::LeaseLeasesRequest) -> Result<Byt
         .into_iter()
         .map(|(id, _)| pb::LeaseStatus { id })
         .collect();
-    Ok(frame::encode(&pb::LeaseLeasesResponse {
+    Ok(pb::LeaseLeasesResponse {
         header: call.member().header(view.revision()),
         leases,
-    }))
+    })
 }

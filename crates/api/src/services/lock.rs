@@ -10,26 +10,24 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use client::Error;
 use client::concurrency::{self, Cluster as _, Lost, Observer, Waiter};
 use futures_util::StreamExt as _;
+use member::Error;
 use proto::error::{self, Code};
 use proto::etcdserverpb as pb;
 use proto::methods::Method;
 use proto::v3electionpb as election;
 use proto::v3lockpb as lock;
-use transport::grpc::body::{Piece, Pieces};
-use transport::grpc::frame::{self, Messages};
-use transport::grpc::status::Status;
 
-use crate::admission::response_budget;
+use crate::admission::{Cost, admit_now};
 use crate::call::Call;
 use crate::local_client::LocalClient;
+use crate::message::{Encoded, Requests, Responses};
 
 /// Time to live of a lease for clients that bring none, in seconds. Nobody renews it.
 const TTL_S: i64 = 60;
 
-pub async fn lock(call: &Call, request: lock::LockRequest) -> Result<Bytes, Status> {
+pub async fn lock(call: &Call, request: lock::LockRequest) -> Result<lock::LockResponse, Error> {
     let inner = LocalClient::of(call);
     let lease = lease(&inner, request.lease).await?;
     let place = Waiter::take(&inner, &request.name, lease, Bytes::new()).await;
@@ -40,13 +38,16 @@ pub async fn lock(call: &Call, request: lock::LockRequest) -> Result<Bytes, Stat
         Err(Lost::Failed(why)) => return Err(unknown(why)),
     }
     let place = waiting.end();
-    Ok(frame::encode(&lock::LockResponse {
+    Ok(lock::LockResponse {
         header: place.header,
         key: place.key,
-    }))
+    })
 }
 
-pub async fn unlock(call: &Call, request: lock::UnlockRequest) -> Result<Bytes, Status> {
+pub async fn unlock(
+    call: &Call,
+    request: lock::UnlockRequest,
+) -> Result<lock::UnlockResponse, Error> {
     let delete = pb::DeleteRangeRequest {
         key: request.key,
         ..Default::default()
@@ -55,12 +56,15 @@ pub async fn unlock(call: &Call, request: lock::UnlockRequest) -> Result<Bytes, 
         .call(Method::DeleteRange, &delete)
         .await;
     let deleted: pb::DeleteRangeResponse = deleted.map_err(unknown)?;
-    Ok(frame::encode(&lock::UnlockResponse {
+    Ok(lock::UnlockResponse {
         header: deleted.header,
-    }))
+    })
 }
 
-pub async fn campaign(call: &Call, request: election::CampaignRequest) -> Result<Bytes, Status> {
+pub async fn campaign(
+    call: &Call,
+    request: election::CampaignRequest,
+) -> Result<election::CampaignResponse, Error> {
     let inner = LocalClient::of(call);
     let lease = lease(&inner, request.lease).await?;
     let place = Waiter::take(&inner, &request.name, lease, request.value.clone()).await;
@@ -78,53 +82,68 @@ pub async fn campaign(call: &Call, request: election::CampaignRequest) -> Result
         Err(Lost::Failed(why)) => return Err(unknown(why)),
     }
     waiting.end();
-    Ok(frame::encode(&election::CampaignResponse {
+    Ok(election::CampaignResponse {
         header,
         leader: Some(leader),
-    }))
+    })
 }
 
-pub async fn proclaim(call: &Call, request: election::ProclaimRequest) -> Result<Bytes, Status> {
+pub async fn proclaim(
+    call: &Call,
+    request: election::ProclaimRequest,
+) -> Result<election::ProclaimResponse, Error> {
     let mut leader = request.leader.ok_or_else(no_leader_field)?;
     let inner = LocalClient::of(call);
     // Without a lease, the key would outlive its leader.
     leader.lease = lease(&inner, leader.lease).await?;
     let proclaimed = concurrency::proclaim(&inner, &leader, request.value).await;
     let header = proclaimed.map_err(unknown)?.ok_or_else(not_leader)?;
-    Ok(frame::encode(&election::ProclaimResponse {
+    Ok(election::ProclaimResponse {
         header: Some(header),
-    }))
+    })
 }
 
-pub async fn leader(call: &Call, request: election::LeaderRequest) -> Result<Bytes, Status> {
+pub async fn leader(
+    call: &Call,
+    request: election::LeaderRequest,
+) -> Result<election::LeaderResponse, Error> {
     let found = concurrency::leader(&LocalClient::of(call), &request.name).await;
     let none = || unlisted("election: no leader");
-    Ok(frame::encode(&found.map_err(unknown)?.ok_or_else(none)?))
+    Ok(found.map_err(unknown)?.ok_or_else(none)?)
 }
 
-pub async fn resign(call: &Call, request: election::ResignRequest) -> Result<Bytes, Status> {
+pub async fn resign(
+    call: &Call,
+    request: election::ResignRequest,
+) -> Result<election::ResignResponse, Error> {
     let leader = request.leader.ok_or_else(no_leader_field)?;
     let resigned = concurrency::resign(&LocalClient::of(call), &leader).await;
     let header = resigned.map_err(unknown)?;
-    Ok(frame::encode(&election::ResignResponse { header }))
+    Ok(election::ResignResponse { header })
 }
 
 /// Serves a stream of leaders. An error ends it as if there were nothing more to tell, as in etcd.
-pub async fn observe(call: Rc<Call>, mut messages: Messages) -> Result<Pieces, Status> {
-    let request: election::LeaderRequest = call.only(&mut messages).await?;
+pub async fn observe(call: Rc<Call>, requests: Requests) -> Result<Responses, Error> {
+    let request: election::LeaderRequest = call.only(requests).await?;
     let observer = Observer::new(LocalClient::of(&call), &request.name);
     let reports = futures_util::stream::unfold(observer, async |mut observer| {
         Some((observer.next().await.ok()?, observer))
     });
     Ok(Box::pin(reports.map(move |report| {
-        let report = frame::encode(&report);
-        response_budget::need(&call, report.len())?;
-        Ok(Piece::one(response_budget::keep_for(&call, report)))
+        let report = Encoded::of(&report);
+        let permit = admit_now(
+            &*call,
+            Cost::Response {
+                bytes: report.len(),
+                kept: 0,
+            },
+        )?;
+        Ok(report.holding(permit.into_hold()))
     })))
 }
 
 /// The client's lease, or a new one.
-async fn lease(inner: &LocalClient, given: i64) -> Result<i64, Status> {
+async fn lease(inner: &LocalClient, given: i64) -> Result<i64, Error> {
     if given != 0 {
         return Ok(given);
     }
@@ -165,39 +184,34 @@ impl Drop for Waiting<'_> {
     }
 }
 
-fn unlisted(text: &'static str) -> Status {
-    Status::new(Code::Unknown, text)
+fn unlisted(text: &'static str) -> Error {
+    Error::new(Code::Unknown, text)
 }
 
-fn not_leader() -> Status {
+fn not_leader() -> Error {
     unlisted("election: not leader")
 }
 
-fn no_leader_field() -> Status {
+fn no_leader_field() -> Error {
     unlisted("\"leader\" field must be provided")
 }
 
 /// Refuses a call because of its user, with etcd's code. etcd's services for locks and elections
 /// check no user themselves, so the error is that of their first inner call.
-pub fn refused(method: Method, refusal: Status) -> Status {
-    match method.info().service {
-        "v3lockpb.Lock" | "v3electionpb.Election" => unknown(refusal.into()),
-        _ => refusal,
+pub fn refused(method: Method, refusal: Error) -> Error {
+    match (method.info().service, refusal) {
+        ("v3lockpb.Lock" | "v3electionpb.Election", Error::Listed(listed)) => unlisted(listed.text),
+        (_, refusal) => refusal,
     }
 }
 
 /// The error of an inner call as etcd's services return it.
-fn unknown(why: Error) -> Status {
-    match why {
-        Error::Status(status) => {
-            let is_listed = error::ALL.iter().any(|known| known.text == status.message);
-            let code = if is_listed {
-                Code::Unknown
-            } else {
-                status.code
-            };
-            Status::new(code, status.message)
+fn unknown(why: client::Error) -> Error {
+    match (error::ALL.iter().find(|listed| why.is(listed)), why) {
+        (Some(listed), _) => unlisted(listed.text),
+        (None, client::Error::Status(status)) => Error::new(status.code, status.message),
+        (None, client::Error::DeadlineExceeded { .. }) => {
+            Error::from(&error::CONTEXT_DEADLINE_EXCEEDED)
         }
-        Error::DeadlineExceeded { .. } => Status::from(&error::CONTEXT_DEADLINE_EXCEEDED),
     }
 }

@@ -1,14 +1,12 @@
 //! Answers `etcdserverpb.Maintenance`.
 
-use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
-use bytes::Bytes;
 use config::VERSION_ETCD;
+use member::Error;
 use member::backend_file::Backup;
-use member::reads::read_failed;
 use member::reads::{beside, hash_of};
 use member::{Member, defragment};
 use proto::error;
@@ -20,21 +18,20 @@ use replica::{MemberId, Reply, Request};
 use state::version::Version;
 use state::{ReadView, Response};
 use tokio::sync::OwnedSemaphorePermit;
-use transport::grpc::body::Pieces;
-use transport::grpc::frame::{self, Messages};
-use transport::grpc::status::Status;
 
 use super::kv::unexpected;
 use super::snapshot;
 use crate::access;
+use crate::admission::{Cost, admitted};
 use crate::call::Call;
+use crate::message::{Requests, Responses};
 
 /// Returns the state of this member, from its own knowledge. Works in every state of the cluster.
-pub async fn status(call: &Call, _request: pb::StatusRequest) -> Result<Bytes, Status> {
+pub async fn status(call: &Call, _request: pb::StatusRequest) -> Result<pb::StatusResponse, Error> {
     let member = call.member();
     let (raft, view) = (member.raft.get(), member.view.load());
     let downgrade = view.cluster_version().downgrade_target.clone();
-    Ok(frame::encode(&pb::StatusResponse {
+    Ok(pb::StatusResponse {
         header: member.header(view.revision()),
         version: VERSION_ETCD.to_owned(),
         db_size: signed(view.file_bytes()),
@@ -42,7 +39,7 @@ pub async fn status(call: &Call, _request: pb::StatusRequest) -> Result<Bytes, S
         raft_index: raft.committed,
         raft_term: raft.term,
         raft_applied_index: view.applied().0,
-        errors: errors(raft.leader, &view),
+        errors: errors(member, raft.leader, &view),
         db_size_in_use: signed(view.live_bytes()),
         is_learner: raft.is_learner,
         storage_version: storage_version(&view),
@@ -51,13 +48,20 @@ pub async fn status(call: &Call, _request: pb::StatusRequest) -> Result<Bytes, S
             enabled: downgrade.is_some(),
             target_version: downgrade.unwrap_or_default(),
         }),
-    }))
+    })
 }
 
-fn errors(leader: u64, view: &ReadView) -> Vec<String> {
+fn errors(member: &Member, leader: u64, view: &ReadView) -> Vec<String> {
     let mut errors = Vec::new();
     if leader == 0 {
         errors.push(error::NO_LEADER.text.to_owned());
+    }
+    let memory = &member.settings().memory;
+    if memory.is_short() {
+        let (used, limit) = (memory.used() >> 20, memory.limit() >> 20);
+        errors.push(format!(
+            "quorate: memory is short ({used} of {limit} MiB), puts are refused"
+        ));
     }
     // The text that Go prints for the message.
     errors.extend(view.alarms().get(0).into_iter().map(|alarm| {
@@ -77,11 +81,11 @@ pub fn storage_version(view: &ReadView) -> String {
     version.map_or_else(String::new, |version| version.minor_only().to_string())
 }
 
-pub async fn alarm(call: &Call, mut request: pb::AlarmRequest) -> Result<Bytes, Status> {
+pub async fn alarm(call: &Call, mut request: pb::AlarmRequest) -> Result<pb::AlarmResponse, Error> {
     match AlarmAction::try_from(request.action) {
         Ok(AlarmAction::Get) => {}
         Ok(_) => access::need_root(call).await?,
-        Err(_) => return Err(Status::from(&error::UNKNOWN_METHOD)),
+        Err(_) => return Err(Error::from(&error::UNKNOWN_METHOD)),
     }
     if request.alarm == pb::AlarmType::None as i32 && request.action == AlarmAction::Activate as i32
     {
@@ -92,53 +96,60 @@ pub async fn alarm(call: &Call, mut request: pb::AlarmRequest) -> Result<Bytes, 
         alarm: Some(request),
         ..Default::default()
     };
-    match call.response(request).await? {
+    match call.response(Cost::Request, request).await? {
         Response::Alarm(mut response) => {
             call.member().complete(&mut response.header);
-            Ok(frame::encode(&response))
+            Ok(response)
         }
         other => Err(unexpected(&other)),
     }
 }
 
 /// Frees disk space now. The response has no header, as in etcd.
-pub async fn defragment(call: &Call, _request: pb::DefragmentRequest) -> Result<Bytes, Status> {
-    let done = pin!(defragment::defragment(call.member()));
-    call.caller.unpaused(done).await?;
-    Ok(frame::encode(&pb::DefragmentResponse::default()))
+pub async fn defragment(
+    call: &Call,
+    _request: pb::DefragmentRequest,
+) -> Result<pb::DefragmentResponse, Error> {
+    admitted(call, Cost::LongCall, defragment::defragment(call.member())).await?;
+    Ok(pb::DefragmentResponse::default())
 }
 
 /// Hashes all data. This takes long, so it does not run on the connection's thread.
-pub async fn hash(call: &Call, _request: pb::HashRequest) -> Result<Bytes, Status> {
-    let place = pin!(call.member().long_calls.hash());
-    let place = call.caller.unpaused(place).await?;
+pub async fn hash(call: &Call, _request: pb::HashRequest) -> Result<pb::HashResponse, Error> {
+    let place = admitted(call, Cost::LongCall, call.member().long_calls.hash()).await?;
     let view = call.member().view.load_full();
     let revision = view.revision();
     let begun = Instant::now();
-    let hash = beside(place, move || view.hash()).await?;
-    let hash = hash.map_err(|fault| read_failed(fault.into()))?;
+    let hash = beside(place, move || view.hash()).await??;
     call.member().metrics.hash.observe(begun.elapsed());
-    Ok(frame::encode(&pb::HashResponse {
+    Ok(pb::HashResponse {
         header: call.member().header(revision),
         hash,
-    }))
+    })
 }
 
-pub async fn hash_kv(call: &Call, request: pb::HashKvRequest) -> Result<Bytes, Status> {
-    let hash = pin!(hash_of(call.member(), request.revision));
-    let hash = call.caller.unpaused(hash).await?;
-    Ok(frame::encode(&pb::HashKvResponse {
+pub async fn hash_kv(call: &Call, request: pb::HashKvRequest) -> Result<pb::HashKvResponse, Error> {
+    let hash = admitted(
+        call,
+        Cost::LongCall,
+        hash_of(call.member(), request.revision),
+    )
+    .await?;
+    Ok(pb::HashKvResponse {
         header: call.member().header(hash.current_revision),
         hash: hash.hash,
         compact_revision: hash.compact_revision,
         hash_revision: hash.hash_revision,
-    }))
+    })
 }
 
 /// Moves the leadership to another member. The response has no header, as in etcd.
-pub async fn move_leader(call: &Call, request: pb::MoveLeaderRequest) -> Result<Bytes, Status> {
+pub async fn move_leader(
+    call: &Call,
+    request: pb::MoveLeaderRequest,
+) -> Result<pb::MoveLeaderResponse, Error> {
     if !call.member().raft.get().is_leader {
-        return Err(Status::from(&error::NOT_LEADER));
+        return Err(Error::from(&error::NOT_LEADER));
     }
     let target = request.target_id;
     let is_voter = {
@@ -148,12 +159,12 @@ pub async fn move_leader(call: &Call, request: pb::MoveLeaderRequest) -> Result<
             .is_some_and(|member| !member.is_learner)
     };
     if !is_voter {
-        return Err(Status::from(&error::BAD_LEADER_TRANSFEREE));
+        return Err(Error::from(&error::BAD_LEADER_TRANSFEREE));
     }
     let target = MemberId(target);
-    match call.shard.ask(Request::MoveLeader { target }).await? {
-        Reply::LeaderMoved => Ok(frame::encode(&pb::MoveLeaderResponse::default())),
-        other => Err(Status::internal(format!(
+    match call.shard.ask(call, Request::MoveLeader { target }).await? {
+        Reply::LeaderMoved => Ok(pb::MoveLeaderResponse::default()),
+        other => Err(Error::internal(format!(
             "a transfer was answered with {other:?}"
         ))),
     }
@@ -164,7 +175,10 @@ pub async fn move_leader(call: &Call, request: pb::MoveLeaderRequest) -> Result<
 const DOWNGRADE_MIN: Version = Version::new(3, 5, 0);
 
 /// Validates, starts or cancels a downgrade of the cluster by one minor version.
-pub async fn downgrade(call: &Call, request: pb::DowngradeRequest) -> Result<Bytes, Status> {
+pub async fn downgrade(
+    call: &Call,
+    request: pb::DowngradeRequest,
+) -> Result<pb::DowngradeResponse, Error> {
     let version = match DowngradeAction::try_from(request.action) {
         Ok(DowngradeAction::Validate) => can_downgrade(call, &request.version).await?.1,
         Ok(DowngradeAction::Enable) => {
@@ -173,7 +187,7 @@ pub async fn downgrade(call: &Call, request: pb::DowngradeRequest) -> Result<Byt
             version
         }
         Ok(DowngradeAction::Cancel) => {
-            let view = call.shard.view(false).await?;
+            let view = call.view(false).await?;
             // Without a downgrade there is nothing to cancel. etcd reports this as success.
             if view.cluster_version().downgrade_target.is_some() {
                 announce(call, None).await?;
@@ -181,32 +195,32 @@ pub async fn downgrade(call: &Call, request: pb::DowngradeRequest) -> Result<Byt
             let version = view.cluster_version().version;
             version.ok_or(&error::CLUSTER_VERSION_UNAVAILABLE)?
         }
-        Err(_) => return Err(Status::from(&error::UNKNOWN_METHOD)),
+        Err(_) => return Err(Error::from(&error::UNKNOWN_METHOD)),
     };
-    Ok(frame::encode(&pb::DowngradeResponse {
+    Ok(pb::DowngradeResponse {
         header: call.member().header(call.member().view.load().revision()),
         version: format!("{}.{}", version.major, version.minor),
-    }))
+    })
 }
 
 /// Checks a downgrade. Returns the target, and the cluster's current version.
-async fn can_downgrade(call: &Call, target: &str) -> Result<(Version, Version), Status> {
-    let view = call.shard.view(false).await?;
+async fn can_downgrade(call: &Call, target: &str) -> Result<(Version, Version), Error> {
+    let view = call.view(false).await?;
     let cluster = view.cluster_version();
     let target = downgrade_target(target)?;
     let version = cluster.version.ok_or(&error::CLUSTER_VERSION_UNAVAILABLE)?;
     let is_one_below =
         Some(target.minor) == version.minor.checked_sub(1) && target.major == version.major;
     if !is_one_below || target < DOWNGRADE_MIN {
-        return Err(Status::from(&error::INVALID_DOWNGRADE_TARGET_VERSION));
+        return Err(Error::from(&error::INVALID_DOWNGRADE_TARGET_VERSION));
     }
     if cluster.downgrade_target.is_some() {
-        return Err(Status::from(&error::DOWNGRADE_IN_PROCESS));
+        return Err(Error::from(&error::DOWNGRADE_IN_PROCESS));
     }
     Ok((target.minor_only(), version))
 }
 
-async fn announce(call: &Call, target: Option<Version>) -> Result<(), Status> {
+async fn announce(call: &Call, target: Option<Version>) -> Result<(), Error> {
     let request = pb::InternalRaftRequest {
         downgrade_info_set: Some(DowngradeInfoSetRequest {
             enabled: target.is_some(),
@@ -214,20 +228,21 @@ async fn announce(call: &Call, target: Option<Version>) -> Result<(), Status> {
         }),
         ..Default::default()
     };
-    call.response(request).await.map(|_| ())
+    call.response(Cost::Request, request).await.map(|_| ())
 }
 
 /// Parses `X.Y` or `X.Y.Z`.
-fn downgrade_target(text: &str) -> Result<Version, Status> {
+fn downgrade_target(text: &str) -> Result<Version, Error> {
     let version = Version::parse(text).or_else(|| Version::parse(&format!("{text}.0")));
-    version.ok_or_else(|| Status::from(&error::WRONG_DOWNGRADE_VERSION_FORMAT))
+    version.ok_or_else(|| Error::from(&error::WRONG_DOWNGRADE_VERSION_FORMAT))
 }
 
 /// Streams the data as etcd's backend file.
-pub async fn snapshot(call: Rc<Call>, mut messages: Messages) -> Result<Pieces, Status> {
-    let _request: pb::SnapshotRequest = call.only(&mut messages).await?;
+pub async fn snapshot(call: Rc<Call>, requests: Requests) -> Result<Responses, Error> {
+    let _request: pb::SnapshotRequest = call.only(requests).await?;
+    let place = async { call.member().long_calls.snapshot() };
     let place = SnapshotPlace {
-        _place: call.member().long_calls.snapshot()?,
+        _place: admitted(&*call, Cost::Request, place).await?,
         member: call.member().clone(),
         begun: Instant::now(),
     };

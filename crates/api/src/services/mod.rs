@@ -1,5 +1,5 @@
 //! Answers etcd's services, with one module for each. A handler is a function from a call's context
-//! and its decoded request to a response.
+//! and its decoded request to a response or a typed error.
 
 pub mod auth;
 pub mod cluster;

@@ -1,34 +1,28 @@
 //! Answers `etcdserverpb.KV/Range`.
-//!
-//! Long ranges go on in turns ([`crate::admission::turns`]), so that a client with many of them does not
-//! hold up the others.
 
-use std::pin::pin;
 use std::sync::Arc;
 
 use arc_swap::Guard;
-use bytes::Bytes;
+use member::Error;
 use member::metrics::CountedRange;
-use member::reads::{beside, read_failed};
+use member::reads::beside;
 use proto::error;
 use proto::etcdserverpb as pb;
 use state::{ReadView, validate};
-use transport::grpc::frame::PREFIX_BYTES;
-use transport::grpc::status::Status;
 
 use super::large_range;
 use super::lazy_response::{LazyResponse, RangeFields, ResponseEncoder, WHOLE_BYTES};
-use crate::admission::response_budget;
+use crate::admission::{Cost, Permit, admit_response, admitted};
 use crate::call::{Call, Work};
-use crate::invoke::Answer;
+use crate::message::{Encoded, Response};
 
 /// Ranges over more keys than this are prepared on another thread, because others would wait.
 pub const LONG_KEYS: i64 = 10_000;
 
 /// Answers a range. Copies the stored keys and values into the response without decoding them.
-pub async fn range(call: &Call, request: pb::RangeRequest) -> Result<Answer, Status> {
+pub async fn range(call: &Call, request: pb::RangeRequest) -> Result<Response, Error> {
     if !request.serializable && call.member().raft.is_learner() {
-        return Err(Status::from(&error::NOT_SUPPORTED_FOR_LEARNER));
+        return Err(Error::from(&error::NOT_SUPPORTED_FOR_LEARNER));
     }
     validate::range(&request)?;
     let mut counted = call.shard.count_range();
@@ -41,87 +35,76 @@ async fn read_range(
     call: &Call,
     request: pb::RangeRequest,
     counted: &mut CountedRange<'_>,
-) -> Result<Answer, Status> {
+) -> Result<Response, Error> {
     let is_local = request.serializable || call.member().raft.reads_are_local();
-    let view = call.shard.view(request.serializable).await?;
+    let view = call.view(request.serializable).await?;
     call.permit(&view, |auth, user| {
         auth.may_read(user, &request.key, &request.range_end)
     })?;
     let waited = counted.reads(!is_local);
     let keys = keys_visited(&view, &request);
     let header = call.member().header(view.revision());
-    let share_max = response_budget::share_max(call);
-    let read = read_within_budget(call, &view, keys, move |view| {
-        let (result, unread) = view
-            .range_head(&request, WHOLE_BYTES)
-            .map_err(read_failed)?;
+    let share_max = call.shard.limits.response_max();
+    let read = read_within_budget(call, &view, (keys, 0), move |view| {
+        let (result, unread) = view.range_head(&request, WHOLE_BYTES)?;
         if unread.is_empty() {
-            let framed = RangeFields::of(header, &result).frame();
-            return Ok((framed.len(), Read::Whole(framed, result.kvs.len())));
+            let encoded = RangeFields::of(header, &result).encode();
+            return Ok((encoded.len(), Read::Whole(encoded, result.kvs.len())));
         }
         let draft = ResponseEncoder::new(view, share_max).range(header, &result, unread)?;
         Ok((draft.bytes(), Read::Begun(draft)))
     });
-    let (keys, answer) = match read.await? {
-        Read::Whole(framed, keys) => (keys, Answer::Whole(framed)),
+    let (read, permit) = read.await?;
+    let (keys, answer) = match read {
+        Read::Whole(encoded, keys) => (keys, Response::Whole(encoded.holding(permit.into_hold()))),
         Read::Begun(draft) => {
             let view = Guard::into_inner(view);
-            (draft.pairs, large_range::answer(call, view, draft)?)
+            (
+                draft.pairs,
+                large_range::answer(call, view, (draft, permit))?,
+            )
         }
     };
     call.work.set(Work::Read {
         waited,
         keys,
-        bytes: answer.len() - PREFIX_BYTES,
+        bytes: answer.len(),
     });
     Ok(answer)
 }
 
 enum Read {
-    /// The framed answer, and the number of its pairs.
-    Whole(Bytes, usize),
+    /// The response, and the number of its pairs.
+    Whole(Encoded, usize),
     Begun(LazyResponse),
 }
 
-/// Runs a read that looks at this many keys, and returns the bytes of memory that its answer needs.
-/// Without [`response_budget`] for them, the answer is dropped, and read again when there is some.
-pub async fn read_within_budget<T: Send + 'static>(
+/// Runs a read that looks at `keys` keys, and returns the bytes of memory that its response needs; see
+/// [`admit_response`].
+pub fn read_within_budget<T: Send + 'static>(
     call: &Call,
     view: &Arc<ReadView>,
-    keys: i64,
-    mut read: impl Fn(&ReadView) -> Result<(usize, T), Status> + Send + 'static,
-) -> Result<T, Status> {
-    loop {
+    (keys, kept): (i64, usize),
+    read: impl Fn(&ReadView) -> Result<(usize, T), Error> + Send + 'static,
+) -> impl Future<Output = Result<(T, Permit), Error>> {
+    let mut slot = Some(read);
+    admit_response(call, kept, async move || {
+        if let Some(read) = slot.as_ref().filter(|_| keys <= LONG_KEYS) {
+            return read(view);
+        }
+        let (view, read) = (
+            view.clone(),
+            slot.take().expect("an error ends the attempts"),
+        );
+        // On the heap, because it would make every call larger.
+        let long = Box::pin(admitted(call, Cost::LongRange, async {
+            let place = call.member().long_calls.range().await?;
+            beside(place, move || (read(&view), Some(read))).await
+        }));
         let outcome;
-        if keys <= LONG_KEYS {
-            outcome = read(view);
-        } else {
-            // On the heap, because it would make every call larger.
-            let long = Box::pin(read_in_turn(call, view, |view| (read(view), read)));
-            (outcome, read) = long.await?;
-        }
-        let (bytes, answer) = outcome?;
-        if response_budget::take(call, bytes) {
-            return Ok(answer);
-        }
-        drop(answer);
-        Box::pin(response_budget::wait(call, bytes)).await?;
-    }
-}
-
-/// Runs a long read on another thread, when it has its turn.
-async fn read_in_turn<T: Send + 'static>(
-    call: &Call,
-    view: &Arc<ReadView>,
-    read: impl FnOnce(&ReadView) -> T + Send + 'static,
-) -> Result<T, Status> {
-    let _turn = call.turn(&call.shard.long_ranges, 1).await?;
-    let reading = pin!(async {
-        let place = call.member().long_calls.range().await?;
-        let view = view.clone();
-        beside(place, move || read(&view)).await
-    });
-    call.caller.unpaused(reading).await
+        (outcome, slot) = long.await?;
+        outcome
+    })
 }
 
 /// About how many keys a range looks at.

@@ -15,16 +15,14 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use futures_util::Stream;
-use member::reads::read_failed;
+use member::Error;
 use proto::etcdserverpb as pb;
 use state::{RangeResult, Unread, validate};
-use transport::grpc::body::{Piece, Pieces};
-use transport::grpc::frame::Messages;
-use transport::grpc::status::Status;
 
 use super::lazy_response::RangeFields;
 use super::range;
 use crate::call::Call;
+use crate::message::{Encoded, Hold, Requests, Responses};
 
 /// Keys of the first message. Source: upstream `server/etcdserver/v3_server.go`.
 const FIRST_KEYS: usize = 10;
@@ -33,19 +31,17 @@ const FIRST_KEYS: usize = 10;
 const MESSAGE_BYTES: usize = 1 << 20;
 
 /// Serves a streamed range.
-pub async fn range_stream(call: Rc<Call>, mut messages: Messages) -> Result<Pieces, Status> {
-    let request: pb::RangeRequest = call.only(&mut messages).await?;
+pub async fn range_stream(call: Rc<Call>, requests: Requests) -> Result<Responses, Error> {
+    let request: pb::RangeRequest = call.only(requests).await?;
     validate::range_stream(&request)?;
-    let view = call.shard.view(request.serializable).await?;
+    let view = call.view(request.serializable).await?;
     call.permit(&view, |auth, user| {
         auth.may_read(user, &request.key, &request.range_end)
     })?;
     call.shard.metrics.ranges.inc();
     let keys = range::keys_visited(&view, &request);
-    let head = range::read_within_budget(&call, &view, keys, move |view| {
-        let (result, unread) = view
-            .range_head(&request, MESSAGE_BYTES)
-            .map_err(read_failed)?;
+    let head = range::read_within_budget(&call, &view, (keys, 0), move |view| {
+        let (result, unread) = view.range_head(&request, MESSAGE_BYTES)?;
         // The pairs, and the message that is made of them.
         let bytes = match unread.is_empty() {
             true => 2 * result.kvs.iter().map(Bytes::len).sum::<usize>(),
@@ -53,9 +49,10 @@ pub async fn range_stream(call: Rc<Call>, mut messages: Messages) -> Result<Piec
         };
         Ok((bytes, (result, unread)))
     });
-    let (mut last, unread) = head.await?;
+    let ((mut last, unread), permit) = head.await?;
     Ok(Box::pin(RangeStream {
         call,
+        hold: permit.into_hold(),
         pairs: std::mem::take(&mut last.kvs).into_iter(),
         unread,
         last,
@@ -66,6 +63,7 @@ pub async fn range_stream(call: Rc<Call>, mut messages: Messages) -> Result<Piec
 
 struct RangeStream {
     call: Rc<Call>,
+    hold: Hold,
     /// Pairs that were read but not sent yet.
     pairs: std::vec::IntoIter<Bytes>,
     unread: Unread,
@@ -77,11 +75,11 @@ struct RangeStream {
 }
 
 impl RangeStream {
-    fn next(&mut self) -> Result<Piece, Status> {
+    fn next(&mut self) -> Result<Encoded, Error> {
         let member = self.call.member();
         if self.pairs.len() == 0 {
             let pairs = member.view.load().read_on(&mut self.unread, MESSAGE_BYTES);
-            self.pairs = pairs.map_err(read_failed)?.into_iter();
+            self.pairs = pairs?.into_iter();
         }
         let mut bytes = 0;
         let fits = |pair: &&Bytes| {
@@ -101,14 +99,13 @@ impl RangeStream {
         if !self.is_over {
             (header, result.more, result.count) = (None, false, 0);
         }
-        Ok(Piece::one(
-            RangeFields::of(header, &result).frame_streamed(),
-        ))
+        let encoded = RangeFields::of(header, &result).encode_streamed();
+        Ok(encoded.holding(self.hold.clone()))
     }
 }
 
 impl Stream for RangeStream {
-    type Item = Result<Piece, Status>;
+    type Item = Result<Encoded, Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         if self.is_over {

@@ -5,23 +5,22 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use arc_swap::Guard;
+use member::Error;
 use member::metrics::RequestType;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
 use state::{ReadView, validate};
-use transport::grpc::status::Status;
 
 use super::large_range;
 use super::lazy_response::ResponseEncoder;
 use super::range::{self, LONG_KEYS};
-use crate::admission::response_budget;
 use crate::call::Call;
-use crate::invoke::Answer;
+use crate::message::Response;
 
 /// `request` must be valid and read-only.
-pub async fn answer(call: &Call, request: pb::TxnRequest) -> Result<Answer, Status> {
+pub async fn answer(call: &Call, request: pb::TxnRequest) -> Result<Response, Error> {
     let is_serializable = validate::is_serializable(&request);
-    let view = call.shard.view(is_serializable).await?;
+    let view = call.view(is_serializable).await?;
     // As in etcd, the time does not include the wait for the leader.
     let begun = Instant::now();
     let answer = read(call, view, request).await;
@@ -37,19 +36,19 @@ async fn read(
     call: &Call,
     view: Guard<Arc<ReadView>>,
     request: pb::TxnRequest,
-) -> Result<Answer, Status> {
+) -> Result<Response, Error> {
     call.permit(&view, |auth, user| {
         auth.may_txn(user, view.leases(), &request)
     })?;
     let header = call.member().header(view.revision());
     let keys = keys_visited(&view, &request);
-    let share_max = response_budget::share_max(call);
+    let share_max = call.shard.limits.response_max();
     let read = move |view: &ReadView| {
         let draft = ResponseEncoder::new(view, share_max).read_only_txn(header, &request)?;
         Ok((draft.bytes(), draft))
     };
-    let draft = range::read_within_budget(call, &view, keys, read).await?;
-    call.shard.metrics.read_only_txn(draft.reads);
+    let draft = range::read_within_budget(call, &view, (keys, 0), read).await?;
+    call.shard.metrics.read_only_txn(draft.0.reads);
     large_range::answer(call, Guard::into_inner(view), draft)
 }
 

@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::stream;
+use member::Error;
 use member::backend_file::{Blob, Source, Spawn, spawn, start};
 use proto::etcdserverpb::SnapshotResponse;
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
-use transport::grpc::body::{Piece, Pieces};
-use transport::grpc::frame;
-use transport::grpc::status::Status;
+
+use crate::message::{Encoded, Responses};
 
 /// Streams a snapshot of `view`: the file in parts, then the SHA-256 of all of them. `place` is
 /// dropped when the work has ended.
@@ -24,7 +24,7 @@ pub fn stream_of(
     view: Arc<impl Source>,
     version: String,
     place: impl Send + 'static,
-) -> Result<Pieces, Status> {
+) -> Result<Responses, Error> {
     stream_with(spawn, view, version, place)
 }
 
@@ -33,7 +33,7 @@ fn stream_with(
     view: Arc<impl Source>,
     version: String,
     place: impl Send + 'static,
-) -> Result<Pieces, Status> {
+) -> Result<Responses, Error> {
     let reading = Some(Reading {
         inbox: start(spawn, view, place)?,
         hash: Sha256::new(),
@@ -55,7 +55,7 @@ struct Reading {
 async fn next(
     reading: Option<Reading>,
     version: String,
-) -> Option<(Result<Piece, Status>, Option<Reading>)> {
+) -> Option<(Result<Encoded, Error>, Option<Reading>)> {
     let mut reading = reading?;
     let (blob, remaining_bytes, after) = match (reading.inbox.recv().await, reading.left) {
         (Some(Ok((blob, left))), _) => {
@@ -70,7 +70,7 @@ async fn next(
         }
         (None, _) => {
             let why = "the snapshot ended before the file was complete";
-            return Some((Err(Status::internal(why)), None));
+            return Some((Err(Error::internal(why)), None));
         }
     };
     let message = SnapshotResponse {
@@ -79,7 +79,7 @@ async fn next(
         blob,
         version,
     };
-    Some((Ok(Piece::one(frame::encode(&message))), after))
+    Some((Ok(Encoded::of(&message)), after))
 }
 
 #[cfg(test)]

@@ -9,24 +9,22 @@ use std::collections::VecDeque;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::Stream;
+use member::Error;
 use member::auth::{self, User};
 use member::calls::watching;
-use prost::Message as _;
 use proto::error::{self, Code};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use replica::watch::{Message, Refuses};
-use transport::grpc::body::{Piece, Pieces};
-use transport::grpc::frame::{self, Messages};
-use transport::grpc::status::Status;
 
 use crate::access;
 use crate::call::Call;
+use crate::message::{self, Encoded, Encoder, Hold, Requests, Responses};
 use crate::observe::audit;
 use crate::observe::spans;
 use crate::observe::stats;
@@ -44,14 +42,14 @@ const SHARED_BYTES: usize = 16 << 10;
 const AUTH_WAS_ENABLED: &str = "quorate: authentication was enabled; watch again, as a user";
 
 /// Serves a watch stream.
-pub fn watch(call: Rc<Call>, messages: Messages) -> Pieces {
-    let stream = call.shard.watches.open();
+pub fn watch(call: Rc<Call>, requests: Requests) -> Responses {
+    let stream = call.shard.watches.open(call.caller.clone());
     Box::pin(Watch {
         call,
-        requests: Some(messages),
+        requests: Some(requests),
         held_up: None,
         stream,
-        pieces: VecDeque::new(),
+        ready: VecDeque::new(),
         user: None,
         reviewed: None,
     })
@@ -60,11 +58,11 @@ pub fn watch(call: Rc<Call>, messages: Messages) -> Pieces {
 struct Watch {
     call: Rc<Call>,
     /// `None` after the client has closed its direction. This does not end its watchers.
-    requests: Option<Messages>,
+    requests: Option<Requests>,
     /// A request for which the hub has no room. In a box, because it is rare.
     held_up: Option<Box<Bytes>>,
     stream: watching::Stream,
-    pieces: VecDeque<Piece>,
+    ready: VecDeque<Encoded>,
     /// The user who created the last watcher, while authentication is enabled.
     user: Option<User>,
     /// Version of the permissions that all watchers were checked with. `None` before the first one.
@@ -72,7 +70,7 @@ struct Watch {
 }
 
 impl Watch {
-    fn poll_requests(&mut self, cx: &mut Context<'_>) -> Result<(), Status> {
+    fn poll_requests(&mut self, cx: &mut Context<'_>) -> Result<(), Error> {
         let mut count = 0;
         while self.stream.queued() <= QUEUED_MAX {
             if count == REQUESTS_AT_ONCE {
@@ -82,7 +80,7 @@ impl Watch {
             let message = match (self.held_up.take(), &mut self.requests) {
                 (Some(message), _) => *message,
                 (None, None) => break,
-                (None, Some(requests)) => match requests.poll_next(cx)? {
+                (None, Some(requests)) => match requests.as_mut().poll_next(cx)? {
                     Poll::Pending => break,
                     Poll::Ready(None) => {
                         self.requests = None;
@@ -94,11 +92,11 @@ impl Watch {
                     }
                 },
             };
-            if self.stream.poll_room(cx).is_pending() {
+            if self.stream.poll_capacity(cx).is_pending() {
                 self.held_up = Some(Box::new(message));
                 break;
             }
-            self.send(frame::decode(message)?);
+            self.send(message::decode(message)?);
             count += 1;
         }
         Ok(())
@@ -108,7 +106,7 @@ impl Watch {
     ///
     /// If authentication was enabled after a watcher was created without a user, the stream ends
     /// with an error after which clients of etcd open it again, now with a token.
-    fn review(&mut self) -> Result<(), Status> {
+    fn review(&mut self) -> Result<(), Error> {
         access::need_service(self.call.member())?;
         let Some(reviewed) = self.reviewed else {
             return Ok(());
@@ -123,7 +121,7 @@ impl Watch {
             return Ok(());
         }
         let Some(user) = self.user.clone() else {
-            return Err(Status::new(Code::Unavailable, AUTH_WAS_ENABLED));
+            return Err(Error::new(Code::Unavailable, AUTH_WAS_ENABLED));
         };
         let view = Arc::clone(&view);
         let refuses = move |key: &[u8], range_end: &[u8]| {
@@ -179,22 +177,18 @@ impl Watch {
         }
     }
 
-    fn poll_responses(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
+    fn poll_responses(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Error>> {
         let mut taken = Vec::new();
-        let poll = self.stream.poll_take(cx, TAKEN_BYTES, &mut taken);
-        if !taken.is_empty() {
-            let begun = Instant::now();
-            self.encode(&taken);
-            self.count(&taken, begun.elapsed());
-        }
-        poll.map_err(Status::from)
+        let loan = ready!(self.stream.poll_take(cx, TAKEN_BYTES, &mut taken))?;
+        let begun = Instant::now();
+        self.encode(&taken, Hold::of(loan));
+        self.count(&taken, begun.elapsed());
+        Poll::Ready(Ok(()))
     }
 
-    /// Encodes messages as pieces. Small messages share a piece. Large events get their own,
-    /// without a copy.
-    fn encode(&mut self, messages: &[Message]) {
-        let mut data = BytesMut::new();
-        let mut count = 0;
+    /// Small messages are encoded together. Large events are not copied.
+    fn encode(&mut self, messages: &[Message], hold: Hold) {
+        let mut encoder = Encoder::default();
         for message in messages {
             if message.canceled {
                 self.log_cancelled(message);
@@ -209,26 +203,20 @@ impl Watch {
                 fragment: message.fragment,
                 events: Vec::new(),
             };
-            let shared = message.events.len() > SHARED_BYTES;
-            let length = head.encoded_len() + message.events.len();
-            let copied = if shared { head.encoded_len() } else { length };
-            data.reserve(5 + copied);
-            frame::put_prefix(&mut data, length);
             // The events are the last field of the message, so they can follow directly.
-            head.encode(&mut data).expect("the buffer grows as needed");
-            count += 1;
-            if shared {
-                self.push(data.split(), count);
-                count = 0;
-                self.pieces.push_back(Piece {
-                    data: message.events.clone(),
-                    messages: 0,
-                });
+            if message.events.len() > SHARED_BYTES {
+                let encoded =
+                    std::mem::take(&mut encoder).finish_with(&head, message.events.clone());
+                self.ready.push_back(encoded.holding(hold.clone()));
             } else {
-                data.put_slice(&message.events);
+                encoder.push(&head, &message.events);
             }
         }
-        self.push(data, count);
+        if !encoder.is_empty() {
+            // Most streams never have a second one waiting.
+            self.ready.reserve_exact(1);
+            self.ready.push_back(encoder.finish().holding(hold));
+        }
     }
 
     fn log_cancelled(&self, message: &Message) {
@@ -276,22 +264,13 @@ impl Watch {
             sending.per_event.observe_several(per_event, with_events);
         }
     }
-
-    fn push(&mut self, data: BytesMut, messages: usize) {
-        if messages > 0 {
-            self.pieces.push_back(Piece {
-                data: data.freeze(),
-                messages,
-            });
-        }
-    }
 }
 
 impl Stream for Watch {
-    type Item = Result<Piece, Status>;
+    type Item = Result<Encoded, Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        if let Some(piece) = self.pieces.pop_front() {
+        if let Some(piece) = self.ready.pop_front() {
             return Poll::Ready(Some(Ok(piece)));
         }
         if let Err(status) = self.review().and_then(|()| self.poll_requests(cx)) {
@@ -300,10 +279,10 @@ impl Stream for Watch {
         match self.poll_responses(cx) {
             Poll::Pending => {
                 // Most streams are idle most of the time.
-                self.pieces.shrink_to_fit();
+                self.ready.shrink_to_fit();
                 Poll::Pending
             }
-            Poll::Ready(Ok(())) => Poll::Ready(self.pieces.pop_front().map(Ok)),
+            Poll::Ready(Ok(())) => Poll::Ready(self.ready.pop_front().map(Ok)),
             Poll::Ready(Err(status)) => Poll::Ready(Some(Err(status))),
         }
     }
@@ -322,11 +301,11 @@ mod tests {
         let call = Rc::new(call(Method::Watch, &[]));
         call.member().view.store(with_authentication(&[]).0);
         let mut watch = Watch {
-            stream: call.shard.watches.open(),
+            stream: call.shard.watches.open(call.caller.clone()),
             call: call.clone(),
             requests: None,
             held_up: None,
-            pieces: VecDeque::new(),
+            ready: VecDeque::new(),
             user: None,
             reviewed: None,
         };

@@ -7,16 +7,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
-use std::net::IpAddr;
 use std::sync::{Arc, Mutex, Weak};
 
-use proto::error::{self, RpcError};
+use proto::error;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
-use transport::listen::Remote;
+use transport::client_id::{ClientId, Network};
 
-use crate::calls::fair_budget::{FairBudget, Reservation};
+use crate::calls::fair_budget::FairBudget;
+use crate::{Error, Overload};
 
 /// Hashes computed at the same time.
 const AT_ONCE: usize = 2;
@@ -32,16 +32,8 @@ pub const PASSWORD_BYTES_MAX: usize = 72;
 /// Salt and hash that no known password has.
 const NOBODY: &str = "abcdefghijklmnopqrstuuKq0n9GJFVBmVgGUGMnxHB1jF9yhQtFq";
 
-/// The client that a hash is computed for.
-#[derive(Clone, Copy, Debug)]
-pub struct Client<'a> {
-    pub remote: &'a Remote,
-    /// Name of the user whose password it is, whether there is such a user or not.
-    pub user: &'a str,
-}
-
-/// An address, and one of its users or all of them. See [`Reservation::client`].
-type Lane = (Option<IpAddr>, Option<u64>);
+/// A network, and one of its users or all of them.
+type Lane = (Network, Option<u64>);
 
 /// Shared by all connection threads.
 pub struct Passwords {
@@ -79,10 +71,10 @@ impl Passwords {
     /// Too many others wait.
     pub async fn check(
         &self,
-        client: Client<'_>,
+        client: ClientId,
         hash: Option<&str>,
         password: &str,
-    ) -> Result<bool, &'static RpcError> {
+    ) -> Result<bool, Error> {
         let digest = hash.map(|hash| self.digest(hash, password));
         if digest.is_some_and(|digest| self.right().contains(&digest)) {
             return Ok(true);
@@ -111,11 +103,7 @@ impl Passwords {
     ///
     /// # Errors
     /// Too many others wait.
-    pub async fn hash(
-        &self,
-        client: Client<'_>,
-        password: String,
-    ) -> Result<Option<String>, &'static RpcError> {
+    pub async fn hash(&self, client: ClientId, password: String) -> Result<Option<String>, Error> {
         if password.len() > PASSWORD_BYTES_MAX {
             return Ok(None);
         }
@@ -130,12 +118,12 @@ impl Passwords {
 
     async fn slow<T: Send + 'static>(
         &self,
-        client: Client<'_>,
+        client: ClientId,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, &'static RpcError> {
-        let place = self.places.take(client.remote, client.user, 1);
-        let place = place.ok_or(&error::TOO_MANY_REQUESTS)?;
-        let queues = self.queues(&place);
+    ) -> Result<T, Error> {
+        let place = self.places.take(client, 1);
+        let place = place.ok_or(Overload::Passwords)?;
+        let queues = self.queues(client);
         // A task of its own, because a paused call must not stand in a queue. It ends with the call.
         let mut task = JoinSet::new();
         task.spawn(async move {
@@ -152,15 +140,15 @@ impl Passwords {
         });
         let done = task.join_next().await.expect("one task");
         // Tasks are cancelled when their thread ends.
-        done.flatten().map_err(|_| &error::STOPPED)
+        Ok(done.flatten().map_err(|_| &error::STOPPED)?)
     }
 
     /// The queues that a hash passes: of its user, of its address, and of all.
-    fn queues(&self, place: &Reservation) -> [Arc<Semaphore>; 3] {
+    fn queues(&self, client: ClientId) -> [Arc<Semaphore>; 3] {
         let lanes = self.lanes.lock();
         let mut lanes = lanes.expect("no thread panics while it holds the lanes");
         lanes.retain(|_, lane| lane.strong_count() > 0);
-        let (address, user) = place.client();
+        let (address, user) = (client.network, client.user);
         let [of_user, of_address] = [Some(user), None].map(|user| {
             let known = lanes.entry((address, user)).or_default();
             let lane = known.upgrade();
@@ -199,9 +187,10 @@ mod tests {
 
     use super::*;
     use crate::calls::fair_budget::tests::remote;
+    use transport::listen::Remote;
 
-    fn user<'a>(remote: &'a Remote, user: &'a str) -> Client<'a> {
-        Client { remote, user }
+    fn user(remote: &Remote, user: &str) -> ClientId {
+        ClientId::claimed(remote, user)
     }
 
     #[tokio::test]
@@ -221,7 +210,7 @@ mod tests {
         let _all: Vec<_> = std::iter::from_fn(take).collect();
         assert_eq!(passwords.check(ann, Some(&hash), "secret").await, Ok(true));
         let refused = passwords.check(ann, Some(&hash), "Secret").await;
-        assert_eq!(refused, Err(&error::TOO_MANY_REQUESTS));
+        assert_eq!(refused, Err(Overload::Passwords.into()));
     }
 
     #[tokio::test]

@@ -1,76 +1,176 @@
-//! Divides something scarce between clients that have not shown who they are, so that none of them
-//! can take all of it.
+//! Divides something scarce between clients, so that none of them can take all of it.
 //!
-//! A client may hold as much as it leaves free for others. So one greedy client gets half of it, and
-//! nine get a tenth each: a newcomer always finds room. The same rule holds again between the users
-//! of one address, because the clients behind a proxy share theirs.
+//! A network may hold as much as it leaves free for others. So one greedy network gets half of it,
+//! and nine get a tenth each: a newcomer always finds room. The same rule holds again between the
+//! users of one network, because the clients behind a proxy share theirs.
+//!
+//! Each user waits in a queue of its own, so one that gives nothing back holds up only itself.
 
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher as _, RandomState};
-use std::net::{IpAddr, Ipv6Addr};
+use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use transport::listen::Remote;
+use tokio::sync::oneshot;
+use transport::client_id::{ClientId, Network};
 
-/// The part of an IPv6 address that a network gets. A client chooses the rest of it freely.
-const NETWORK_BITS: u32 = 64;
+type User = (Network, u64);
 
-/// The whole, and the parts that are taken. Memory is bounded by the number of parts.
+/// The whole, and the parts that are taken. Memory is bounded by the number of parts and waiters.
 #[derive(Debug)]
 pub struct FairBudget {
-    size: usize,
     state: Mutex<State>,
-    /// Makes the numbers of users, whose names may be long.
-    names: RandomState,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct State {
-    free: usize,
-    /// The taken parts, by address (`None`: Unix sockets) and user.
-    taken: BTreeMap<(Option<IpAddr>, u64), usize>,
+    size: usize,
+    taken: usize,
+    by_network: BTreeMap<Network, usize>,
+    by_user: BTreeMap<User, usize>,
+    /// Wanted sizes, by user and number of arrival.
+    waiting: BTreeMap<(User, u64), (usize, oneshot::Sender<Reservation>)>,
+    arrivals: u64,
+    /// The users take turns, beginning behind this one.
+    served: Option<User>,
 }
 
 /// A part. Dropping it gives it back.
 #[derive(Debug)]
 pub struct Reservation {
-    shares: Arc<FairBudget>,
-    client: (Option<IpAddr>, u64),
+    budget: Arc<FairBudget>,
+    user: User,
     size: usize,
 }
 
 impl FairBudget {
     pub fn new(size: usize) -> Arc<Self> {
-        let state = State {
-            free: size,
-            taken: BTreeMap::new(),
-        };
-        Arc::new(FairBudget {
+        let state = Mutex::new(State {
             size,
-            state: Mutex::new(state),
-            names: RandomState::new(),
-        })
+            ..State::default()
+        });
+        Arc::new(FairBudget { state })
     }
 
-    /// Size of the whole.
-    pub fn size(&self) -> usize {
-        self.size
+    /// Changes the size of the whole. Parts that are taken stay.
+    pub fn resize(self: &Arc<Self>, size: usize) {
+        self.change(|state| state.size = size);
     }
 
-    /// Takes a part for a client that says it is `user`. `None`: the client has its share already.
-    pub fn take(self: &Arc<Self>, remote: &Remote, user: &str, size: usize) -> Option<Reservation> {
-        let address = remote.address.map(|address| network(address.ip()));
-        let mut share = Reservation {
-            shares: self.clone(),
-            client: (address, self.names.hash_one(user)),
-            size: 0,
-        };
-        share.grow(size).then_some(share)
+    /// Takes a part. `None`: the client has its share already.
+    pub fn take(self: &Arc<Self>, client: ClientId, size: usize) -> Option<Reservation> {
+        let user = (client.network, client.user);
+        let is_taken = self.state().take(user, size);
+        is_taken.then(|| self.reservation(user, size))
+    }
+
+    /// Waits until the client may have a part.
+    pub async fn wait(self: &Arc<Self>, client: ClientId, size: usize) -> Reservation {
+        let (sender, granted) = oneshot::channel();
+        let key = self.change(|state| {
+            state.arrivals += 1;
+            let key = ((client.network, client.user), state.arrivals);
+            state.waiting.insert(key, (size, sender));
+            key
+        });
+        let _waiter = Waiter { budget: self, key };
+        granted
+            .await
+            .expect("a waiter leaves the queue with a part")
+    }
+
+    /// Changes the state, and then serves the waiters that fit.
+    fn change<T>(self: &Arc<Self>, change: impl FnOnce(&mut State) -> T) -> T {
+        let mut state = self.state();
+        let outcome = change(&mut state);
+        let granted: Vec<_> = std::iter::from_fn(|| state.grant()).collect();
+        drop(state);
+        for (user, size, sender) in granted {
+            // If the waiter has just left, dropping its part serves the next one.
+            let _ = sender.send(self.reservation(user, size));
+        }
+        outcome
+    }
+
+    fn reservation(self: &Arc<Self>, user: User, size: usize) -> Reservation {
+        let budget = self.clone();
+        Reservation { budget, user, size }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
         let state = self.state.lock();
-        state.expect("no thread panics while it holds the shares")
+        state.expect("no thread panics while it holds a budget")
+    }
+}
+
+impl State {
+    fn fits(&self, user: User, size: usize) -> bool {
+        let of_network = self.by_network.get(&user.0).unwrap_or(&0);
+        let of_user = self.by_user.get(&user).unwrap_or(&0);
+        let held = self.taken + of_network + of_user;
+        held.saturating_add(size.saturating_mul(3)) <= self.size
+    }
+
+    fn take(&mut self, user: User, size: usize) -> bool {
+        let fits = self.fits(user, size);
+        if fits && size > 0 {
+            self.taken += size;
+            *self.by_network.entry(user.0).or_default() += size;
+            *self.by_user.entry(user).or_default() += size;
+        }
+        fits
+    }
+
+    fn give_back(&mut self, user: User, size: usize) {
+        self.taken -= size;
+        subtract(&mut self.by_network, user.0, size);
+        subtract(&mut self.by_user, user, size);
+    }
+
+    /// Takes a part for the first waiter of the next user that may have it.
+    fn grant(&mut self) -> Option<(User, usize, oneshot::Sender<Reservation>)> {
+        let first = self.head_behind(self.served)?;
+        let mut key = first;
+        while !self.take(key.0, self.waiting[&key].0) {
+            key = self.head_behind(Some(key.0)).filter(|key| *key != first)?;
+        }
+        self.served = Some(key.0);
+        let (size, sender) = self.waiting.remove(&key)?;
+        Some((key.0, size, sender))
+    }
+
+    /// The first waiter of the user behind this one, in a circle.
+    fn head_behind(&self, user: Option<User>) -> Option<(User, u64)> {
+        let from = user.map_or(Bound::Unbounded, |user| Bound::Excluded((user, u64::MAX)));
+        let mut circle = self
+            .waiting
+            .range((from, Bound::Unbounded))
+            .chain(&self.waiting);
+        circle.next().map(|(key, _)| *key)
+    }
+}
+
+fn subtract<K: Ord>(sums: &mut BTreeMap<K, usize>, key: K, size: usize) {
+    let sum = sums
+        .get_mut(&key)
+        .expect("only a part that was taken comes back");
+    *sum -= size;
+    if *sum == 0 {
+        sums.remove(&key);
+    }
+}
+
+/// Leaves the queue when it is dropped.
+struct Waiter<'a> {
+    budget: &'a Arc<FairBudget>,
+    key: (User, u64),
+}
+
+impl Drop for Waiter<'_> {
+    fn drop(&mut self) {
+        if self.budget.state().waiting.remove(&self.key).is_some() {
+            // The next one of its user may want less.
+            self.budget.change(|_| ());
+        }
     }
 }
 
@@ -79,40 +179,12 @@ impl Reservation {
         self.size
     }
 
-    /// The address that counts for it, and a number for its user.
-    pub fn client(&self) -> (Option<IpAddr>, u64) {
-        self.client
-    }
-
-    /// Takes more. Returns `false`, and takes nothing, if the client has its share already.
-    pub fn grow(&mut self, more: usize) -> bool {
-        let mut state = self.shares.state();
-        let (address, _) = self.client;
-        let of_address = state.taken.range((address, 0)..=(address, u64::MAX));
-        let by_address = more + of_address.map(|(_, taken)| taken).sum::<usize>();
-        let by_user = more + state.taken.get(&self.client).copied().unwrap_or(0);
-        let free = state.free.checked_sub(more);
-        let for_others = free.and_then(|free| free.checked_sub(by_address));
-        if for_others.is_none_or(|for_other_users| for_other_users < by_user) {
-            return false;
-        }
-        state.free -= more;
-        *state.taken.entry(self.client).or_default() += more;
-        self.size += more;
-        true
-    }
-
     /// Gives back all but `size`.
     pub fn shrink_to(&mut self, size: usize) {
         let less = self.size.saturating_sub(size);
-        self.size -= less;
-        let mut state = self.shares.state();
-        state.free += less;
-        if let Some(taken) = state.taken.get_mut(&self.client) {
-            *taken -= less;
-            if *taken == 0 {
-                state.taken.remove(&self.client);
-            }
+        if less > 0 {
+            self.size = size;
+            self.budget.change(|state| state.give_back(self.user, less));
         }
     }
 }
@@ -123,18 +195,13 @@ impl Drop for Reservation {
     }
 }
 
-fn network(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        IpAddr::V6(address) => {
-            let kept = u128::from(address) >> NETWORK_BITS << NETWORK_BITS;
-            Ipv6Addr::from(kept).into()
-        }
-        address => address,
-    }
-}
-
 #[cfg(test)]
 pub mod tests {
+    use std::net::IpAddr;
+
+    use futures_util::FutureExt as _;
+    use transport::listen::Remote;
+
     use super::*;
 
     /// A client at this address.
@@ -148,8 +215,8 @@ pub mod tests {
 
     /// Takes parts of size 1 until one is refused.
     fn take_all(shares: &Arc<FairBudget>, address: &str, user: &str) -> Vec<Reservation> {
-        let client = remote(address);
-        std::iter::from_fn(|| shares.take(&client, user, 1)).collect()
+        let client = ClientId::claimed(&remote(address), user);
+        std::iter::from_fn(|| shares.take(client, 1)).collect()
     }
 
     #[test]
@@ -168,7 +235,10 @@ pub mod tests {
         }
         drop((one, same_address, other_address));
         let state = shares.state();
-        assert_eq!((state.free, state.taken.len()), (120, 0));
+        assert_eq!(
+            (state.taken, state.by_network.len(), state.by_user.len()),
+            (0, 0, 0)
+        );
     }
 
     #[test]
@@ -176,22 +246,48 @@ pub mod tests {
         let shares = FairBudget::new(120);
         let names = (0..1000).map(|name| ("10.0.0.1".to_owned(), name.to_string()));
         let hosts = (0..1000).map(|host| (format!("2001:db8::{host:x}"), String::new()));
-        let take = |(address, user): (String, String)| shares.take(&remote(&address), &user, 1);
+        let take = |(address, user): (String, String)| {
+            shares.take(ClientId::claimed(&remote(&address), &user), 1)
+        };
         let by_names: Vec<Reservation> = names.filter_map(take).collect();
         assert!(by_names.len() <= 60, "{}", by_names.len());
         drop(by_names);
         let by_hosts: Vec<Reservation> = hosts.filter_map(take).collect();
         assert!(by_hosts.len() <= 60, "{}", by_hosts.len());
-        assert_eq!(shares.state().taken.len(), 1);
+        assert_eq!(shares.state().by_user.len(), 1);
     }
 
     #[test]
-    fn a_share_that_cannot_grow_stays_as_it_was() {
-        let shares = FairBudget::new(100);
-        let mut share = shares.take(&remote("::1"), "", 10).expect("a part");
-        assert!(!share.grow(91));
-        assert!(!share.grow(usize::MAX / 4));
-        assert!(share.grow(20));
-        assert_eq!(shares.state().free, 70);
+    fn a_refused_part_takes_nothing_and_a_larger_budget_has_room_for_it() {
+        let (budget, client) = (FairBudget::new(100), ClientId::claimed(&remote("::1"), ""));
+        let _part = budget.take(client, 10).expect("a part");
+        assert!(budget.take(client, 91).is_none() && budget.take(client, usize::MAX).is_none());
+        assert_eq!(budget.state().taken, 10);
+        let mut waiting = Box::pin(budget.wait(client, 91));
+        assert!(waiting.as_mut().now_or_never().is_none());
+        budget.resize(1000);
+        assert!(waiting.now_or_never().is_some());
+    }
+
+    #[test]
+    fn a_user_that_gives_nothing_back_holds_up_only_itself() {
+        let budget = FairBudget::new(120);
+        let of = |user| ClientId::claimed(&remote("10.0.0.1"), user);
+        let (greedy, mut other) = (
+            take_all(&budget, "10.0.0.1", "a"),
+            take_all(&budget, "10.0.0.1", "b"),
+        );
+        let mut waiting = ["a", "a", "b"].map(|user| Box::pin(budget.wait(of(user), 1)));
+        assert!(
+            waiting
+                .iter_mut()
+                .all(|one| one.as_mut().now_or_never().is_none())
+        );
+        other.pop();
+        let [mut first, cancelled, of_other] = waiting;
+        assert!(of_other.now_or_never().is_some() && first.as_mut().now_or_never().is_none());
+        drop((cancelled, greedy));
+        assert!(first.now_or_never().is_some());
+        assert!(budget.state().waiting.is_empty());
     }
 }

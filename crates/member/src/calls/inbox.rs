@@ -7,7 +7,9 @@
 
 use std::collections::VecDeque;
 use std::sync::{Condvar, Mutex, MutexGuard};
-use std::time::Instant;
+use std::time::{Duration, Instant};
+
+use tokio::sync::Notify;
 
 use crate::allocator_trim;
 
@@ -16,6 +18,8 @@ pub struct Inbox<T> {
     /// Locked only to add, take or look. The holder takes no other lock.
     state: Mutex<State<T>>,
     arrived: Condvar,
+    /// Notified when a full inbox has room again.
+    drained: Notify,
     bound: usize,
 }
 
@@ -52,6 +56,7 @@ impl<T> Inbox<T> {
                 wakes_for: None,
             }),
             arrived: Condvar::new(),
+            drained: Notify::new(),
             bound,
         }
     }
@@ -131,21 +136,21 @@ impl<T> Inbox<T> {
     }
 
     fn sleep(&self, until: Option<Instant>, wakes_for: Urgency) {
-        allocator_trim::give();
         let mut state = self.lock();
         while state.items.is_empty() && !state.is_closed {
+            if allocator_trim::is_asked() {
+                drop(state);
+                allocator_trim::give();
+                state = self.lock();
+                continue;
+            }
+            let left = until.map(|until| until.saturating_duration_since(Instant::now()));
+            if left.is_some_and(|left| left.is_zero()) {
+                break;
+            }
             state.wakes_for = Some(wakes_for);
-            state = match until {
-                None => self.arrived.wait(state).expect(NO_PANIC),
-                Some(until) => {
-                    let left = until.saturating_duration_since(Instant::now());
-                    if left.is_zero() {
-                        state.wakes_for = None;
-                        return;
-                    }
-                    self.arrived.wait_timeout(state, left).expect(NO_PANIC).0
-                }
-            };
+            let sleep = left.unwrap_or(Duration::MAX).min(allocator_trim::SLEEP_MAX);
+            state = self.arrived.wait_timeout(state, sleep).expect(NO_PANIC).0;
         }
         state.wakes_for = None;
     }
@@ -154,12 +159,28 @@ impl<T> Inbox<T> {
     pub fn take(&self, most: usize, taken: &mut Vec<T>) {
         let mut state = self.lock();
         let count = state.items.len().min(most);
+        let was_full = state.items.len() >= self.bound;
         taken.extend(state.items.drain(..count));
+        drop(state);
+        if was_full {
+            self.drained.notify_waiters();
+        }
     }
 
     /// Whether an offer would be taken.
     pub fn has_capacity(&self) -> bool {
         self.lock().items.len() < self.bound
+    }
+
+    /// Waits until an offer would be taken.
+    pub async fn until_capacity(&self) {
+        loop {
+            let drained = self.drained.notified();
+            if self.has_capacity() {
+                return;
+            }
+            drained.await;
+        }
     }
 
     /// Whether no item waits.
@@ -189,7 +210,6 @@ const NO_PANIC: &str = "no thread panics while it holds an inbox";
 mod tests {
     use super::*;
     use std::sync::Arc;
-    use std::time::Duration;
 
     #[test]
     fn items_come_out_in_the_order_in_which_they_came_and_no_more_than_asked_for() {

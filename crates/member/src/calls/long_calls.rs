@@ -6,8 +6,10 @@
 
 use std::sync::Arc;
 
-use proto::error::{self, RpcError};
+use proto::error;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::{Error, Overload};
 
 /// Snapshots at once. Each needs two threads and about 1 MB.
 pub const SNAPSHOTS_MAX: usize = 16;
@@ -51,12 +53,12 @@ impl Default for LongCalls {
 
 impl LongCalls {
     /// Takes a permit for a snapshot.
-    pub fn snapshot(&self) -> Result<OwnedSemaphorePermit, &'static RpcError> {
+    pub fn snapshot(&self) -> Result<OwnedSemaphorePermit, Error> {
         take(&self.snapshots)
     }
 
     /// Takes a permit for a hash, and waits for its turn.
-    pub async fn hash(&self) -> Result<HashPlace, &'static RpcError> {
+    pub async fn hash(&self) -> Result<HashPlace, Error> {
         let place = take(&self.hashes)?;
         let turn = self.hashing.clone().acquire_owned().await;
         Ok(HashPlace {
@@ -67,13 +69,13 @@ impl LongCalls {
 
     /// Waits for the turn of a range over many keys. Callers hold a turn of their thread, which
     /// bounds their number.
-    pub async fn range(&self) -> Result<OwnedSemaphorePermit, &'static RpcError> {
+    pub async fn range(&self) -> Result<OwnedSemaphorePermit, Error> {
         let turn = self.ranges.clone().acquire_owned().await;
-        turn.map_err(|_| &error::STOPPED)
+        Ok(turn.map_err(|_| &error::STOPPED)?)
     }
 
     /// Takes a permit for a call that waits for a defragmentation.
-    pub fn defragmentation(&self) -> Result<OwnedSemaphorePermit, &'static RpcError> {
+    pub fn defragmentation(&self) -> Result<OwnedSemaphorePermit, Error> {
         take(&self.defragmentations)
     }
 
@@ -83,9 +85,9 @@ impl LongCalls {
     }
 }
 
-fn take(places: &Arc<Semaphore>) -> Result<OwnedSemaphorePermit, &'static RpcError> {
+fn take(places: &Arc<Semaphore>) -> Result<OwnedSemaphorePermit, Error> {
     let place = places.clone().try_acquire_owned();
-    place.map_err(|_| &error::REQUEST_TOO_MANY_REQUESTS)
+    place.map_err(|_| Overload::LongCalls.into())
 }
 
 #[cfg(test)]
@@ -100,7 +102,7 @@ mod tests {
             .map(|_| calls.snapshot().expect("a place"))
             .collect();
         let refused = calls.snapshot().expect_err("no place");
-        assert_eq!(*refused, error::REQUEST_TOO_MANY_REQUESTS);
+        assert_eq!(refused, Overload::LongCalls.into());
         places.pop();
         assert!(calls.snapshot().is_ok());
     }

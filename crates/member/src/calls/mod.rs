@@ -25,7 +25,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-use proto::error::{self, RpcError};
+use proto::error::RpcError;
 use replica::{Reply, Ticket};
 use slab::Slab;
 
@@ -107,17 +107,6 @@ impl Calls {
     pub fn waiting(&self) -> usize {
         self.state.borrow().slots.len()
     }
-
-    /// Fails all waiting calls, because the member has stopped.
-    pub fn fail_all(&self) {
-        let state = &mut *self.state.borrow_mut();
-        for (_, slot) in &mut state.slots {
-            slot.answer.get_or_insert(Err(&error::STOPPED));
-            if let Some(waker) = slot.waker.take() {
-                waker.wake();
-            }
-        }
-    }
 }
 
 /// A waiting request. Dropping it frees the slot.
@@ -157,6 +146,8 @@ impl Drop for Call {
 
 #[cfg(test)]
 mod tests {
+    use proto::error;
+
     use super::*;
 
     #[tokio::test]

@@ -13,17 +13,19 @@
 //! ```
 //!
 //! The hub limits the waiting messages: a stream gets no more than `Limits::stream_messages` and
-//! `Limits::stream_bytes` until it returns credit. Credit for sent messages is collected first,
-//! because waking a hub for each message would cost more than the message. It is returned when a
-//! quarter of the budget has collected, otherwise soon by [`Streams::return_credit`]: a hub that is
-//! short of memory serves only streams that owe no credit.
+//! `Limits::stream_bytes` until it returns credit. Larger messages are a [`Loan`], and earn their
+//! credit only when they have left the member. Credit is collected first, because waking a hub for
+//! each message would cost more than the message. It is returned when a quarter of the budget has
+//! collected, otherwise soon by [`Streams::return_credit`]: a hub that is short of memory serves only
+//! streams that owe no credit.
 
 use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
+use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use proto::error::{self, RpcError};
@@ -31,6 +33,7 @@ use proto::etcdserverpb::WatchCreateRequest;
 use replica::watch::{self, Input, Message, Refuses, StreamId};
 use state::ReadView;
 use tokio::sync::Notify;
+use transport::Caller;
 
 use super::inbox::Inbox;
 
@@ -43,13 +46,15 @@ pub enum Delivery {
     Message(Message),
     /// The hub has ended the stream, because its client does not read.
     Overrun,
+    /// The same, and others wait for the memory of its messages.
+    Stalled,
 }
 
 /// The hubs of the member, with one inbox each.
 ///
 /// Nothing here waits for room. A hub with many watchers may need seconds for what it has, and all
 /// clients of a connection thread would wait with it. Instead, streams keep their requests while an
-/// inbox is full ([`Stream::poll_room`]). Everything else that they send follows from requests and
+/// inbox is full ([`Stream::poll_capacity`]). Everything else that they send follows from requests and
 /// messages that passed before.
 pub struct Hubs {
     pub inboxes: Vec<Arc<Inbox<HubInput>>>,
@@ -72,6 +77,9 @@ pub fn sink(mailboxes: Vec<Arc<Mailbox>>) -> Sink {
                 }
                 watch::Effect::Overrun(stream) => {
                     sorted[shard_of(stream)].push((stream, Delivery::Overrun))
+                }
+                watch::Effect::Stalled(stream) => {
+                    sorted[shard_of(stream)].push((stream, Delivery::Stalled));
                 }
                 watch::Effect::WantsTurn => {}
             }
@@ -96,13 +104,20 @@ const OWED_BYTES_MAX: usize = 1 << 20;
 /// Credit is returned after this time at the latest.
 const OWED_FOR: Duration = Duration::from_millis(20);
 
+/// Messages of at least this size together are a [`Loan`]. The transport has a bound for smaller ones.
+const LOAN_BYTES_MIN: usize = 4 << 10;
+
+type Repayments = super::mailbox::Mailbox<(StreamId, Owed)>;
+
 /// The watch streams of one connection thread.
 pub struct Streams {
     shard: u64,
     hubs: Arc<Hubs>,
     state: RefCell<State>,
-    /// Notified when a stream begins to owe credit, or is held up.
+    /// Notified when a stream begins to owe credit.
     owing: Notify,
+    /// Credit for the loans that were dropped.
+    repayments: Arc<Repayments>,
 }
 
 #[derive(Default)]
@@ -110,14 +125,14 @@ struct State {
     open: BTreeMap<StreamId, Queue>,
     /// Streams that owe credit. May contain a stream twice, or one that has ended.
     owing: Vec<StreamId>,
-    /// Streams with a request for a hub whose inbox is full.
-    held_up: Vec<Waker>,
+    /// Whether the member stops, so that new streams end at once.
+    is_closing: bool,
     /// Number of streams opened so far. Their numbers are never reused.
     count: u64,
 }
 
-#[derive(Default)]
 struct Queue {
+    caller: Rc<Caller>,
     messages: VecDeque<Message>,
     /// Error that ends the stream after its messages are taken.
     end: Option<&'static RpcError>,
@@ -154,11 +169,12 @@ impl Streams {
             hubs,
             state: RefCell::default(),
             owing: Notify::new(),
+            repayments: Arc::default(),
         })
     }
 
     /// Opens a stream. Uses the hubs in turn.
-    pub fn open(self: &Rc<Self>) -> Stream {
+    pub fn open(self: &Rc<Self>, caller: Rc<Caller>) -> Stream {
         let (id, hub) = {
             let state = &mut *self.state.borrow_mut();
             state.count += 1;
@@ -166,8 +182,12 @@ impl Streams {
             // Add the shard, so that the first streams of the threads use different hubs.
             let hub = ((state.count + self.shard) % self.hubs.inboxes.len() as u64) as usize;
             let queue = Queue {
+                caller,
+                messages: VecDeque::new(),
+                end: state.is_closing.then_some(&error::STOPPED),
+                waker: None,
                 hub,
-                ..Queue::default()
+                owed: Owed::default(),
             };
             state.open.insert(id, queue);
             (id, hub)
@@ -177,6 +197,7 @@ impl Streams {
             id,
             hub,
             is_known: Cell::new(false),
+            held_up: None,
         }
     }
 
@@ -196,20 +217,53 @@ impl Streams {
                     queue.messages.push_back(message);
                 }
                 Delivery::Overrun => queue.end = Some(&error::TOO_MANY_REQUESTS),
+                Delivery::Stalled => {
+                    tracing::warn!(
+                        remote = queue.caller.address(),
+                        reason =
+                            "its client does not read a watch, and others wait for that memory",
+                        "closed a connection"
+                    );
+                    queue.caller.disconnect();
+                }
             }
             queue.wake();
         }
     }
 
-    /// Returns collected credit to the hubs, and lets streams try again that are held up. Runs beside
-    /// the connections of the thread, and never returns.
+    /// Returns collected credit to the hubs. Runs beside the connections of the thread, and never
+    /// returns.
     pub async fn return_credit(&self) {
-        loop {
-            self.owing.notified().await;
-            tokio::time::sleep(OWED_FOR).await;
-            self.return_owed();
-            let held_up = std::mem::take(&mut self.state.borrow_mut().held_up);
-            held_up.into_iter().for_each(Waker::wake);
+        let in_batches = async {
+            loop {
+                self.owing.notified().await;
+                tokio::time::sleep(OWED_FOR).await;
+                self.return_owed();
+            }
+        };
+        let of_loans = async {
+            loop {
+                for (stream, owed) in self.repayments.take().await {
+                    self.owe(&mut self.state.borrow_mut(), stream, owed);
+                }
+            }
+        };
+        tokio::join!(in_batches, of_loans);
+    }
+
+    /// Collects the credit for messages that have left.
+    fn owe(&self, state: &mut State, stream: StreamId, sent: Owed) {
+        let Some(queue) = state.open.get_mut(&stream) else {
+            return;
+        };
+        if queue.owed.messages == 0 {
+            state.owing.push(stream);
+            self.owing.notify_one();
+        }
+        queue.owed.messages += sent.messages;
+        queue.owed.bytes += sent.bytes;
+        if queue.owed.messages >= OWED_MESSAGES_MAX || queue.owed.bytes >= OWED_BYTES_MAX {
+            self.give_back(stream, queue.hub, std::mem::take(&mut queue.owed));
         }
     }
 
@@ -241,8 +295,9 @@ impl Streams {
         }
     }
 
-    /// Ends every stream, because the member has stopped.
+    /// Ends every stream, and those that are still to come: the member stops.
     pub fn fail_all(&self) {
+        self.state.borrow_mut().is_closing = true;
         for queue in self.state.borrow_mut().open.values_mut() {
             queue.end.get_or_insert(&error::STOPPED);
             queue.wake();
@@ -262,18 +317,36 @@ pub struct Stream {
     hub: usize,
     /// Whether the hub knows it: from the first request on.
     is_known: Cell<bool>,
+    /// Ready when the hub's full inbox has room again.
+    held_up: Option<Pin<Box<dyn Future<Output = ()>>>>,
+}
+
+/// Keeps messages counted against the limits of their hub. Drop it when they have left the member.
+pub struct Loan {
+    repayments: Arc<Repayments>,
+    stream: StreamId,
+    owed: Owed,
+}
+
+impl Drop for Loan {
+    fn drop(&mut self) {
+        self.repayments.post([(self.stream, self.owed)]);
+    }
 }
 
 impl Stream {
     /// Ready when the hub takes a request. Ask before each one.
-    pub fn poll_room(&self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.streams.hubs.inboxes[self.hub].has_capacity() {
-            return Poll::Ready(());
+    pub fn poll_capacity(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let inbox = &self.streams.hubs.inboxes[self.hub];
+        if !inbox.has_capacity() {
+            let held_up = self.held_up.get_or_insert_with(|| {
+                let inbox = inbox.clone();
+                Box::pin(async move { inbox.until_capacity().await })
+            });
+            ready!(held_up.as_mut().poll(cx));
         }
-        let state = &mut *self.streams.state.borrow_mut();
-        state.held_up.push(cx.waker().clone());
-        self.streams.owing.notify_one();
-        Poll::Pending
+        self.held_up = None;
+        Poll::Ready(())
     }
 
     /// Requests a watcher; see [`Input::Create`].
@@ -334,7 +407,7 @@ impl Stream {
         cx: &mut Context<'_>,
         bytes_max: usize,
         taken: &mut Vec<Message>,
-    ) -> Poll<Result<(), &'static RpcError>> {
+    ) -> Poll<Result<Option<Loan>, &'static RpcError>> {
         let state = &mut *self.streams.state.borrow_mut();
         let queue = state
             .open
@@ -360,18 +433,17 @@ impl Stream {
                 }
             };
         }
-        if queue.owed.messages == 0 {
-            state.owing.push(self.id);
-            self.streams.owing.notify_one();
+        let messages = taken.len();
+        let owed = Owed { messages, bytes };
+        if bytes < LOAN_BYTES_MIN {
+            self.streams.owe(state, self.id, owed);
+            return Poll::Ready(Ok(None));
         }
-        queue.owed.messages += taken.len();
-        queue.owed.bytes += bytes;
-        if queue.owed.messages < OWED_MESSAGES_MAX && queue.owed.bytes < OWED_BYTES_MAX {
-            return Poll::Ready(Ok(()));
-        }
-        let owed = std::mem::take(&mut queue.owed);
-        self.streams.give_back(self.id, self.hub, owed);
-        Poll::Ready(Ok(()))
+        Poll::Ready(Ok(Some(Loan {
+            repayments: self.streams.repayments.clone(),
+            stream: self.id,
+            owed,
+        })))
     }
 
     fn send(&self, input: HubInput) {
@@ -402,6 +474,10 @@ impl Drop for Stream {
 mod tests {
     use super::*;
 
+    fn caller() -> Rc<Caller> {
+        Rc::new(Caller::new(transport::Protocols::Both, Default::default()))
+    }
+
     fn streams() -> (Rc<Streams>, Arc<Inbox<HubInput>>) {
         let hub = Arc::new(Inbox::new(100));
         let hubs = Arc::new(Hubs {
@@ -427,13 +503,13 @@ mod tests {
         let mut taken = Vec::new();
         let mut cx = Context::from_waker(Waker::noop());
         let outcome = stream.poll_take(&mut cx, bytes_max, &mut taken);
-        outcome.map_ok(|()| taken.iter().map(|message| message.watch_id).collect())
+        outcome.map_ok(|_| taken.iter().map(|message| message.watch_id).collect())
     }
 
     #[test]
     fn messages_are_taken_in_order_and_their_credit_goes_back_together() {
         let (streams, hub) = streams();
-        let stream = streams.open();
+        let stream = streams.open(caller());
         assert_eq!(shard_of(stream.id), 5);
         stream.cancel(0);
         assert!(matches!(
@@ -455,11 +531,29 @@ mod tests {
     #[test]
     fn much_credit_goes_back_at_once() {
         let (streams, hub) = streams();
-        let stream = streams.open();
+        let stream = streams.open(caller());
         let deliver = |n| (stream.id, Delivery::Message(message(n)));
         streams.deliver((0..OWED_MESSAGES_MAX as i64).map(deliver).collect());
         assert!(take(&stream, usize::MAX).is_ready());
         assert_eq!(credit(&hub).0, OWED_MESSAGES_MAX);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_message_earns_credit_only_when_it_has_left() {
+        let (streams, hub) = streams();
+        let stream = streams.open(caller());
+        let large = Message {
+            events: vec![0; LOAN_BYTES_MIN].into(),
+            ..message(1)
+        };
+        let size = large.size();
+        streams.deliver(vec![(stream.id, Delivery::Message(large))]);
+        let loan = stream.poll_take(&mut Context::from_waker(Waker::noop()), 1, &mut Vec::new());
+        let a_while = || tokio::time::timeout(10 * OWED_FOR, streams.return_credit());
+        assert!(a_while().await.is_err() && hub.is_empty());
+        drop(loan);
+        assert!(a_while().await.is_err());
+        assert_eq!(credit(&hub), (1, size));
     }
 
     fn credit(hub: &Inbox<HubInput>) -> (usize, usize) {
@@ -478,25 +572,24 @@ mod tests {
     #[tokio::test]
     async fn a_stream_waits_for_a_busy_hub_and_nobody_else_does() {
         let (streams, hub) = streams();
-        let stream = streams.open();
+        let mut stream = streams.open(caller());
         while hub.has_capacity() {
             stream.cancel(0);
         }
-        let room = std::future::poll_fn(|cx| stream.poll_room(cx));
+        let room = std::future::poll_fn(|cx| stream.poll_capacity(cx));
         tokio::select! {
             () = room => panic!("the inbox is full"),
             () = tokio::time::sleep(2 * OWED_FOR) => {}
         }
         // Whatever is not a request passes.
-        drop(streams.open());
+        drop(streams.open(caller()));
         let hub_goes_on = async {
             tokio::time::sleep(OWED_FOR / 2).await;
             reported(&hub);
             std::future::pending().await
         };
         tokio::select! {
-            () = std::future::poll_fn(|cx| stream.poll_room(cx)) => {}
-            () = streams.return_credit() => {}
+            () = std::future::poll_fn(|cx| stream.poll_capacity(cx)) => {}
             () = hub_goes_on => {}
         }
     }
@@ -504,7 +597,7 @@ mod tests {
     #[test]
     fn an_overrun_ends_the_stream_after_what_came_before_it() {
         let (streams, _hub) = streams();
-        let stream = streams.open();
+        let stream = streams.open(caller());
         streams.deliver(vec![
             (stream.id, Delivery::Message(message(1))),
             (stream.id, Delivery::Overrun),
@@ -519,9 +612,9 @@ mod tests {
     #[test]
     fn a_dropped_stream_is_closed_at_its_hub_and_late_messages_find_nobody() {
         let (streams, hub) = streams();
-        drop(streams.open());
+        drop(streams.open(caller()));
         assert!(hub.is_empty(), "the hub never knew it");
-        let stream = streams.open();
+        let stream = streams.open(caller());
         let id = stream.id;
         stream.cancel(0);
         drop(stream);

@@ -25,7 +25,6 @@ use replica::{MemberId, Request};
 use state::ReadView;
 use state::membership::id_to_hex;
 use storage::wal::Identity;
-use transport::grpc::status::Status;
 
 use crate::Member;
 use crate::links::requests::PeerClient;
@@ -119,7 +118,7 @@ pub async fn run(member: Arc<Member>, checks: Checks) {
         loop {
             until_leading(&member, period).await;
             if let Err(why) = check_newest(&member).await {
-                tracing::warn!(error = %why.message, "failed to check hash KV");
+                tracing::warn!(error = %why, "failed to check hash KV");
             }
         }
     };
@@ -184,7 +183,7 @@ async fn until_leading(member: &Member, period: Duration) {
     }
 }
 
-async fn check_newest(member: &Arc<Member>) -> Result<(), Status> {
+async fn check_newest(member: &Arc<Member>) -> Result<(), crate::Error> {
     let me = MemberId(member.member_id);
     let before = hash_of(member, 0).await?;
     let reported = peer_hashes(member, before.hash_revision).await;

@@ -19,6 +19,8 @@ use replica::watch::Stats;
 use state::Operations;
 use transport::counters::{Counter, Gauge, Histogram};
 
+use crate::Overload;
+
 pub use calls::{CallMetrics, MethodMetrics};
 pub use heartbeats::Heartbeats;
 pub use requests::{CountedProposal, CountedRange, GivenUp, REQUEST_TYPES, RequestType};
@@ -66,6 +68,9 @@ pub struct Metrics {
     pub learner_promotions: Counter,
     /// Number of refused promotions, by reason.
     promotion_failures: Mutex<BTreeMap<&'static str, u64>>,
+
+    /// Requests that a limit on clients has refused, by [`Overload`].
+    pub refused: [Counter; Overload::ALL.len()],
 
     pub health_success: Counter,
     pub health_failures: Counter,
@@ -120,6 +125,7 @@ impl Default for Metrics {
             leases_renewed: Counter::default(),
             learner_promotions: Counter::default(),
             promotion_failures: Mutex::default(),
+            refused: Default::default(),
             health_success: Counter::default(),
             health_failures: Counter::default(),
             checks: Mutex::default(),

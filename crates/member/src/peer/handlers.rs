@@ -196,7 +196,8 @@ where
         })
         .ok_or_else(|| refuse(StatusCode::BAD_REQUEST, "error unmarshalling request"))?;
     let hash = reads::hash_of(member, revision).await.map_err(|status| {
-        let text = status.message.trim_start_matches("etcdserver: ");
+        let message = status.message();
+        let text = message.trim_start_matches("etcdserver: ");
         refuse(StatusCode::BAD_REQUEST, text)
     })?;
     // Written by hand, because Go's fields are not in alphabetical order. Go

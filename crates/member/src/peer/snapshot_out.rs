@@ -17,14 +17,13 @@ use state::ReadView;
 use state::membership::id_to_hex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
-use transport::grpc::status::Status;
 
 use super::body::Body;
 use super::client::Failure;
 use super::running::Peer;
 use super::snapshot_in::index_of;
 use super::{pipeline, report, rows};
-use crate::backend_file::{Blob, file_of, no_thread, spawn, unreadable};
+use crate::backend_file::{Blob, file_of, no_thread, spawn};
 use crate::links::codec;
 
 /// Time limit for the peer to install a snapshot that was sent completely. Each write
@@ -92,7 +91,7 @@ async fn send(peer: &Peer, message: Message) -> Result<(), Failure> {
     } else {
         (FILE, file_of(view, ()))
     };
-    let pieces = pieces.map_err(|status| Failure::Content(status.message.into()))?;
+    let pieces = pieces.map_err(|status| Failure::Content(status.to_string()))?;
     let index = index_of(&message);
     let log = |text: &'static str| {
         let peer = id_to_hex(peer.id);
@@ -121,13 +120,13 @@ async fn with_document(view: Arc<ReadView>, message: Message) -> Result<Message,
         let _ = done.send(announcement(&view, message, false));
     };
     spawn("snapshot-v2", Box::new(body))
-        .map_err(|why| Failure::Content(no_thread(&why).message.into()))?;
+        .map_err(|why| Failure::Content(no_thread(&why).to_string()))?;
     let complete = complete.await;
     complete.map_err(|_| Failure::Content("the document of the snapshot was not written".into()))
 }
 
 /// The rows of a view in pieces. The number beside each piece is 0 only for the last.
-fn rows_of(view: Arc<ReadView>) -> Result<mpsc::Receiver<Blob>, Status> {
+fn rows_of(view: Arc<ReadView>) -> Result<mpsc::Receiver<Blob>, crate::Error> {
     let (pieces, inbox) = mpsc::channel(PIECES_AHEAD);
     let body = move || {
         let written = rows::write(&view, |piece, is_last| {
@@ -139,7 +138,7 @@ fn rows_of(view: Arc<ReadView>) -> Result<mpsc::Receiver<Blob>, Status> {
         });
         if let Err(fault) = written {
             // Fails only if the transfer was aborted.
-            let _ = pieces.blocking_send(Err(unreadable(fault)));
+            let _ = pieces.blocking_send(Err(fault.into()));
         }
     };
     spawn("snapshot-rows", Box::new(body)).map_err(|why| no_thread(&why))?;
@@ -171,7 +170,7 @@ async fn post(
             let (piece, left) = match next {
                 Some(Ok((piece, left))) => (Ok(piece), left),
                 // Break the connection, so that the peer cannot take a part for the whole.
-                Some(Err(status)) => (Err(io::Error::other(status.message)), 0),
+                Some(Err(status)) => (Err(status.into()), 0),
                 None => (Err(io::Error::other("the snapshot ended too early")), 0),
             };
             peer.metrics

@@ -138,6 +138,7 @@ impl ReplicaHandle {
         let mut inputs = Vec::new();
         let mut lease_checkpoints = LeaseCheckpoints::Keep;
         let (mut allows_v2, mut burst) = (true, Burst::default());
+        let mut limit_reviewed = Instant::now();
         // In its first step, the only member of a cluster elects itself without waiting.
         let mut wake = self.turn(&mut inputs);
         while !alarm.is_stopping() {
@@ -154,7 +155,7 @@ impl ReplicaHandle {
                 inputs.extend(self.look_at_v2(&mut allows_v2));
                 inputs.push(Input::Tick);
                 self.look_at_data(alarm);
-                self.look_at_memory(&mut burst);
+                self.look_at_memory(&mut burst, &mut limit_reviewed);
                 // After a pause of the process, don't make up for missed ticks.
                 next_tick = Instant::now() + tick;
             }
@@ -176,21 +177,20 @@ impl ReplicaHandle {
         }
     }
 
-    fn look_at_memory(&self, burst: &mut Burst) {
+    fn look_at_memory(&self, burst: &mut Burst, limit_reviewed: &mut Instant) {
         let driver = self.lock();
-        let parts = driver.as_ref().map(|driver| {
-            (
-                driver.member.settings().memory.clone(),
-                driver.apply.clone(),
-            )
-        });
+        let memory = driver
+            .as_ref()
+            .map(|driver| driver.member.settings().memory.clone());
         drop(driver);
-        let Some((memory, apply)) = parts else { return };
+        let Some(memory) = memory else { return };
+        if limit_reviewed.elapsed() >= Duration::from_secs(1) {
+            *limit_reviewed = Instant::now();
+            memory.review_limit();
+        }
         let used = memory.look();
         if used.is_some_and(|used| burst.is_over(used, Instant::now())) || memory.is_short() {
             allocator_trim::ask();
-            // It may have nothing else to do.
-            apply.send(ApplyInput::Wake);
         }
     }
 

@@ -152,8 +152,9 @@ pub(super) const FRAGMENT_BYTES_MAX: usize = 2 << 20;
 pub(super) fn watch_limits(config: &Config, memory: &Memory) -> watch::Limits {
     let usual = watch::Limits::default();
     watch::Limits {
-        total_bytes: usize::try_from(memory.share(8, usual.total_bytes as u64))
+        total_bytes: usize::try_from(memory.share(16, usual.total_bytes as u64))
             .unwrap_or(usual.total_bytes),
+        hard_bytes: usize::try_from(memory.limit() / 8).unwrap_or(usize::MAX),
         message_bytes: (config.limits.request_bytes_max + (512 << 10)).min(FRAGMENT_BYTES_MAX),
         progress_interval_us: u64::try_from(config.monitoring.watch_progress.as_micros())
             .unwrap_or(0),

@@ -45,7 +45,7 @@ pub enum Input<V> {
     /// A client requests the progress of the whole stream. `revision` as in [`Input::Create`]: the
     /// answer is not below it.
     Progress { stream: StreamId, revision: i64 },
-    /// The server has passed `messages` messages to the transport. Their [`Message::size`]s add up
+    /// `messages` messages have left the server. Their [`Message::size`]s add up
     /// to `bytes`.
     Credit {
         stream: StreamId,
@@ -83,6 +83,9 @@ pub enum Effect {
     /// End the stream with `TOO_MANY_REQUESTS`: its client sends requests but does not read the
     /// answers. The hub has already removed the stream.
     Overrun(StreamId),
+    /// Close the stream's connection: its client does not read, and others wait for the memory of its
+    /// messages. The hub has already removed the stream.
+    Stalled(StreamId),
     /// Watchers are behind and can read on: send [`Input::Tick`] once the inbox is empty. At most
     /// one per step.
     WantsTurn,
@@ -138,6 +141,13 @@ pub struct Limits {
     /// Bytes of all streams of this hub together. Beyond this limit only idle streams get a
     /// message. Events shared by several streams count for each, so the memory in use is lower.
     pub total_bytes: usize,
+    /// Beyond this many bytes of all streams, idle ones get only messages of up to `small_bytes`. For
+    /// a larger one a stream *starves*: it waits until others return credit.
+    pub hard_bytes: usize,
+    pub small_bytes: usize,
+    /// While a stream starves, those that have returned no credit for this long end with
+    /// [`Effect::Stalled`]. In microseconds.
+    pub stall_us: u64,
     /// Unread answers to requests per stream, in addition to `stream_messages`. Beyond this limit
     /// the hub ends the stream with [`Effect::Overrun`]. The server should stop reading requests
     /// long before.
@@ -160,19 +170,15 @@ pub struct Limits {
 /// unless configured otherwise, and the server does not know their limit.
 pub(super) const SHARED_BYTES_MAX: usize = 1 << 20;
 
-impl Limits {
-    /// Size up to which several revisions share a message.
-    pub(super) fn shared_bytes(&self) -> usize {
-        self.message_bytes.min(SHARED_BYTES_MAX)
-    }
-}
-
 impl Default for Limits {
     fn default() -> Limits {
         Limits {
             stream_messages: 128,
             stream_bytes: 4 << 20,
             total_bytes: 256 << 20,
+            hard_bytes: usize::MAX,
+            small_bytes: 16 << 10,
+            stall_us: 5_000_000,
             stream_answers: 4096,
             watchers: 1 << 20,
             message_bytes: 2 << 20,

@@ -48,13 +48,13 @@ impl<V: History> Hub<V> {
             from,
             to,
             limits.slice_events.max(1),
-            limits.slice_bytes.max(1),
+            registry.slice_bytes().max(1),
         )?;
         assert!(
             from < next && next <= to + 1,
             "a slice from {from} ends before {next}, beyond {to}"
         );
-        let mut batch = Batch::new(&events, &self.view, limits.shared_bytes());
+        let mut batch = Batch::new(&events, &self.view, registry.shared_bytes());
         let participants = registry.take_participants(from, next);
         registry.swept = from..next;
         registry.deliver_slice(&mut batch, &participants, next, effects)?;

@@ -69,10 +69,11 @@ impl Registry {
             .filter(|state| matches!(state, State::Behind { .. } | State::Blocked { .. }))
             .count();
         assert_eq!(stream.behind, lagging);
+        assert_eq!(stream.is_starved, self.starved.contains(&slot));
         let runnable = stream.behind - stream.blocked.len();
         if !stream.blocked.is_empty() {
             assert!(
-                stream.out_messages > 0 || runnable > 0,
+                stream.out_messages > 0 || runnable > 0 || stream.is_starved,
                 "nobody will wake the blocked watchers of {:?}",
                 stream.id
             );

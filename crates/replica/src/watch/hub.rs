@@ -50,6 +50,7 @@ impl<V: History> Hub<V> {
         input: Input<V>,
         effects: &mut Vec<Effect>,
     ) -> Result<(), Fault> {
+        self.registry.now_us = now.monotonic_us;
         match input {
             Input::Published { view, events } => self.publish(view, &events, effects)?,
             Input::Open { stream, jitter } => self.open(now, stream, jitter),
@@ -99,17 +100,18 @@ impl<V: History> Hub<V> {
                 self.catch_up(effects)?;
             }
         }
+        self.registry.feed_starved(effects);
         if !self.registry.behind.is_empty() {
             effects.push(Effect::WantsTurn);
         }
         Ok(())
     }
 
-    /// Time at which the next [`Input::Tick`] is due for progress notifications. It changes only
-    /// with `Open`, `Close` and `Tick`.
+    /// Time at which the next [`Input::Tick`] is due, for progress notifications or stalled streams.
     pub fn next_deadline(&self) -> Option<Now> {
-        let (monotonic_us, _) = *self.registry.deadlines.first()?;
-        Some(Now::at(monotonic_us))
+        let progress = self.registry.deadlines.first().map(|(due_us, _)| *due_us);
+        let due_us = progress.into_iter().chain(self.registry.search_due_us());
+        due_us.min().map(Now::at)
     }
 
     /// The last revision this hub has handled.
@@ -145,7 +147,7 @@ impl<V: History> Hub<V> {
         );
         self.view = view;
         if continues(seen, now, events) {
-            let mut batch = Batch::new(events, &self.view, self.registry.limits.shared_bytes());
+            let mut batch = Batch::new(events, &self.view, self.registry.shared_bytes());
             self.registry.fan_out(&mut batch, effects)?;
             self.registry.revision = now;
         } else if now > seen {
@@ -171,6 +173,8 @@ impl<V: History> Hub<V> {
             next_id: 0,
             out_messages: 0,
             out_bytes: 0,
+            moved_us: now.monotonic_us,
+            is_starved: false,
             blocked: VecDeque::new(),
             behind: 0,
             progress_wanted: None,

@@ -21,10 +21,11 @@
 //! and share what they read. Synced watchers never wait for them.
 //!
 //! **Memory.** Messages in flight are limited per stream and in total ([`Limits`]). At a limit,
-//! watchers fall behind; the hub drops no event and makes no other client wait. It ends only the
-//! stream of a client that keeps sending requests without reading the answers
-//! ([`Effect::Overrun`]), and refuses creations beyond [`Limits::watchers`]. The server must not
-//! read requests of a stream while the stream's own queue holds more than a few messages.
+//! watchers fall behind, and the hub drops no event. It ends the stream of a client that keeps
+//! sending requests without reading the answers ([`Effect::Overrun`]), or that reads nothing while
+//! others wait for its memory ([`Effect::Stalled`]). It refuses creations beyond
+//! [`Limits::watchers`]. The server must not read requests of a stream while the stream's own queue
+//! holds more than a few messages.
 //!
 //! The hub starts no thread, reads no clock, opens no socket and takes no lock. It does not check
 //! permissions. The server does, and passes the result along with the request, so that answers keep
@@ -48,6 +49,7 @@ mod index;
 mod progress;
 mod registry;
 mod slots;
+mod starvation;
 #[cfg(test)]
 mod tests;
 

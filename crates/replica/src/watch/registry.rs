@@ -48,6 +48,11 @@ pub(super) struct Registry {
     /// Number of ids in `Stream::overtaken`, of all streams.
     pub overtaken: usize,
     pub outstanding_bytes: usize,
+    /// Streams that wait until that falls below the hard limit, in order of arrival.
+    pub starved: VecDeque<Slot>,
+    /// Time of the present step, and of the last search for stalled streams.
+    pub now_us: u64,
+    pub searched_us: u64,
     pub behind_count: usize,
     pub events: u64,
     pub messages: u64,
@@ -66,6 +71,10 @@ pub(super) struct Stream {
     /// Messages and bytes delivered and not yet returned by a credit.
     pub out_messages: usize,
     pub out_bytes: usize,
+    /// Time at which it last returned credit, or began to owe some.
+    pub moved_us: u64,
+    /// Whether it is in [`Registry::starved`].
+    pub is_starved: bool,
     /// Watchers that have something to receive, but no credit, in order of arrival.
     pub blocked: VecDeque<Slot>,
     /// Number of watchers that are behind or blocked.
@@ -152,6 +161,9 @@ impl Registry {
             progress_wanted: BTreeSet::new(),
             overtaken: 0,
             outstanding_bytes: 0,
+            starved: VecDeque::new(),
+            now_us: 0,
+            searched_us: 0,
             behind_count: 0,
             events: 0,
             messages: 0,
@@ -208,14 +220,15 @@ impl Registry {
     pub fn block(&mut self, slot: Slot, next: i64) {
         let watcher = self.watchers.get_mut(slot);
         watcher.state = State::Blocked { next };
-        let stream = self.streams.get_mut(watcher.stream);
-        assert!(
-            stream.out_messages > 0,
-            "a stream that owes nothing has credit, else nobody would wake its watchers"
-        );
+        let stream_slot = watcher.stream;
+        let stream = self.streams.get_mut(stream_slot);
         stream.blocked.push_back(slot);
         stream.behind += 1;
         self.behind_count += 1;
+        // No credit of its own will wake its watchers.
+        if stream.out_messages == 0 {
+            self.starve(stream_slot);
+        }
     }
 
     /// Takes a watcher out of its set. The caller puts it into another one or removes it.
@@ -309,6 +322,9 @@ impl Registry {
         self.stream_slots.remove(&stream.id);
         self.deadlines.remove(&(stream.deadline_us, slot));
         self.progress_wanted.remove(&slot);
+        if stream.is_starved {
+            self.starved.retain(|starved| *starved != slot);
+        }
         self.outstanding_bytes -= stream.out_bytes;
         self.overtaken -= stream.overtaken.len();
     }
@@ -332,6 +348,7 @@ impl Registry {
             stream.out_messages,
             stream.out_bytes
         );
+        stream.moved_us = self.now_us;
         stream.out_messages -= messages;
         stream.out_bytes -= bytes;
         self.outstanding_bytes -= bytes;
@@ -348,7 +365,7 @@ impl Registry {
             let stream = self.streams.get(slot);
             let runnable = stream.behind - stream.blocked.len();
             let room = self.limits.stream_messages.max(1) > stream.out_messages + runnable;
-            if stream.blocked.is_empty() || !room || !self.has_credit(stream) {
+            if stream.blocked.is_empty() || stream.is_starved || !room || !self.has_credit(stream) {
                 return;
             }
             let watcher = stream.blocked[0];
@@ -408,7 +425,7 @@ impl Registry {
         let (stream, watch_id, fragment) = (watcher.stream, watcher.watch_id, watcher.fragment);
         watcher.quiet &= chunks.is_empty();
         for chunk in chunks {
-            if !self.has_credit(self.streams.get(stream)) {
+            if !self.has_credit(self.streams.get(stream)) || !self.fits(chunk.events.len()) {
                 planted!(EventsAreRepeated: chunk = &chunks[0]);
                 return Some(chunk.first_revision);
             }
@@ -449,6 +466,9 @@ impl Registry {
     pub fn deliver(&mut self, slot: Slot, message: Message, effects: &mut Vec<Effect>) {
         let stream = self.streams.get_mut(slot);
         let size = message.size();
+        if stream.out_messages == 0 {
+            stream.moved_us = self.now_us;
+        }
         stream.out_messages += 1;
         stream.out_bytes += size;
         self.outstanding_bytes += size;

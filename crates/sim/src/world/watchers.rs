@@ -145,7 +145,9 @@ impl World {
         for effect in effects {
             match effect {
                 Effect::Deliver(StreamId(id), message) => self.on_the_way(id, message),
-                Effect::Overrun(StreamId(id)) => self.break_stream(id),
+                Effect::Overrun(StreamId(id)) | Effect::Stalled(StreamId(id)) => {
+                    self.break_stream(id)
+                }
                 Effect::WantsTurn => self.life(member).hub_wants_turn = true,
             }
         }

@@ -8,27 +8,11 @@ use bytes::Bytes;
 use futures_util::Stream;
 use http_body::{Body as HttpBody, Frame, SizeHint};
 
-use super::compression::Compressor;
 use super::status::{Status, ok_trailers};
 use crate::Tunnel;
 
-/// Part of a response: framed messages, or part of one.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Piece {
-    pub data: Bytes,
-    /// Number of messages that end in this piece.
-    pub messages: usize,
-}
-
-impl Piece {
-    /// A whole message with its prefix.
-    pub fn one(data: Bytes) -> Self {
-        Piece { data, messages: 1 }
-    }
-}
-
-/// Messages that are produced while the client reads.
-pub type Pieces = Pin<Box<dyn Stream<Item = Result<Piece, Status>>>>;
+/// Framed messages, cut anywhere. They are produced while the client reads.
+pub type Frames = Pin<Box<dyn Stream<Item = Result<Bytes, Status>>>>;
 
 /// Body of any response of this server.
 pub enum Body {
@@ -37,54 +21,26 @@ pub enum Body {
     Full(Option<Bytes>),
     /// One framed message of a gRPC call that succeeded.
     Unary(Bytes),
-    /// Framed messages until the stream ends, then trailers.
-    Stream(Box<Streaming>),
+    /// Framed messages until the stream ends, then trailers. `None` after those.
+    Stream(Option<Frames>),
     /// Parts of an HTTP answer, until there are no more. The headers leave before the first part.
     /// An error breaks the answer off, so that no client takes it for complete.
-    Parts(Pin<Box<dyn Stream<Item = Result<Bytes, Status>>>>),
+    Parts(Pin<Box<dyn Stream<Item = io::Result<Bytes>>>>),
     /// Nothing more in HTTP: the connection goes on with another protocol.
     Tunnel(Option<Tunnel>),
 }
 
-/// A streaming call.
-pub struct Streaming {
-    pieces: Pieces,
-    compressor: Option<Compressor>,
-    is_over: bool,
-}
-
-impl Streaming {
-    pub fn new(pieces: Pieces, compressor: Option<Compressor>) -> Self {
-        Streaming {
-            pieces,
-            compressor,
-            is_over: false,
-        }
-    }
-
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<Frame<Bytes>>> {
-        if self.is_over {
-            return Poll::Ready(None);
-        }
-        let trailers = match ready!(self.pieces.as_mut().poll_next(cx)) {
-            Some(Ok(piece)) => {
-                let Some(compressor) = &mut self.compressor else {
-                    return Poll::Ready(Some(Frame::data(piece.data)));
-                };
-                let data = compressor.add(&piece.data);
-                if data.is_empty() {
-                    // Poll again at once: the rest of the message is in the next piece.
-                    cx.waker().wake_by_ref();
-                    return Poll::Pending;
-                }
-                return Poll::Ready(Some(Frame::data(data)));
-            }
-            Some(Err(status)) => status.trailers(),
-            None => ok_trailers(),
-        };
-        self.is_over = true;
-        Poll::Ready(Some(Frame::trailers(trailers)))
-    }
+fn poll_frames(frames: &mut Option<Frames>, cx: &mut Context<'_>) -> Poll<Option<Frame<Bytes>>> {
+    let Some(open) = frames else {
+        return Poll::Ready(None);
+    };
+    let trailers = match ready!(open.as_mut().poll_next(cx)) {
+        Some(Ok(data)) => return Poll::Ready(Some(Frame::data(data))),
+        Some(Err(status)) => status.trailers(),
+        None => ok_trailers(),
+    };
+    *frames = None;
+    Poll::Ready(Some(Frame::trailers(trailers)))
 }
 
 impl HttpBody for Body {
@@ -99,10 +55,9 @@ impl HttpBody for Body {
             Body::Empty | Body::Tunnel(_) => None,
             Body::Full(data) => data.take().map(Frame::data),
             Body::Unary(_) => unreachable!("gRPC needs HTTP/2, which sends the message itself"),
-            Body::Stream(stream) => ready!(stream.poll(cx)),
+            Body::Stream(frames) => ready!(poll_frames(frames, cx)),
             Body::Parts(parts) => {
-                let part = ready!(parts.as_mut().poll_next(cx)).transpose();
-                let part = part.map_err(|status| io::Error::other(status.message))?;
+                let part = ready!(parts.as_mut().poll_next(cx)).transpose()?;
                 part.map(Frame::data)
             }
         };
@@ -114,7 +69,7 @@ impl HttpBody for Body {
             Body::Empty | Body::Tunnel(_) => true,
             Body::Full(data) => data.is_none(),
             Body::Unary(_) => false,
-            Body::Stream(stream) => stream.is_over,
+            Body::Stream(frames) => frames.is_none(),
             Body::Parts(_) => false,
         }
     }

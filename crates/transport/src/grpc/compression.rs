@@ -7,7 +7,7 @@
 
 use std::io::{self, Read};
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 use flate2::bufread::MultiGzDecoder;
 use proto::error::Code;
 
@@ -76,29 +76,16 @@ fn in_gos_words(why: &io::Error) -> String {
     }
 }
 
-/// Compresses framed messages one by one. `data` may end within a message, whose rest comes with
-/// the next call.
-#[derive(Default)]
-pub struct Compressor {
-    begun: BytesMut,
-}
-
-impl Compressor {
-    /// Adds data, and returns the messages that are complete now.
-    pub fn add(&mut self, data: &Bytes) -> Bytes {
-        self.begun.extend_from_slice(data);
-        let mut framed = BytesMut::new();
-        while let Some(prefix) = self.begun.first_chunk::<PREFIX_BYTES>() {
-            let length = u32::from_be_bytes([prefix[1], prefix[2], prefix[3], prefix[4]]);
-            let end = PREFIX_BYTES + length as usize;
-            if self.begun.len() < end {
-                break;
-            }
-            append(&mut framed, &self.begun[..end]);
-            self.begun.advance(end);
-        }
-        framed.freeze()
+/// Compresses whole framed messages.
+pub fn compress(mut messages: &[u8]) -> Bytes {
+    let mut framed = BytesMut::new();
+    while let Some([_, length @ ..]) = messages.first_chunk::<PREFIX_BYTES>() {
+        let message;
+        (message, messages) =
+            messages.split_at(PREFIX_BYTES + u32::from_be_bytes(*length) as usize);
+        append(&mut framed, message);
     }
+    framed.freeze()
 }
 
 /// Appends one framed message, compressed if that is worth it. An empty one stays as it is, as in
@@ -121,6 +108,8 @@ mod tests {
 
     use flate2::Compression;
     use flate2::write::GzEncoder;
+
+    use bytes::Buf as _;
 
     use super::*;
     use crate::grpc::frame::put_prefix;
@@ -188,23 +177,17 @@ mod tests {
             put_prefix(&mut framed, message.len());
             framed.extend_from_slice(message);
         }
-        let framed = framed.freeze();
-        for cut in [1, 5, 21, 22, 26, 27, framed.len()] {
-            let mut compressor = Compressor::default();
-            let mut out = BytesMut::new();
-            out.extend_from_slice(&compressor.add(&framed.slice(..cut)));
-            out.extend_from_slice(&compressor.add(&framed.slice(cut..)));
-            for (message, flag) in messages.into_iter().zip([1, 0, 0]) {
-                assert_eq!(out.get_u8(), flag);
-                let length = out.get_u32() as usize;
-                let data = out.split_to(length);
-                match flag {
-                    1 => assert_eq!(decompress(&data, 100).expect("ours"), message),
-                    _ => assert_eq!(data, message),
-                }
+        let mut out = compress(&framed);
+        for (message, flag) in messages.into_iter().zip([1, 0, 0]) {
+            assert_eq!(out.get_u8(), flag);
+            let length = out.get_u32() as usize;
+            let data = out.split_to(length);
+            match flag {
+                1 => assert_eq!(decompress(&data, 100).expect("ours"), message),
+                _ => assert_eq!(data, message),
             }
-            assert!(out.is_empty());
         }
+        assert!(out.is_empty());
     }
 
     #[test]

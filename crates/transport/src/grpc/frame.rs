@@ -17,19 +17,13 @@ use proto::error::Code;
 use super::compression::{self, Encoding};
 use super::mismatched;
 use super::status::Status;
-use crate::incoming::{Aborted, Converted, Incoming};
+use crate::incoming::{Aborted, Incoming};
 
 pub const PREFIX_BYTES: usize = 5;
 
-enum Source<B> {
-    Http(B),
-    /// All messages are already in the buffer.
-    Nothing,
-}
-
 /// Messages that the other side sends in one call.
 pub struct Messages<B: Body = Incoming> {
-    source: Source<B>,
+    body: B,
     buffer: BytesMut,
     /// The last received chunk, as long as no message spans several chunks.
     chunk: Bytes,
@@ -47,33 +41,6 @@ impl Messages {
     pub fn new(body: Incoming, bytes_max: usize, encoding: Encoding) -> Self {
         Messages::answers(body, bytes_max, encoding, aborted)
     }
-
-    /// The messages of a client that does not use gRPC.
-    pub fn converted(messages: Converted) -> Self {
-        // Their size was checked when they were made.
-        Messages::new(
-            Incoming::Converted(messages),
-            usize::MAX,
-            Encoding::Identity,
-        )
-    }
-
-    /// The single message of a client that does not use gRPC.
-    pub fn one(message: &[u8]) -> Self {
-        let mut framed = BytesMut::with_capacity(PREFIX_BYTES + message.len());
-        put_prefix(&mut framed, message.len());
-        framed.put_slice(message);
-        Messages {
-            source: Source::Nothing,
-            buffer: BytesMut::new(),
-            chunk: framed.freeze(),
-            bytes_max: message.len(),
-            encoding: Encoding::Identity,
-            is_over: true,
-            trailers: None,
-            on_abort: aborted,
-        }
-    }
 }
 
 impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
@@ -85,7 +52,7 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
         on_abort: fn(&B::Error) -> Status,
     ) -> Self {
         Messages {
-            source: Source::Http(body),
+            body,
             buffer: BytesMut::new(),
             chunk: Bytes::new(),
             bytes_max,
@@ -107,15 +74,24 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
     /// As in grpc-go, a whole message is a complete request, and the stream may stay open. Only a
     /// stream that declares its length must reach it.
     pub async fn only(&mut self) -> Result<Bytes, Status> {
-        let Some(message) = self.next().await? else {
+        let first = self.next().await?;
+        self.end_with(first).await
+    }
+
+    /// Like [`Messages::only`], after the first message was taken.
+    pub async fn end_with(&mut self, first: Option<Bytes>) -> Result<Bytes, Status> {
+        let Some(message) = first else {
             return Err(Status::internal(
                 "cardinality violation: received no request message from non-client-streaming RPC",
             ));
         };
-        if let Source::Http(body) = &mut self.source
-            && body.size_hint().upper().is_some_and(|length| length > 0)
+        if self
+            .body
+            .size_hint()
+            .upper()
+            .is_some_and(|length| length > 0)
         {
-            while let Some(frame) = body.frame().await {
+            while let Some(frame) = self.body.frame().await {
                 frame.map_err(|why| (self.on_abort)(&why))?;
             }
         }
@@ -128,11 +104,10 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
             if let Some(message) = self.take_message()? {
                 return Poll::Ready(Ok(Some(message)));
             }
-            let body = match &mut self.source {
-                Source::Http(body) if !self.is_over => body,
-                _ => return Poll::Ready(self.end()),
-            };
-            match ready!(Pin::new(body).poll_frame(cx)) {
+            if self.is_over {
+                return Poll::Ready(self.end());
+            }
+            match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
                 None => self.is_over = true,
                 Some(Ok(frame)) => match frame.into_data() {
                     Ok(data) => self.add(data),
@@ -141,6 +116,11 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
                 Some(Err(why)) => return Poll::Ready(Err((self.on_abort)(&why))),
             }
         }
+    }
+
+    /// Bytes that have arrived and were not returned as a message yet.
+    pub fn buffered(&self) -> usize {
+        self.buffer.len() + self.chunk.len()
     }
 
     /// The trailers, if there are any and all messages before them have been read.
@@ -175,7 +155,12 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
         }
         let message = if self.chunk.is_empty() {
             self.buffer.advance(PREFIX_BYTES);
-            self.buffer.split_to(length).freeze()
+            let message = self.buffer.split_to(length).freeze();
+            if self.buffer.is_empty() {
+                // A stream may wait for days: it keeps no memory of its last message.
+                self.buffer = BytesMut::new();
+            }
+            message
         } else {
             self.chunk.advance(PREFIX_BYTES);
             self.chunk.split_to(length)
@@ -226,13 +211,8 @@ fn prefix(
 }
 
 fn aborted(why: &Aborted) -> Status {
-    match why {
-        Aborted::Refused(status) => status.clone(),
-        why => Status::new(
-            Code::Canceled,
-            format!("the client's stream ended early: {why}"),
-        ),
-    }
+    let why = format!("the client's stream ended early: {why}");
+    Status::new(Code::Canceled, why)
 }
 
 /// Decodes a request like grpc-go, with its error texts.

@@ -15,10 +15,12 @@
 //! ```
 
 use std::collections::{HashMap, VecDeque};
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::{Notify, oneshot};
+
+use crate::client_id::Network;
 
 /// Limits of a listener, in total and for each address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,27 +50,6 @@ impl Bounds {
     }
 }
 
-/// Clients that share one limit: an IPv4 address, or an IPv6 /64 network (a single household or
-/// machine has that many addresses). Clients of a Unix socket have only the total limit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Source {
-    Address(IpAddr),
-    Local,
-}
-
-impl Source {
-    fn of(address: Option<IpAddr>) -> Self {
-        match address.map(|address| address.to_canonical()) {
-            Some(IpAddr::V6(address)) => {
-                let network = address.to_bits() & !u128::from(u64::MAX);
-                Source::Address(Ipv6Addr::from_bits(network).into())
-            }
-            Some(address) => Source::Address(address),
-            None => Source::Local,
-        }
-    }
-}
-
 /// The limiter of one listener.
 #[derive(Debug)]
 pub struct HandshakeLimiter {
@@ -83,9 +64,9 @@ pub struct HandshakeLimiter {
 struct State {
     pending: usize,
     active: usize,
-    sources: HashMap<Source, Share>,
+    sources: HashMap<Network, Share>,
     /// Sources with a waiting connection and room in their share, in the order of their turns.
-    turns: VecDeque<Source>,
+    turns: VecDeque<Network>,
 }
 
 #[derive(Debug, Default)]
@@ -100,14 +81,14 @@ struct Share {
 #[derive(Debug)]
 pub struct PendingHandshake {
     limiter: Arc<HandshakeLimiter>,
-    source: Source,
+    source: Network,
 }
 
 /// Permission to compute a handshake. Drop it when the handshake is done.
 #[derive(Debug)]
 pub struct Permit {
     limiter: Option<Arc<HandshakeLimiter>>,
-    source: Source,
+    source: Network,
 }
 
 impl HandshakeLimiter {
@@ -132,11 +113,11 @@ impl HandshakeLimiter {
 
     /// Counts an accepted connection. `None` if its address has too many pending ones.
     pub fn admit(self: &Arc<Self>, from: Option<IpAddr>) -> Option<PendingHandshake> {
-        let source = Source::of(from);
+        let source = Network::of(from);
         let mut state = self.lock();
         let share = state.sources.entry(source).or_default();
         // A Unix socket has only local clients, so only the total limit applies to it.
-        if share.pending >= self.bounds.pending_per_source && source != Source::Local {
+        if share.pending >= self.bounds.pending_per_source && source != Network::Local {
             return None;
         }
         share.pending += 1;
@@ -209,15 +190,15 @@ impl Drop for Permit {
 }
 
 impl State {
-    fn share(&mut self, source: Source) -> &mut Share {
+    fn share(&mut self, source: Network) -> &mut Share {
         let share = self.sources.get_mut(&source);
         share.expect("a source is known for as long as one of its connections is pending")
     }
 
     /// Gives a source a turn if it has a waiting connection and room in its share.
-    fn give_turn(&mut self, source: Source, bounds: &Bounds) {
+    fn give_turn(&mut self, source: Network, bounds: &Bounds) {
         let share = self.share(source);
-        let has_capacity = source == Source::Local || share.active < bounds.active_per_source;
+        let has_capacity = source == Network::Local || share.active < bounds.active_per_source;
         if !share.has_turn && !share.waiting.is_empty() && has_capacity {
             share.has_turn = true;
             self.turns.push_back(source);
@@ -382,7 +363,7 @@ mod tests {
 
     #[test]
     fn a_network_of_ipv6_is_one_address() {
-        let of = |text: &str| Source::of(Some(text.parse().expect("an address")));
+        let of = |text: &str| Network::of(Some(text.parse().expect("an address")));
         assert_eq!(of("2001:db8::1"), of("2001:db8::ffff:1"));
         assert_ne!(of("2001:db8::1"), of("2001:db8:0:1::1"));
         assert_eq!(of("::ffff:192.0.2.1"), of("192.0.2.1"));

@@ -6,11 +6,12 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::header;
-use member::auth::passwords::Client;
+use transport::client_id::ClientId;
 
 use super::accounts::{GUEST, ROOT, User};
 use super::auth;
 use super::context::RequestContext;
+use crate::admission::{Cost, admitted};
 
 /// Whether a client may read or write a key.
 pub async fn may_use_key(context: &RequestContext<'_>, key: &[u8], is_recursive: bool) -> bool {
@@ -69,11 +70,13 @@ async fn user_of_password(context: &RequestContext<'_>) -> Option<User> {
     let (name, password) = credentials_in(credentials.as_bytes())?;
     let user = auth::user(context.member(), &name).ok();
     let hash = user.as_ref().map(|user| user.password.as_str());
-    let client = Client {
-        remote: &context.caller.remote,
-        user: &name,
-    };
-    let is_right = context.passwords.check(client, hash, &password).await == Ok(true);
+    let client = ClientId::claimed(&context.caller.remote, &name);
+    let check = context
+        .member()
+        .credentials
+        .passwords
+        .check(client, hash, &password);
+    let is_right = admitted(context, Cost::Request, check).await == Ok(true);
     if !is_right {
         tracing::warn!("user-name" = name, "incorrect password");
     } else {

@@ -23,19 +23,14 @@ pub fn json(body: impl Into<bytes::Bytes>) -> Response<Body> {
 
 /// An error of `/v2/keys`.
 pub fn key_error(refusal: &StoreError) -> Response<Body> {
-    let error = refusal.to_error();
-    let mut response = self::json(error_body(&error));
+    let (error, mut body) = (refusal.to_error(), Vec::new());
+    v2::write_error(&mut body, &error, v2::KEYS.as_bytes());
+    body.push(b'\n');
+    let mut response = self::json(body);
     *response.status_mut() = status(error.code.status);
     let headers = response.headers_mut();
     headers.insert(STORE_INDEX, HeaderValue::from(error.index));
     response
-}
-
-pub fn error_body(error: &v2::Error) -> Vec<u8> {
-    let mut body = Vec::new();
-    v2::write_error(&mut body, error, v2::KEYS.as_bytes());
-    body.push(b'\n');
-    body
 }
 
 /// An error of all other paths.
@@ -66,19 +61,13 @@ pub fn add_cluster_id(response: &mut Response<Body>, member: &Member) {
 
 /// Adds the indexes of the store and of raft.
 pub fn add_indexes(response: &mut Response<Body>, member: &Member, index: u64) {
-    let (committed, term) = raft_indexes(member);
-    let headers = response.headers_mut();
-    headers.insert(STORE_INDEX, HeaderValue::from(index));
-    headers.insert(RAFT_INDEX, HeaderValue::from(committed));
-    headers.insert(RAFT_TERM, HeaderValue::from(term));
-}
-
-/// The committed index and the term.
-pub fn raft_indexes(member: &Member) -> (u64, u64) {
     let raft = member.raft.get();
     // The replica publishes its status after a batch, so an answer from that batch can be ahead.
     let committed = raft.committed.max(member.view.load().applied().0);
-    (committed, raft.term)
+    let headers = response.headers_mut();
+    headers.insert(STORE_INDEX, HeaderValue::from(index));
+    headers.insert(RAFT_INDEX, HeaderValue::from(committed));
+    headers.insert(RAFT_TERM, HeaderValue::from(raft.term));
 }
 
 pub fn status(number: u16) -> StatusCode {

@@ -6,14 +6,15 @@ use std::sync::Arc;
 
 use http::{Method, Response, StatusCode};
 use member::Member;
-use member::auth::passwords::Client;
 use proto::etcdserverpb as pb;
 use state::v2::{self, error};
+use transport::client_id::ClientId;
 use transport::grpc::body::Body;
 
 use super::accounts::{self, GUEST, ROOT, Role, User};
 use super::context::RequestContext;
 use super::{access, answers, store};
+use crate::admission::{Cost, admitted};
 use crate::http::wrong_method;
 
 pub const PREFIX: &[u8] = b"/v2/auth";
@@ -154,7 +155,9 @@ fn failed(failure: RequestError) -> Response<Body> {
         RequestError::Store(store::StoreError::Rejected(error)) => {
             answers::key_error(&store::StoreError::Rejected(error))
         }
-        RequestError::Store(store::StoreError::Unavailable(why)) => answers::unavailable(why.text),
+        RequestError::Store(store::StoreError::Unavailable(why)) => {
+            answers::unavailable(&why.message())
+        }
     }
 }
 
@@ -167,7 +170,11 @@ async fn switch(context: &RequestContext<'_>) -> Result<Response<Body>, RequestE
             if was_enabled {
                 return Err(refused(StatusCode::CONFLICT, "already enabled"));
             }
-            context.shard.view(false).await.map_err(unavailable)?;
+            context
+                .shard
+                .view(context, false)
+                .await
+                .map_err(unavailable)?;
             if user(member, ROOT).is_err() {
                 let why = "No root user available, please create one";
                 return Err(refused(StatusCode::CONFLICT, why));
@@ -299,7 +306,11 @@ async fn put_user(
             "User JSON contains both roles and grant/revoke",
         ));
     }
-    context.shard.view(false).await.map_err(unavailable)?;
+    context
+        .shard
+        .view(context, false)
+        .await
+        .map_err(unavailable)?;
     let known = user(context.member(), name);
     let (user, is_new) = match known {
         Ok(known) if change.roles().is_empty() => {
@@ -350,12 +361,15 @@ async fn hash(
     user: &str,
     password: &str,
 ) -> Result<String, RequestError> {
-    let remote = &context.caller.remote;
+    let client = ClientId::claimed(&context.caller.remote, user);
     let hash = context
+        .member()
+        .credentials
         .passwords
-        .hash(Client { remote, user }, password.to_owned());
-    let hash = hash.await;
-    let hash = hash.map_err(|why| RequestError::Store(store::StoreError::Unavailable(why)))?;
+        .hash(client, password.to_owned());
+    let hash = admitted(context, Cost::Request, hash)
+        .await
+        .map_err(unavailable)?;
     hash.ok_or_else(|| {
         let why = "the password is longer than 72 bytes";
         refused(StatusCode::BAD_REQUEST, why)
@@ -405,7 +419,11 @@ async fn put_role(
         return Err(RequestError::Wrong(why));
     }
     need_changeable(name)?;
-    context.shard.view(false).await.map_err(unavailable)?;
+    context
+        .shard
+        .view(context, false)
+        .await
+        .map_err(unavailable)?;
     let old = role(context.member(), name)?;
     let role = old.updated(&change)?;
     let stored = written(|out| role.write(out));
@@ -450,8 +468,8 @@ fn instead(
     }
 }
 
-fn unavailable(status: transport::grpc::status::Status) -> RequestError {
-    RequestError::Store(store::StoreError::from(status))
+fn unavailable(why: member::Error) -> RequestError {
+    RequestError::Store(store::StoreError::from(why))
 }
 
 /// Writes a key that must exist, or must not.
@@ -466,7 +484,7 @@ async fn write(
         val: Some(value.into()),
         ..request("PUT", &format!("{DIR}/{path}"), exists)
     };
-    store::run(context.shard, request).await.map(drop)
+    store::write(context, request).await.map(drop)
 }
 
 async fn delete(
@@ -476,7 +494,7 @@ async fn delete(
 ) -> Result<(), store::StoreError> {
     make_dirs(context).await?;
     let request = request("DELETE", &format!("{DIR}/{kind}/{name}"), true);
-    store::run(context.shard, request).await.map(drop)
+    store::write(context, request).await.map(drop)
 }
 
 /// Creates the directories and the switch before the first change.
@@ -489,13 +507,13 @@ async fn make_dirs(context: &RequestContext<'_>) -> Result<(), store::StoreError
             dir: Some(true),
             ..request("PUT", &format!("{DIR}{dir}"), false)
         };
-        need_created(store::run(context.shard, request).await)?;
+        need_created(store::write(context, request).await)?;
     }
     let request = pb::Request {
         val: Some("false".into()),
         ..request("PUT", &format!("{DIR}/{ENABLED}"), false)
     };
-    need_created(store::run(context.shard, request).await)
+    need_created(store::write(context, request).await)
 }
 
 /// Another client may have been faster.

@@ -9,17 +9,17 @@ use http::{Method, Response, StatusCode};
 use member::Member;
 use member::metrics::GivenUp;
 use proto::etcdserverpb as pb;
+use state::v2::Action::{CompareAndSwap, Create, Set, Update};
 use state::v2::error::{self, Code};
-use state::v2::{self, Error, Event};
+use state::v2::{self, Below, Error, Event};
 use transport::grpc::body::Body;
 
 use super::context::RequestContext;
 use super::form::{self, Form};
 use super::store::{self, StoreError};
-use super::{access, answers, watch};
+use super::{access, answers, bodies, watch};
 use crate::access::need_service;
 use crate::http::wrong_method;
-use crate::shard::Shard;
 
 pub const PREFIX: &[u8] = b"/v2/keys";
 const METHODS: [&str; 5] = ["HEAD", "GET", "PUT", "POST", "DELETE"];
@@ -37,7 +37,7 @@ pub async fn answer(context: &RequestContext<'_>) -> Response<Body> {
         return wrong_method("HEAD,GET,PUT,POST,DELETE");
     }
     if let Err(refusal) = need_service(context.member()) {
-        return answers::message(StatusCode::SERVICE_UNAVAILABLE, &refusal.message);
+        return answers::message(StatusCode::SERVICE_UNAVAILABLE, &refusal.message());
     }
     let outcome = respond(context).await;
     let mut response = outcome.unwrap_or_else(|refusal| answers::key_error(&refusal));
@@ -66,8 +66,15 @@ async fn respond(context: &RequestContext<'_>) -> Result<Response<Body>, StoreEr
     if request.wait() && !request.quorum() {
         return watch::answer(context, &request);
     }
-    let event = run(context.shard, request).await?;
-    let mut response = answers::json(body(&event, with_nodes));
+    let (event, below) = run(context, request).await?;
+    let hides_nodes = matches!(event.action, Set | CompareAndSwap | Create | Update);
+    let mut response = answers::json("");
+    *response.body_mut() = match below {
+        Some(below) => Box::pin(bodies::listing(context, &event, below)).await?,
+        None => Body::Full(Some(
+            bodies::line(context, &event, with_nodes || !hides_nodes).await?,
+        )),
+    };
     if event.is_creation() {
         *response.status_mut() = StatusCode::CREATED;
     }
@@ -76,8 +83,11 @@ async fn respond(context: &RequestContext<'_>) -> Result<Response<Body>, StoreEr
 }
 
 /// Carries out a request that does not wait, and counts it.
-pub async fn run(shard: &Shard, request: pb::Request) -> Result<Arc<Event>, StoreError> {
-    let metrics = &shard.metrics.v2;
+async fn run(
+    context: &RequestContext<'_>,
+    request: pb::Request,
+) -> Result<(Arc<Event>, Option<Below>), StoreError> {
+    let metrics = &context.shard.metrics.v2;
     let label = match request.method() {
         "GET" if request.quorum() => "QGET",
         method => METHODS
@@ -88,33 +98,20 @@ pub async fn run(shard: &Shard, request: pb::Request) -> Result<Arc<Event>, Stor
     let begun = Instant::now();
     metrics.received(label);
     let given_up = GivenUp::new(|| metrics.failed(label, v2::error::RAFT_INTERNAL.status));
-    let outcome = store::run(shard, request).await;
+    let outcome = if context.is_read() {
+        let found = store::read(context, &request).await;
+        found.map(|(event, below)| (Arc::new(event), below))
+    } else {
+        let written = store::write(context, request).await;
+        context.has_written.set(written.is_ok());
+        written.map(|event| (event, None))
+    };
     given_up.disarm();
     match &outcome {
         Ok(_) => metrics.succeeded(label, begun.elapsed()),
         Err(refusal) => metrics.failed(label, refusal.status()),
     }
     outcome
-}
-
-/// The body of the answer to a request that succeeded.
-pub fn body(event: &Event, with_nodes: bool) -> Vec<u8> {
-    use v2::Action::{CompareAndSwap, Create, Set, Update};
-    let hides_nodes = matches!(event.action, Set | CompareAndSwap | Create | Update);
-    // Room for the names of the fields, so that the body of a single node is allocated once.
-    let size = |node: &v2::Node| node.key.len() + node.value.as_deref().map_or(0, <[u8]>::len);
-    let sizes = size(&event.node) + event.prev_node.as_ref().map_or(0, size);
-    let mut body = Vec::with_capacity(256 + sizes);
-    let with_nodes = with_nodes || !hides_nodes;
-    v2::write_event(
-        &mut body,
-        event,
-        v2::KEYS.as_bytes(),
-        store::now_ns(),
-        with_nodes,
-    );
-    body.push(b'\n');
-    body
 }
 
 /// Reads query and body.
@@ -255,7 +252,7 @@ mod tests {
                 v2::write_error(&mut text, &error, b"");
                 String::from_utf8(text).expect("JSON is UTF-8")
             }
-            StoreError::Unavailable(why) => why.text.to_owned(),
+            StoreError::Unavailable(why) => why.to_string(),
         })
     }
 

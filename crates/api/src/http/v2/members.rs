@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 use http::{Method as HttpMethod, Response, StatusCode, header};
+use member::Error;
 use member::Member;
 use prost::Message;
 use proto::error;
@@ -13,9 +14,7 @@ use serde_json::{Map, Value};
 use state::membership::{Member as ClusterMember, id_from_hex, id_to_hex};
 use state::v2::write_string;
 use transport::grpc::body::Body;
-use transport::grpc::frame::PREFIX_BYTES;
 use transport::grpc::metadata::Metadata;
-use transport::grpc::status::Status;
 use transport::url::Url;
 
 use super::accounts::{list, write_list};
@@ -169,29 +168,27 @@ async fn call<R: Message + Default>(
     context: &RequestContext<'_>,
     method: Method,
     request: &impl Message,
-) -> Result<R, Status> {
+) -> Result<R, Error> {
     let metadata = Metadata::default();
     let (shard, caller) = (context.shard.clone(), context.caller.clone());
     let call = Call::new(shard, caller, method, metadata);
-    let response = invoke::unary(&call, request.encode_to_vec().into()).await?;
-    let response = R::decode(&response[PREFIX_BYTES..]);
-    Ok(response.expect("our own response can be decoded"))
+    invoke::typed(&call, request).await
 }
 
 /// A refused change in the words of v2.
-fn explain(why: Status, name: &str) -> Box<Response<Body>> {
-    let is = |known: error::RpcError| why.message == known.text;
-    if is(error::PEER_URL_EXIST) {
+fn explain(why: Error, name: &str) -> Box<Response<Body>> {
+    let is = |known: &'static error::RpcError| why == Error::Listed(known);
+    if is(&error::PEER_URL_EXIST) {
         return refused(StatusCode::CONFLICT, "membership: peerURL exists");
     }
-    if is(error::MEMBER_EXIST) {
+    if is(&error::MEMBER_EXIST) {
         return refused(StatusCode::CONFLICT, "membership: ID exists");
     }
-    if is(error::MEMBER_NOT_FOUND) {
+    if is(&error::MEMBER_NOT_FOUND) {
         let why = format!("No such member: {name}");
         return refused(StatusCode::NOT_FOUND, &why);
     }
-    Box::new(answers::unavailable(&why.message))
+    Box::new(answers::unavailable(&why.message()))
 }
 
 /// Reads `{"peerURLs":[..]}`.

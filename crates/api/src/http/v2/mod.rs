@@ -8,6 +8,7 @@ mod access;
 mod accounts;
 mod answers;
 mod auth;
+mod bodies;
 mod context;
 mod form;
 mod keys;
@@ -18,44 +19,37 @@ mod stats;
 mod store;
 mod watch;
 
-use std::cell::OnceCell;
-use std::rc::Rc;
+use std::cell::{Cell, OnceCell};
 use std::time::Instant;
 
 use bytes::Bytes;
-use http::{Request, Response, StatusCode};
+use http::{Response, StatusCode};
 use member::Member;
 use member::audit::Api;
-use member::auth::passwords::Passwords;
-use transport::Caller;
 use transport::Incoming;
 use transport::grpc::body::Body;
 
+use super::not_found;
+use super::routes::Exchange;
 use crate::admission::body_limit;
 use crate::observe::audit;
-use crate::shard::Shard;
 use context::RequestContext;
 
 pub use form::unescape;
 
-/// Answers a request for `path`, which is decoded and clean. `None`: this path leads nowhere, or the
-/// API is off.
-pub async fn answer(
-    shard: &Rc<Shard>,
-    caller: &Rc<Caller>,
-    passwords: &Passwords,
-    request: &Request<()>,
-    path: &[u8],
-    body: &mut Incoming,
-) -> Option<Response<Body>> {
+/// Answers a request whose path is clean.
+pub async fn answer(exchange: Exchange<'_>) -> Response<Body> {
+    let Exchange { request, path, .. } = exchange;
+    let (shard, caller) = (&exchange.client.shard, &exchange.client.caller);
     let member = &shard.member;
     if !is_served(member) {
-        return None;
+        return not_found();
     }
+    let body = exchange.body.as_mut().expect("nobody has taken the body");
     let mut context = RequestContext {
         shard,
         caller,
-        passwords,
+        has_written: Cell::new(false),
         method: request.method(),
         version: request.version(),
         path,
@@ -65,22 +59,19 @@ pub async fn answer(
         user: OnceCell::new(),
     };
     let line = audit::begin_http(shard, caller, Api::V2, request.method(), path);
-    let response = match read_body(member, caller, body).await {
+    let response = match read_body(&context, body).await {
         Ok(body) => {
             context.body = body;
-            route(&context).await
+            route(&context).await.unwrap_or_else(not_found)
         }
-        Err(why) if is_below(path, keys::PREFIX) => Some(keys::unreadable(member, why)),
-        Err(why) => Some(answers::message(StatusCode::BAD_REQUEST, &why)),
+        Err(why) if is_below(path, keys::PREFIX) => keys::unreadable(member, why),
+        Err(why) => answers::message(StatusCode::BAD_REQUEST, &why),
     };
     if let Some(mut line) = line {
         if let Some(user) = context.user.get() {
             line.user(user);
         }
-        let status = response
-            .as_ref()
-            .map_or(StatusCode::NOT_FOUND, Response::status);
-        line.end(status.as_str(), Instant::now());
+        line.end(response.status().as_str(), Instant::now());
     }
     response
 }
@@ -91,12 +82,12 @@ fn is_served(member: &Member) -> bool {
 }
 
 /// The whole body, up to the size of a request that the log takes.
-async fn read_body(member: &Member, caller: &Caller, body: &mut Incoming) -> Result<Bytes, String> {
-    let bytes_max = member.limits.request_bytes_max;
-    match body_limit::read(body, member, &caller.remote, bytes_max).await {
+async fn read_body(context: &RequestContext<'_>, body: &mut Incoming) -> Result<Bytes, String> {
+    let bytes_max = context.member().limits.request_bytes_max;
+    match body_limit::read(body, context, bytes_max).await {
         Ok(Some(body)) => Ok(body),
         Ok(None) => Err("http: POST too large".to_owned()),
-        Err(status) => Err(status.message.into_owned()),
+        Err(status) => Err(status.to_string()),
     }
 }
 
@@ -113,7 +104,7 @@ async fn route(context: &RequestContext<'_>) -> Option<Response<Body>> {
     // The others are rare. On the heap, their futures do not make those of the frequent ones larger.
     if is_below(path, members::PREFIX) {
         Some(Box::pin(members::answer(context)).await)
-    } else if path == new_list::PATH {
+    } else if path == new_list::PATH.as_bytes() {
         Some(Box::pin(new_list::answer(context)).await)
     } else if path == b"/v2/machines" {
         Some(members::machines(context))

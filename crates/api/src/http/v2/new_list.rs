@@ -14,7 +14,7 @@ use super::form::Form;
 use super::{access, answers, store};
 use crate::http::{with_type, wrong_method};
 
-pub const PATH: &[u8] = b"/new";
+pub const PATH: &str = "/new";
 /// Where discovery URLs point to, below the keys.
 const REGISTRY: &str = "/_etcd/registry";
 /// Members of a cluster whose size is not given.
@@ -42,7 +42,7 @@ pub async fn answer(context: &RequestContext<'_>) -> Response<Body> {
     let mut request = store::request("PUT", path.into_bytes());
     request.val = Some(size.to_string().into());
     request.prev_exist = Some(false);
-    if let Err(refusal) = store::run(context.shard, request).await {
+    if let Err(refusal) = store::write(context, request).await {
         return answers::key_error(&refusal);
     }
     let scheme = if context.caller.remote.is_tls {

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use proto::error::RpcError;
 use proto::etcdserverpb as pb;
-use state::Response;
-use state::v2::{self, Error, Event, error};
-use transport::grpc::status::Status;
+use state::auth::Caller;
+use state::v2::{self, Below, Error, Event, error};
+use state::{Response, quota};
 
-use crate::shard::Shard;
+use super::context::RequestContext;
+use crate::admission::{self, Cost, admit};
 
 /// Reason for a request without a result.
 #[derive(Debug)]
@@ -17,7 +17,7 @@ pub enum StoreError {
     /// The store says no.
     Rejected(Error),
     /// This member cannot answer now.
-    Unavailable(&'static RpcError),
+    Unavailable(member::Error),
 }
 
 impl StoreError {
@@ -25,7 +25,7 @@ impl StoreError {
     pub fn to_error(&self) -> Error {
         match self {
             StoreError::Rejected(error) => error.clone(),
-            StoreError::Unavailable(why) => Error::new(error::RAFT_INTERNAL, why.text, 0),
+            StoreError::Unavailable(why) => Error::new(error::RAFT_INTERNAL, why.to_string(), 0),
         }
     }
 
@@ -49,12 +49,9 @@ pub fn now_ns() -> i64 {
     i64::try_from(now.unwrap_or_default().as_nanos()).unwrap_or(i64::MAX)
 }
 
-impl From<Status> for StoreError {
-    fn from(status: Status) -> Self {
-        let known = proto::error::ALL
-            .iter()
-            .find(|known| known.text == status.message);
-        StoreError::Unavailable(known.unwrap_or(&proto::error::STOPPED))
+impl From<member::Error> for StoreError {
+    fn from(why: member::Error) -> Self {
+        StoreError::Unavailable(why)
     }
 }
 
@@ -81,37 +78,49 @@ pub fn request(method: &str, path: Vec<u8>) -> pb::Request {
     }
 }
 
-/// Carries a request out.
-pub async fn run(shard: &Shard, request: pb::Request) -> Result<Arc<Event>, StoreError> {
-    match request.method() {
-        "GET" | "HEAD" => read(shard, &request).await.map(Arc::new),
-        _ => write(shard, request).await,
-    }
-}
-
 /// Puts a request through the log. The result is the same on every member.
-async fn write(shard: &Shard, request: pb::Request) -> Result<Arc<Event>, StoreError> {
-    shard.member.may_write_v2().map_err(StoreError::Rejected)?;
-    let checked = shard.member.check_v2_update(&request);
-    checked.map_err(StoreError::Rejected)?;
-    let mut request = v2::propose(request);
-    request.v2_renumber = shard.member.v2_settlement();
-    let applied = shard.propose(request).await;
-    let applied = applied.map_err(StoreError::Unavailable)?;
-    match applied.outcome {
+pub async fn write(
+    context: &RequestContext<'_>,
+    request: pb::Request,
+) -> Result<Arc<Event>, StoreError> {
+    let (member, bytes) = (context.member(), quota::v2_cost(&request));
+    admission::quota::check(context, bytes).await?;
+    let permit = admit(context, Cost::V2Write(bytes))
+        .await
+        .map_err(member::Error::from)?;
+    member.may_write_v2().map_err(StoreError::Rejected)?;
+    member
+        .check_v2_update(&request)
+        .map_err(StoreError::Rejected)?;
+    let applied = {
+        let mut request = v2::propose(request);
+        request.v2_renumber = member.v2_settlement();
+        context
+            .shard
+            .propose(context, permit, Caller::NOBODY, request)
+    };
+    match applied.await?.outcome {
         Ok(Response::V2(Ok(event))) => Ok(event),
         Ok(Response::V2(Err(error))) => Err(StoreError::Rejected(error)),
-        Err(rejected) => Err(StoreError::Unavailable(rejected.0)),
-        Ok(_) => Err(StoreError::Unavailable(&proto::error::UNKNOWN_METHOD)),
+        Err(rejected) => Err(StoreError::Unavailable(rejected.0.into())),
+        Ok(_) => Err(StoreError::Unavailable(
+            (&proto::error::UNKNOWN_METHOD).into(),
+        )),
     }
 }
 
 /// Reads from the published view. `quorum` asks for one that has everything acknowledged before.
-async fn read(shard: &Shard, request: &pb::Request) -> Result<Event, StoreError> {
+pub async fn read(
+    context: &RequestContext<'_>,
+    request: &pb::Request,
+) -> Result<(Event, Option<Below>), StoreError> {
     let is_quorum = request.quorum() && request.method() == "GET";
-    let view = shard.view(!is_quorum).await?;
-    let event = view.v2().get(request.path(), request.recursive());
-    let metrics = &shard.metrics.v2;
-    metrics.read(request.recursive(), event.is_ok());
-    event.map_err(StoreError::Rejected)
+    let view = context.shard.view(context, !is_quorum).await?;
+    let found = view.v2().list(request.path(), request.recursive());
+    context
+        .shard
+        .metrics
+        .v2
+        .read(request.recursive(), found.is_ok());
+    found.map_err(StoreError::Rejected)
 }

@@ -8,20 +8,20 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use bytes::Bytes;
-use futures_util::Stream;
+use futures_util::{Stream, StreamExt as _, stream};
 use http::Response;
 use member::{Member, V2Outlet};
 use proto::etcdserverpb as pb;
 use replica::v2_watch::{BUFFERED_MAX, Wanted, WatcherId};
-use state::v2::{self, Event};
+use state::v2::Event;
 use tokio::sync::mpsc;
 use transport::grpc::body::Body;
 use transport::streams;
 
-use super::answers;
 use super::context::RequestContext;
-use super::store::{self, StoreError};
+use super::store::StoreError;
+use super::{answers, bodies};
+use crate::admission::Anonymous;
 
 pub fn answer(
     context: &RequestContext,
@@ -36,12 +36,12 @@ pub fn answer(
         is_stream: request.stream(),
         from: request.since(),
     };
-    let response_budget = if wanted.is_stream { BUFFERED_MAX } else { 1 };
-    let (sender, events) = mpsc::channel(response_budget);
+    let capacity = if wanted.is_stream { BUFFERED_MAX } else { 1 };
+    let (sender, events) = mpsc::channel(capacity);
     let started = member.v2_watchers().watch(&wanted, V2Outlet(sender));
     let started = started.map_err(StoreError::Rejected);
     let started = started.inspect_err(|refusal| metrics.failed("GET", refusal.status()))?;
-    let body = Events {
+    let events = Events {
         member: member.clone(),
         past: started.past.into(),
         events,
@@ -52,6 +52,15 @@ pub fn answer(
             false => 1,
         },
     };
+    let body = stream::unfold(
+        (Anonymous::of(context), events),
+        async |(client, mut events)| {
+            let event = events.next().await?;
+            // On the heap, because it would make every waiting watcher larger.
+            let line = Box::pin(bodies::line(&client, &event, true)).await.ok()?;
+            Some((line, (client, events)))
+        },
+    );
     let mut response = answers::json("");
     streams::respond_with(&mut response, body, streams::json_filler(context.version));
     answers::add_indexes(&mut response, member, started.index);
@@ -71,9 +80,9 @@ struct Events {
 }
 
 impl Stream for Events {
-    type Item = Bytes;
+    type Item = Arc<Event>;
 
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Arc<Event>>> {
         if self.left == 0 {
             return Poll::Ready(None);
         }
@@ -82,18 +91,7 @@ impl Stream for Events {
             None => ready!(self.events.poll_recv(cx)),
         };
         self.left -= 1;
-        Poll::Ready(event.map(|event| {
-            let mut line = Vec::new();
-            v2::write_event(
-                &mut line,
-                &event,
-                v2::KEYS.as_bytes(),
-                store::now_ns(),
-                true,
-            );
-            line.push(b'\n');
-            line.into()
-        }))
+        Poll::Ready(event)
     }
 }
 

@@ -1,23 +1,21 @@
 //! Reads the JSON values of a request's body while they arrive, as messages of a method.
 
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Bytes, BytesMut};
 use futures_util::Stream;
 use http_body::{Body as _, Frame};
-use member::Member;
+use member::Error;
 use proto::error::Code;
 use proto::schema::{self, Message};
 use tokio::sync::mpsc;
-use transport::grpc::status::Status;
-use transport::listen::Remote;
 use transport::{Aborted, Incoming};
 
 use super::read;
 use super::scan::Scanner;
 use super::websocket::Part;
+use crate::admission::Anonymous;
 use crate::admission::body_limit::{self, BodyLimiter};
 use crate::call::Call;
 
@@ -46,10 +44,9 @@ impl Source {
 
 /// Messages of one request.
 pub struct Values {
-    member: Arc<Member>,
-    remote: Remote,
+    client: Anonymous,
     /// Of the value that arrives.
-    meter: BodyLimiter,
+    limiter: BodyLimiter,
     /// `None` when it has ended.
     source: Option<Source>,
     /// Received, but not converted yet.
@@ -67,12 +64,10 @@ pub struct Values {
 
 impl Values {
     pub fn new(source: Option<Source>, call: &Call) -> Self {
-        let member = call.member().clone();
         Values {
-            bytes_max: member.limits.message_bytes_max(),
-            member,
-            remote: call.caller.remote.clone(),
-            meter: BodyLimiter::default(),
+            bytes_max: call.member().limits.message_bytes_max(),
+            client: Anonymous::of(call),
+            limiter: BodyLimiter::default(),
             source,
             buffer: BytesMut::new(),
             scanned: 0,
@@ -88,21 +83,21 @@ impl Values {
     ///
     /// # Errors
     /// The body is incomplete, is no JSON, or does not fit the message.
-    pub async fn first(&mut self) -> Result<Bytes, Status> {
+    pub async fn first(&mut self) -> Result<Bytes, Error> {
         // A websocket may wait for its message. A body has begun with its head.
         let has_begun = matches!(self.source, Some(Source::Http(_)));
         let first = std::future::poll_fn(|cx| match self.poll(cx) {
-            Poll::Pending if has_begun => self.meter.poll_late(cx).map(Err),
+            Poll::Pending if has_begun => self.limiter.poll_late(cx).map(Err),
             outcome => outcome,
         });
         let message = first.await?.unwrap_or_default();
         if let Some(Source::Http(body)) = &mut self.source {
             if !body.is_end_stream() {
                 let held = message.len() + self.buffer.len();
-                self.meter.hold(&self.member, &self.remote, held)?;
+                self.limiter.hold(&self.client, held)?;
             }
             body_limit::skip(body).await?;
-            self.meter.end();
+            self.limiter.end();
         }
         Ok(message)
     }
@@ -128,13 +123,13 @@ impl Values {
         };
         let text = self.buffer.split_to(end);
         (self.scanned, self.scanner) = (0, Scanner::default());
-        self.meter.end();
+        self.limiter.end();
         let message = read::message(text.trim_ascii_start(), self.schema)?;
         Ok(Some(message.into()))
     }
 
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
-        let refused = |why| Status::new(Code::InvalidArgument, why);
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Error>> {
+        let refused = |why| Error::new(Code::InvalidArgument, why);
         loop {
             if let Some(message) = self.take().map_err(refused)? {
                 self.check(message.len())?;
@@ -155,7 +150,7 @@ impl Values {
                 if self.is_between_values() {
                     return Poll::Pending;
                 }
-                return self.meter.poll_late(cx).map(Err);
+                return self.limiter.poll_late(cx).map(Err);
             };
             match part {
                 None => self.source = None,
@@ -163,7 +158,7 @@ impl Values {
                     self.buffer.extend_from_slice(&part.data);
                     self.is_continued = part.is_continued;
                     let held = self.buffer.len();
-                    self.meter.hold(&self.member, &self.remote, held)?;
+                    self.limiter.hold(&self.client, held)?;
                 }
                 Some(Err(_)) => {
                     self.source = None;
@@ -177,18 +172,18 @@ impl Values {
         self.scanner.is_blank() && !self.is_continued
     }
 
-    fn check(&self, size: usize) -> Result<(), Status> {
+    fn check(&self, size: usize) -> Result<(), Error> {
         if size <= self.bytes_max {
             return Ok(());
         }
         let max = self.bytes_max;
         let why = format!("grpc: received message larger than max ({size} vs. {max})");
-        Err(Status::new(Code::ResourceExhausted, why))
+        Err(Error::new(Code::ResourceExhausted, why))
     }
 }
 
 impl Stream for Values {
-    type Item = Result<Bytes, Status>;
+    type Item = Result<Bytes, Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         if self.is_over {
@@ -226,17 +221,17 @@ mod tests {
     #[tokio::test]
     async fn a_value_that_never_ends_is_refused_but_a_stream_may_pause() {
         let (_sender, mut values) = open(&[b"{} {\"limit\":"]);
-        values.meter = impatient();
+        values.limiter = impatient();
         let refused = values.next().await.expect("the first value");
         assert_eq!(refused, Ok(Bytes::new()));
-        values.meter = impatient();
+        values.limiter = impatient();
         let refused = values.next().await.expect("an answer");
         let refused = refused.expect_err("only half a value");
-        assert_eq!(refused.message, "timed out reading the body");
+        assert_eq!(refused.message(), "timed out reading the body");
 
         let (sender, mut values) = open(&[b"{}\n"]);
         values.next().await.expect("a value").expect("a message");
-        values.meter = impatient();
+        values.limiter = impatient();
         let next = values.next();
         let waits = tokio::time::timeout(std::time::Duration::from_millis(20), next).await;
         assert!(waits.is_err(), "{waits:?}");
@@ -248,19 +243,19 @@ mod tests {
     async fn values_that_have_not_ended_share_a_bounded_memory() {
         let half = [&b"{\"key\":\""[..], &vec![b'a'; 1 << 20]].concat();
         let (_sender, mut first) = open(&[&half]);
-        let member = first.member.clone();
+        let client = first.client.clone();
         let mut open: Vec<_> = Vec::new();
         let refused = loop {
             assert!(open.len() < 300, "256 MiB are enough for more");
             let (sender, mut values) = self::open(&[&half]);
-            values.member = member.clone();
+            values.client = client.clone();
             match futures_util::poll!(values.next()) {
                 Poll::Pending => open.push((sender, values)),
                 Poll::Ready(refused) => break refused,
             }
         };
         let refused = refused.expect("an answer").expect_err("no room");
-        assert_eq!(refused.message, "etcdserver: too many requests");
+        assert_eq!(refused.message(), "etcdserver: too many requests");
         assert!(open.len() > 50, "{}", open.len());
         drop(open);
         assert!(futures_util::poll!(first.next()).is_pending());

@@ -16,24 +16,22 @@ mod write;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt as _};
-use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Version, header};
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, Version, header};
+use member::Error;
 use proto::error::Code;
 use proto::methods::{Kind, Method};
 use proto::schema::{self, Message};
 use state::v2::write_string;
 use tokio::sync::mpsc;
-use transport::Incoming;
-use transport::grpc::body::{Body, Pieces};
-use transport::grpc::frame::{Messages, PREFIX_BYTES};
+use transport::grpc::body::Body;
 use transport::grpc::metadata::Metadata;
-use transport::grpc::status::Status;
 use transport::{Caller, Tunnel, streams};
 
-use crate::admission::response_budget;
+use super::routes::Exchange;
 use crate::call::Call;
-use crate::invoke::{self, Answer};
-use crate::local_client::Answers;
+use crate::invoke;
+use crate::message::{self, Pieces};
 use crate::shard::Shard;
 use body::{Source, Values};
 use write::Writer;
@@ -93,27 +91,20 @@ const ROUTES: &[(&str, Method)] = &[
     ("election/resign", Method::Resign),
 ];
 
-/// Prefixes of the paths: today's, and those of 3.3 and 3.2.
-const PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
-
 /// Answer to a client whose certificate would name its user in gRPC. In etcd the gateway is a client
 /// of its own server, and so cannot pass the certificate on.
 const NO_CERTIFICATES: &str = "CommonName of client sending a request against gateway will be ignored and not used as expected";
 
-/// The rest of a path that belongs to the gateway.
-pub fn path_of(path: &str) -> Option<&str> {
-    PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix))
-}
-
-/// Answers a request. `path` comes from [`path_of`]. Takes the request's body if the answer needs
-/// it.
-pub async fn answer(
-    shard: &Rc<Shard>,
-    caller: &Rc<Caller>,
-    request: &Request<()>,
-    path: &str,
-    body: &mut Option<Incoming>,
-) -> Response<Body> {
+/// Answers a request for a path below a prefix such as `/v3/`.
+pub async fn answer(exchange: Exchange<'_>) -> Response<Body> {
+    let Exchange { request, body, .. } = exchange;
+    let (shard, caller) = (&exchange.client.shard, &exchange.client.caller);
+    let Some((_, path)) = str::from_utf8(exchange.path)
+        .ok()
+        .and_then(|path| path[1..].split_once('/'))
+    else {
+        return super::not_found();
+    };
     if let Some(refusal) = refuse_certificate(shard, caller) {
         return refusal;
     }
@@ -159,10 +150,10 @@ async fn respond(
     source: &mut Option<Source>,
 ) -> Response<Body> {
     let Some((_, method)) = ROUTES.iter().find(|(known, _)| *known == asked.path) else {
-        return refuse(&Status::new(Code::NotFound, "Not Found"));
+        return refuse(&Error::new(Code::NotFound, "Not Found"));
     };
     if !asked.is_post {
-        return refuse(&Status::unimplemented("Method Not Allowed"));
+        return refuse(&Error::new(Code::Unimplemented, "Method Not Allowed"));
     }
     let metadata = match metadata(asked.headers) {
         Ok(metadata) => metadata,
@@ -213,42 +204,41 @@ async fn unary(call: &Call, mut values: Values, rest: &mut Option<Source>) -> Re
                 // Or it might go to a client that is gone, until its lease ends.
                 call.caller.cancel_on_half_close();
             }
-            invoke::answer(call, message).await
+            invoke::unary(call, message).await
         }
         Err(status) => Err(status),
     };
     *rest = values.into_rest();
     let schema = schema::of(call.method).1;
     let written = outcome.and_then(|answer| match answer {
-        Answer::Whole(answer) => {
-            let mut text = Vec::new();
-            convert(&mut text, &answer[PREFIX_BYTES..], schema)?;
-            Ok(Body::Full(Some(response_budget::keep_for(
-                call,
-                text.into(),
-            ))))
+        message::Response::Whole(encoded) => {
+            let (mut text, (message, hold)) = (Vec::new(), encoded.into_message());
+            convert(&mut text, &message, schema)?;
+            Ok(Body::Full(Some(hold.attach(text))))
         }
-        Answer::Large(_, pieces) => Ok(Body::Parts(Box::pin(large(pieces, schema)))),
+        message::Response::Large(_, pieces) => {
+            Ok(Body::Parts(Box::pin(large(pieces, schema).err_into())))
+        }
     });
     written.map_or_else(|status| refuse(&status), answered)
 }
 
 /// Converts a large answer while the client reads it.
-fn large(pieces: Pieces, schema: &'static Message) -> impl Stream<Item = Result<Bytes, Status>> {
+fn large(pieces: Pieces, schema: &'static Message) -> impl Stream<Item = Result<Bytes, Error>> {
     let mut text = Vec::new();
     let writer = Writer::begin(&mut text, schema);
-    let first = Some((pieces, writer, text, PREFIX_BYTES));
+    let first = Some((pieces, writer, text));
     futures_util::stream::try_unfold(first, async |next| {
-        let Some((mut pieces, mut writer, mut text, prefix)) = next else {
+        let Some((mut pieces, mut writer, mut text)) = next else {
             return Ok(None);
         };
         let Some(piece) = pieces.next().await.transpose()? else {
             writer.end(&mut text).ok_or_else(not_written)?;
             return Ok(Some((text.into(), None)));
         };
-        let written = writer.fields(&mut text, &piece.data[prefix..]);
+        let written = writer.fields(&mut text, &piece);
         written.ok_or_else(not_written)?;
-        Ok(Some((text.into(), Some((pieces, writer, Vec::new(), 0)))))
+        Ok(Some((text.into(), Some((pieces, writer, Vec::new())))))
     })
 }
 
@@ -256,16 +246,16 @@ fn large(pieces: Pieces, schema: &'static Message) -> impl Stream<Item = Result<
 /// has the status of its error.
 async fn stream(call: Call, mut values: Values, version: Version) -> Response<Body> {
     let schema = schema::of(call.method).1;
-    let (messages, rest) = if call.method.info().kind.client_streams() {
-        (Messages::converted(Box::pin(values)), None)
+    let requests = if call.method.info().kind.client_streams() {
+        Box::pin(values)
     } else {
         match call.in_time(values.first()).await {
-            Ok(message) => (Messages::one(&message), values.into_rest()),
+            Ok(message) => message::only(message),
             Err(status) => return refuse(&status),
         }
     };
-    let mut answers = match invoke::stream(call, messages).await {
-        Ok(pieces) => Answers::new(pieces),
+    let mut answers = match invoke::stream(call, requests).await {
+        Ok(responses) => message::each(responses),
         Err(status) => return end_at_once(&status),
     };
     let first = match answers.next().await {
@@ -273,10 +263,9 @@ async fn stream(call: Call, mut values: Values, version: Version) -> Response<Bo
         first => first,
     };
     let all = futures_util::stream::iter(first).chain(answers);
-    let lines = all.map(move |answer| {
-        // Kept until the end, see `Body::Unary`.
-        let _ = &rest;
-        line(answer, schema)
+    let lines = all.map(move |answer| match answer {
+        Ok((message, hold)) => hold.attach(line(Ok(message), schema)),
+        Err(why) => line(Err(why), schema),
     });
     let mut response = answered(Body::Empty);
     streams::respond_with(&mut response, lines, streams::json_filler(version));
@@ -293,7 +282,7 @@ fn answered(body: Body) -> Response<Body> {
 }
 
 /// One line of a streaming answer: a message, or the error that ends it.
-fn line(answer: Result<Bytes, Status>, schema: &Message) -> Bytes {
+fn line(answer: Result<Bytes, Error>, schema: &Message) -> Bytes {
     let mut text = b"{\"result\":".to_vec();
     let written = answer.and_then(|answer| convert(&mut text, &answer, schema));
     if let Err(status) = written {
@@ -305,17 +294,17 @@ fn line(answer: Result<Bytes, Status>, schema: &Message) -> Bytes {
     text.into()
 }
 
-fn convert(text: &mut Vec<u8>, answer: &[u8], schema: &Message) -> Result<(), Status> {
+fn convert(text: &mut Vec<u8>, answer: &[u8], schema: &Message) -> Result<(), Error> {
     let written = write::message(text, answer, schema);
     written.ok_or_else(not_written)
 }
 
-fn not_written() -> Status {
-    Status::internal("failed to marshal the answer")
+fn not_written() -> Error {
+    Error::internal("failed to marshal the answer")
 }
 
 /// The headers of a gRPC call that these headers stand for.
-fn metadata(headers: &HeaderMap) -> Result<Metadata, Status> {
+fn metadata(headers: &HeaderMap) -> Result<Metadata, Error> {
     let mut metadata = HeaderMap::new();
     for (name, value) in headers {
         let known = match name.as_str() {
@@ -333,7 +322,7 @@ fn metadata(headers: &HeaderMap) -> Result<Metadata, Status> {
         let timeout = headers.get("grpc-timeout").map(HeaderValue::as_bytes);
         let timeout = String::from_utf8_lossy(timeout.unwrap_or_default());
         let why = format!("invalid grpc-timeout: {timeout}");
-        Status::new(Code::InvalidArgument, why)
+        Error::new(Code::InvalidArgument, why)
     })
 }
 
@@ -345,13 +334,13 @@ fn json(body: Body) -> Response<Body> {
 }
 
 /// The answer to a call that failed.
-fn refuse(status: &Status) -> Response<Body> {
+fn refuse(status: &Error) -> Response<Body> {
     let mut text = Vec::new();
     write_status(&mut text, status);
     let mut response = json(Body::Full(Some(text.into())));
-    *response.status_mut() = http_status(status.code);
-    if status.code == Code::Unauthenticated
-        && let Ok(why) = HeaderValue::from_str(&status.message)
+    *response.status_mut() = http_status(status.code());
+    if status.code() == Code::Unauthenticated
+        && let Ok(why) = HeaderValue::from_str(&status.message())
     {
         response.headers_mut().insert(header::WWW_AUTHENTICATE, why);
     }
@@ -359,17 +348,17 @@ fn refuse(status: &Status) -> Response<Body> {
 }
 
 /// The answer to a stream that failed before its first message.
-fn end_at_once(status: &Status) -> Response<Body> {
+fn end_at_once(status: &Error) -> Response<Body> {
     let schema = schema::of(Method::Watch).1;
     let line = line(Err(status.clone()), schema);
     let mut response = json(Body::Full(Some(line)));
-    *response.status_mut() = http_status(status.code);
+    *response.status_mut() = http_status(status.code());
     response
 }
 
-fn write_status(text: &mut Vec<u8>, status: &Status) {
-    text.extend(format!("{{\"code\":{},\"message\":", status.code.number()).into_bytes());
-    write_string(text, status.message.as_bytes());
+fn write_status(text: &mut Vec<u8>, status: &Error) {
+    text.extend(format!("{{\"code\":{},\"message\":", status.code().number()).into_bytes());
+    write_string(text, status.message().as_bytes());
     text.push(b'}');
 }
 
@@ -398,7 +387,6 @@ mod tests {
     use proto::error;
     use proto::etcdserverpb::{RangeResponse, ResponseHeader};
     use proto::mvccpb::KeyValue;
-    use transport::grpc::body::Piece;
 
     use super::*;
 
@@ -421,14 +409,6 @@ mod tests {
     }
 
     #[test]
-    fn older_prefixes_lead_to_the_same_methods() {
-        for path in ["/v3/kv/put", "/v3beta/kv/put", "/v3alpha/kv/put"] {
-            assert_eq!(path_of(path), Some("kv/put"));
-        }
-        assert_eq!(path_of("/v3"), None);
-    }
-
-    #[test]
     fn headers_become_metadata() {
         let read = |name: &'static str, value: &'static str| {
             let headers = [(
@@ -443,7 +423,7 @@ mod tests {
         }
         let leader = read("grpc-metadata-hasleader", "true");
         assert!(leader.expect("good headers").wants_leader);
-        let why = read("grpc-timeout", "soon").expect_err("no time").message;
+        let why = read("grpc-timeout", "soon").expect_err("no time").message();
         assert_eq!(why, "invalid grpc-timeout: soon");
     }
 
@@ -468,28 +448,31 @@ mod tests {
                 ..Default::default()
             },
         );
-        let prefixed = [vec![0; PREFIX_BYTES], head.encode_to_vec()].concat();
-        let parts = [prefixed, pairs.encode_to_vec(), end.encode_to_vec()];
+        let parts = [
+            head.encode_to_vec(),
+            pairs.encode_to_vec(),
+            end.encode_to_vec(),
+        ];
         let schema = schema::of(Method::Range).1;
-        let text = async |last: Option<Status>| {
-            let pieces = parts.clone().map(|data| Ok(Piece::one(data.into())));
+        let text = async |last: Option<Error>| {
+            let pieces = parts.clone().map(|data| Ok(Bytes::from(data)));
             let pieces = pieces.into_iter().chain(last.map(Err));
             let pieces = Box::pin(futures_util::stream::iter(pieces));
             let texts: Vec<_> = large(pieces, schema).collect().await;
             assert_eq!(texts.len(), parts.len() + 1);
-            let texts: Result<Vec<Bytes>, Status> = texts.into_iter().collect();
+            let texts: Result<Vec<Bytes>, Error> = texts.into_iter().collect();
             texts.map(|texts| texts.concat())
         };
         let mut expected = Vec::new();
-        convert(&mut expected, &parts.concat()[PREFIX_BYTES..], schema).expect("a message");
+        convert(&mut expected, &parts.concat(), schema).expect("a message");
         assert_eq!(text(None).await, Ok(expected));
-        let why = Status::from(&error::COMPACTED);
+        let why = Error::from(&error::COMPACTED);
         assert_eq!(text(Some(why.clone())).await, Err(why));
     }
 
     #[test]
     fn an_error_in_a_stream_is_its_last_line() {
-        let status = Status::new(Code::OutOfRange, "a \"b\"");
+        let status = Error::new(Code::OutOfRange, "a \"b\"");
         let line = line(Err(status), schema::of(Method::Watch).1);
         assert_eq!(
             line,

@@ -13,14 +13,12 @@
 //! that a browser that connects again goes on where it was (`Last-Event-ID`).
 
 use std::future::ready;
-use std::rc::Rc;
 
 use bytes::Bytes;
 use client::concurrency::end_of_prefix;
 use futures_util::StreamExt as _;
-use http::{
-    HeaderMap, HeaderValue, Method as HttpMethod, Request, Response, StatusCode, Version, header,
-};
+use http::{HeaderMap, HeaderValue, Method as HttpMethod, Response, StatusCode, Version, header};
+use member::Error;
 use prost::Message;
 use proto::error::{self, Code};
 use proto::etcdserverpb as pb;
@@ -28,29 +26,23 @@ use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::methods::Method;
 use proto::mvccpb::Event;
 use proto::mvccpb::event::EventType;
-use transport::Caller;
 use transport::Incoming;
 use transport::grpc::body::Body;
-use transport::grpc::frame::{self, Messages, PREFIX_BYTES};
-use transport::grpc::status::Status;
 use transport::streams;
 
 use super::super::{Query, with_type, wrong_method};
-use crate::admission::body_limit;
-use crate::admission::response_budget;
+use crate::admission::{Anonymous, body_limit};
 use crate::call::Call;
-use crate::invoke::{self, Answer};
-use crate::local_client::Answers;
-use crate::shard::Shard;
+use crate::http::routes::Exchange;
+use crate::{invoke, message};
 
 /// What all paths begin with. The key follows.
-pub const PREFIX: &[u8] = b"/v3/text/";
+pub const PREFIX: &str = "/v3/text/";
 const PLAIN: &str = "text/plain; charset=utf-8";
 
 /// A request for one key or for all with a prefix.
 struct TextRequest<'a> {
-    shard: &'a Rc<Shard>,
-    caller: &'a Rc<Caller>,
+    client: &'a Anonymous,
     headers: &'a HeaderMap,
     version: Version,
     key: Bytes,
@@ -58,14 +50,19 @@ struct TextRequest<'a> {
     range_end: Bytes,
 }
 
-/// Answers a request for `key`. Reads the body of a PUT.
-pub async fn answer(
-    shard: &Rc<Shard>,
-    caller: &Rc<Caller>,
-    request: &Request<()>,
-    key: &[u8],
-    body: &mut Option<Incoming>,
-) -> Response<Body> {
+/// Answers a request for the key behind [`PREFIX`]. Reads the body of a PUT.
+pub async fn answer(exchange: Exchange<'_>) -> Response<Body> {
+    let Exchange {
+        client,
+        request,
+        body,
+        ..
+    } = exchange;
+    let (shard, caller, key) = (
+        &client.shard,
+        &client.caller,
+        &exchange.path[PREFIX.len()..],
+    );
     if let Some(refusal) = super::refuse_certificate(shard, caller) {
         return refusal;
     }
@@ -79,8 +76,7 @@ pub async fn answer(
         (true, _) => end_of_prefix(key),
     };
     let asked = TextRequest {
-        shard,
-        caller,
+        client,
         headers: request.headers(),
         version: request.version(),
         // Keys are never empty: with all of them, the first possible one is meant.
@@ -107,15 +103,15 @@ pub async fn answer(
     outcome.unwrap_or_else(|status| refused(&status))
 }
 
-fn refused(status: &Status) -> Response<Body> {
-    let mut response = with_type(PLAIN, format!("{}\n", status.message));
-    *response.status_mut() = super::http_status(status.code);
+fn refused(status: &Error) -> Response<Body> {
+    let mut response = with_type(PLAIN, format!("{status}\n"));
+    *response.status_mut() = super::http_status(status.code());
     response
 }
 
 /// Refuses parameters that would have no effect: someone who knows the v2 API may expect one of
 /// `ttl`.
-fn need_known(method: &HttpMethod, query: &Query) -> Result<(), Status> {
+fn need_known(method: &HttpMethod, query: &Query) -> Result<(), Error> {
     for (name, value) in &query.0 {
         let why = match (method, name.as_str()) {
             (_, "prefix") | (&HttpMethod::GET, "watch") if matches!(&**value, "" | "true") => {
@@ -131,15 +127,15 @@ fn need_known(method: &HttpMethod, query: &Query) -> Result<(), Status> {
             }
             _ => format!("unknown parameter: {name}"),
         };
-        return Err(Status::new(Code::InvalidArgument, why));
+        return Err(Error::new(Code::InvalidArgument, why));
     }
     Ok(())
 }
 
 impl TextRequest<'_> {
-    fn begin(&self, method: Method) -> Result<Call, Status> {
+    fn begin(&self, method: Method) -> Result<Call, Error> {
         let metadata = super::metadata(self.headers)?;
-        let (shard, caller) = (self.shard.clone(), self.caller.clone());
+        let (shard, caller) = (self.client.shard.clone(), self.client.caller.clone());
         Ok(Call::new(shard, caller, method, metadata).traced(self.headers))
     }
 
@@ -147,14 +143,11 @@ impl TextRequest<'_> {
         &self,
         method: Method,
         request: &impl Message,
-    ) -> Result<R, Status> {
-        let call = self.begin(method)?;
-        let answer = invoke::unary(&call, request.encode_to_vec().into()).await?;
-        let answer = R::decode(response_budget::keep_for(&call, answer).slice(PREFIX_BYTES..));
-        answer.map_err(|why| Status::internal(why.to_string()))
+    ) -> Result<R, Error> {
+        invoke::typed(&self.begin(method)?, request).await
     }
 
-    async fn get(&self, query: &Query) -> Result<Response<Body>, Status> {
+    async fn get(&self, query: &Query) -> Result<Response<Body>, Error> {
         let request = pb::RangeRequest {
             key: self.key.clone(),
             range_end: self.range_end.clone(),
@@ -165,32 +158,30 @@ impl TextRequest<'_> {
             return self.list(&request).await;
         }
         let found: pb::RangeResponse = self.call(Method::Range, &request).await?;
-        let missing = || Status::new(Code::NotFound, "key not found");
+        let missing = || Error::new(Code::NotFound, "key not found");
         let pair = found.kvs.into_iter().next().ok_or_else(missing)?;
         Ok(with_type(PLAIN, pair.value))
     }
 
     /// A long list is read while it is sent.
-    async fn list(&self, request: &pb::RangeRequest) -> Result<Response<Body>, Status> {
+    async fn list(&self, request: &pb::RangeRequest) -> Result<Response<Body>, Error> {
         let call = self.begin(Method::Range)?;
-        let pieces = match invoke::answer(&call, request.encode_to_vec().into()).await? {
-            Answer::Whole(all) => {
-                let lines = lines(all.slice(PREFIX_BYTES..))?;
-                return Ok(with_type(PLAIN, response_budget::keep_for(&call, lines)));
+        let pieces = match invoke::unary(&call, request.encode_to_vec().into()).await? {
+            message::Response::Whole(all) => {
+                let (all, hold) = all.into_message();
+                return Ok(with_type(PLAIN, hold.attach(lines(all)?)));
             }
-            Answer::Large(_, pieces) => pieces,
+            message::Response::Large(_, pieces) => pieces,
         };
-        let mut prefix = PREFIX_BYTES;
-        let parts =
-            pieces.map(move |piece| lines(piece?.data.slice(std::mem::take(&mut prefix)..)));
+        let parts = pieces.map(|piece| lines(piece?));
         // HTTP/1.0 ends every answer by closing the connection, so its client sees no break.
         let needs_line = self.version == Version::HTTP_10;
         let mut has_failed = false;
         let parts = parts
             .take_while(move |part| ready(!std::mem::replace(&mut has_failed, part.is_err())))
             .map(move |part| match part {
-                Err(status) if needs_line => Ok(format!("error: {}\n", status.message).into()),
-                part => part,
+                Err(status) if needs_line => Ok(format!("error: {status}\n").into()),
+                part => Ok(part?),
             });
         let mut response = with_type(PLAIN, "");
         *response.body_mut() = Body::Parts(Box::pin(parts));
@@ -201,10 +192,10 @@ impl TextRequest<'_> {
         &self,
         query: &Query,
         body: &mut Option<Incoming>,
-    ) -> Result<Response<Body>, Status> {
+    ) -> Result<Response<Body>, Error> {
         if !self.range_end.is_empty() {
             let why = "a value is for one key, and not for a prefix";
-            return Err(Status::new(Code::InvalidArgument, why));
+            return Err(Error::new(Code::InvalidArgument, why));
         }
         let lease = match query.get("lease") {
             "" => 0,
@@ -212,15 +203,15 @@ impl TextRequest<'_> {
                 let why = format!(
                     "{id:?} is no id of a lease, as /v3/lease/grant shows it; put 0x before one of etcdctl"
                 );
-                Status::new(Code::InvalidArgument, why)
+                Error::new(Code::InvalidArgument, why)
             })?,
         };
-        let member = &self.shard.member;
+        let member = &self.client.shard.member;
         let value = match body {
             Some(body) => {
                 let bytes_max = member.limits.request_bytes_max;
-                let value = body_limit::read(body, member, &self.caller.remote, bytes_max).await?;
-                value.ok_or_else(|| Status::from(&error::REQUEST_TOO_LARGE))?
+                let value = body_limit::read(body, self.client, bytes_max).await?;
+                value.ok_or_else(|| Error::from(&error::REQUEST_TOO_LARGE))?
             }
             None => Bytes::new(),
         };
@@ -234,7 +225,7 @@ impl TextRequest<'_> {
         Ok(done())
     }
 
-    async fn delete(&self) -> Result<Response<Body>, Status> {
+    async fn delete(&self) -> Result<Response<Body>, Error> {
         let request = pb::DeleteRangeRequest {
             key: self.key.clone(),
             range_end: self.range_end.clone(),
@@ -242,14 +233,14 @@ impl TextRequest<'_> {
         };
         let deleted: pb::DeleteRangeResponse = self.call(Method::DeleteRange, &request).await?;
         if deleted.deleted == 0 && self.range_end.is_empty() {
-            return Err(Status::new(Code::NotFound, "key not found"));
+            return Err(Error::new(Code::NotFound, "key not found"));
         }
         Ok(done())
     }
 
     /// Follows changes: those after the last one that the client has seen, those from `rev` on, or
     /// all from now on.
-    async fn watch(&self, query: &Query) -> Result<Response<Body>, Status> {
+    async fn watch(&self, query: &Query) -> Result<Response<Body>, Error> {
         let last = self.headers.get("last-event-id");
         let last = last.and_then(|id| id.to_str().ok()).unwrap_or_default();
         let start_revision = match revision(last)? {
@@ -264,16 +255,19 @@ impl TextRequest<'_> {
                 ..Default::default()
             })),
         };
-        let messages = Messages::one(&request.encode_to_vec());
-        let pieces = invoke::stream(self.begin(Method::Watch)?, messages).await?;
-        let mut answers = Answers::new(pieces);
-        let ended = || Status::internal("the watch has ended");
-        let created = decode(answers.next().await.ok_or_else(ended)?)?;
+        let requests = message::only(request.encode_to_vec().into());
+        let responses = invoke::stream(self.begin(Method::Watch)?, requests).await?;
+        let mut answers = message::each(responses).map(|response| {
+            let (response, hold) = response?;
+            Ok::<(pb::WatchResponse, _), Error>((message::decode(response)?, hold))
+        });
+        let ended = || Error::internal("the watch has ended");
+        let (created, _) = answers.next().await.ok_or_else(ended)??;
         if created.canceled {
             if created.cancel_reason == error::PERMISSION_DENIED.long_text() {
-                return Err(Status::from(&error::PERMISSION_DENIED));
+                return Err(Error::from(&error::PERMISSION_DENIED));
             }
-            return Err(Status::new(Code::InvalidArgument, created.cancel_reason));
+            return Err(Error::new(Code::InvalidArgument, created.cancel_reason));
         }
         // Without an event, this alone tells the client where to go on.
         let seen = match start_revision {
@@ -284,17 +278,17 @@ impl TextRequest<'_> {
         let events = futures_util::stream::unfold(Some(answers), |answers| async move {
             let mut answers = answers?;
             let mut id = String::new();
-            let why = match decode(answers.next().await?) {
-                Ok(answer) if !answer.canceled => {
-                    return Some((Bytes::from(show(&answer.events)), Some(answers)));
+            let why = match answers.next().await? {
+                Ok((answer, hold)) if !answer.canceled => {
+                    return Some((hold.attach(show(&answer.events)), Some(answers)));
                 }
-                Ok(answer) if answer.compact_revision != 0 => {
+                Ok((answer, _)) if answer.compact_revision != 0 => {
                     // With the old one, a browser would get this error each time it connects again.
                     id = format!("id: {}\n", answer.compact_revision);
                     error::COMPACTED.text.into()
                 }
-                Ok(answer) => answer.cancel_reason.into(),
-                Err(status) => status.message,
+                Ok((answer, _)) => answer.cancel_reason.into(),
+                Err(status) => status.message(),
             };
             let last = format!("event: error\n{id}data: {why}\n\n");
             Some((last.into(), None))
@@ -312,9 +306,9 @@ impl TextRequest<'_> {
 }
 
 /// A line for each pair among these fields of a `RangeResponse`.
-fn lines(fields: Bytes) -> Result<Bytes, Status> {
+fn lines(fields: Bytes) -> Result<Bytes, Error> {
     let mut lines = Vec::with_capacity(fields.len());
-    let found: pb::RangeResponse = frame::decode(fields)?;
+    let found: pb::RangeResponse = message::decode(fields)?;
     for pair in found.kvs {
         escape(&pair.key, &mut lines);
         lines.push(b'\t');
@@ -334,11 +328,6 @@ fn escape(text: &[u8], to: &mut Vec<u8>) {
     }
 }
 
-fn decode(answer: Result<Bytes, Status>) -> Result<pb::WatchResponse, Status> {
-    let answer = pb::WatchResponse::decode(answer?);
-    answer.map_err(|why| Status::internal(why.to_string()))
-}
-
 fn done() -> Response<Body> {
     let mut response = Response::new(Body::Empty);
     *response.status_mut() = StatusCode::NO_CONTENT;
@@ -354,12 +343,12 @@ fn lease(id: &str) -> Option<i64> {
 }
 
 /// A revision in a query or a header. Nothing stands for 0.
-fn revision(text: &str) -> Result<i64, Status> {
+fn revision(text: &str) -> Result<i64, Error> {
     if text.is_empty() {
         return Ok(0);
     }
     let number = text.parse().ok().filter(|number| *number >= 0);
-    let wrong = || Status::new(Code::InvalidArgument, format!("{text:?} is no revision"));
+    let wrong = || Error::new(Code::InvalidArgument, format!("{text:?} is no revision"));
     number.ok_or_else(wrong)
 }
 

@@ -343,7 +343,7 @@ mod tests {
             sent(None).await,
             b"\x81\x01a\x01\x01b\0\x01c\x80\0\x88\x02\x03\xe8"
         );
-        let failure = Some(Err(transport::grpc::status::Status::internal("why")));
+        let failure = Some(Err(io::Error::other("why")));
         assert_eq!(
             sent(failure).await,
             b"\x81\x01a\x01\x01b\0\x01c\x88\x05\x03\xf3why"

@@ -56,19 +56,19 @@ async fn permit() -> OwnedSemaphorePermit {
 }
 
 /// Returns the messages of a whole stream, and the error that ended it.
-async fn read(mut pieces: Pieces) -> (Vec<SnapshotResponse>, Option<Status>) {
+async fn read(mut pieces: Responses) -> (Vec<SnapshotResponse>, Option<Error>) {
     let mut messages = Vec::new();
     while let Some(piece) = pieces.next().await {
         match piece {
             Ok(piece) => messages
-                .push(SnapshotResponse::decode(piece.data.slice(5..)).expect("a whole message")),
+                .push(SnapshotResponse::decode(piece.into_message().0).expect("a whole message")),
             Err(status) => return (messages, Some(status)),
         }
     }
     (messages, None)
 }
 
-async fn snapshot(source: Arc<Fake>) -> (Vec<SnapshotResponse>, Option<Status>) {
+async fn snapshot(source: Arc<Fake>) -> (Vec<SnapshotResponse>, Option<Error>) {
     let pieces = stream_of(source, "3.7".into(), permit().await).expect("threads");
     read(pieces).await
 }
@@ -95,7 +95,7 @@ async fn rows_that_cannot_be_read_are_an_error_behind_what_was_sent() {
     let (messages, failed) = snapshot(fake(4_000, torn)).await;
     let failed = failed.expect("an error");
     assert_eq!(
-        (failed.code, &*failed.message),
+        (failed.code(), &*failed.message()),
         (Code::DataLoss, "block 7 is damaged")
     );
     assert!(messages.last().is_none_or(|last| last.remaining_bytes > 0));
@@ -133,7 +133,7 @@ async fn a_thread_that_cannot_be_started_is_an_error_whichever_it_is() {
         stream_with(one, source(), String::new(), permit().await).expect("the first thread");
     let (messages, failed) = read(pieces).await;
     assert_eq!(messages, []);
-    assert!(failed.is_some_and(|status| status.message.contains("no thread")));
+    assert!(failed.is_some_and(|status| status.message().contains("no thread")));
 }
 
 #[tokio::test]

@@ -52,6 +52,42 @@ fn beyond_the_total_only_idle_streams_get_a_message() {
 }
 
 #[test]
+fn at_the_hard_limit_small_events_pass_and_large_ones_wait_until_stalled_streams_end() {
+    let limits = Limits {
+        total_bytes: 1000,
+        hard_bytes: 2000,
+        small_bytes: 100,
+        ..Limits::default()
+    };
+    let mut bed = Bed::with(limits.clone());
+    for stream in 0..12 {
+        bed.open(stream);
+        bed.create(stream, on(if stream == 11 { "small" } else { "large" }));
+        bed.lines(stream);
+    }
+    bed.txn(&[put("large", &"x".repeat(1000))]);
+    bed.txn(&[put("small", "x")]);
+    assert_eq!(bed.lines(11).len(), 1);
+    let served: Vec<u64> = (0..11).filter(|stream| bed.queued(*stream) > 0).collect();
+    assert_eq!(served.len(), 2);
+    assert!(!bed.wants_turn, "starved streams cost no time");
+
+    while bed.stalled.is_empty() {
+        bed.now = bed.hub.next_deadline().expect("a search is due");
+        bed.step(Input::Tick);
+    }
+    assert_eq!(bed.now, Now::at(limits.stall_us));
+    let ended: Vec<u64> = bed.stalled.iter().map(|stream| stream.0).collect();
+    assert_eq!(ended, served);
+    let mut waiting: Vec<u64> = (0..11).filter(|stream| !ended.contains(stream)).collect();
+    for _ in 0..waiting.len() {
+        assert!(bed.hub.stats().outstanding_bytes < 2000 + 1200);
+        waiting.retain(|stream| bed.lines(*stream).is_empty());
+    }
+    assert_eq!((waiting.len(), bed.stalled.len()), (0, 2));
+}
+
+#[test]
 fn a_client_that_asks_without_reading_is_ended() {
     let mut bed = Bed::with(Limits {
         stream_messages: 2,

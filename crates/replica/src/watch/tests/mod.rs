@@ -193,6 +193,7 @@ struct Bed {
     /// Messages delivered that the test has neither read nor returned as credit.
     queues: BTreeMap<StreamId, Vec<Message>>,
     overrun: Vec<StreamId>,
+    stalled: Vec<StreamId>,
     wants_turn: bool,
 }
 
@@ -213,6 +214,7 @@ impl Bed {
             now: Now::default(),
             queues: BTreeMap::new(),
             overrun: Vec::new(),
+            stalled: Vec::new(),
             wants_turn: false,
         }
     }
@@ -239,6 +241,7 @@ impl Bed {
                     self.queues.entry(stream).or_default().push(message);
                 }
                 Effect::Overrun(stream) => self.overrun.push(stream),
+                Effect::Stalled(stream) => self.stalled.push(stream),
                 Effect::WantsTurn => {
                     assert!(!self.wants_turn, "asked twice in one step");
                     self.wants_turn = true;

@@ -1,0 +1,74 @@
+//! Who asks for a permit.
+
+use std::rc::Rc;
+
+use transport::Caller;
+use transport::client_id::ClientId;
+
+use crate::shard::Shard;
+
+/// A request of any API, as admission sees it.
+pub trait Client: Sized {
+    fn shard(&self) -> &Rc<Shard>;
+
+    fn caller(&self) -> &Rc<Caller>;
+
+    /// The method or API, for the log.
+    fn what(&self) -> &'static str;
+
+    /// Its place in the fair queues. Only needed when something is scarce.
+    fn id(&self) -> ClientId {
+        ClientId::of(self.caller(), None)
+    }
+
+    /// The same while nobody has checked who it is.
+    fn address_id(&self) -> ClientId {
+        ClientId::claimed(&self.caller().remote, "")
+    }
+
+    /// Size of the request, which stays in memory while it waits.
+    fn request_bytes(&self) -> usize {
+        0
+    }
+
+    /// Whether its write was applied already.
+    fn has_written(&self) -> bool {
+        false
+    }
+
+    /// Called when it begins to wait for memory.
+    fn note_wait(&self) {}
+}
+
+/// A client without a user.
+#[derive(Clone)]
+pub struct Anonymous {
+    pub shard: Rc<Shard>,
+    pub caller: Rc<Caller>,
+    pub what: &'static str,
+}
+
+impl Anonymous {
+    /// For a response that outlives its request.
+    pub fn of(client: &impl Client) -> Anonymous {
+        Anonymous {
+            shard: client.shard().clone(),
+            caller: client.caller().clone(),
+            what: client.what(),
+        }
+    }
+}
+
+impl Client for Anonymous {
+    fn shard(&self) -> &Rc<Shard> {
+        &self.shard
+    }
+
+    fn caller(&self) -> &Rc<Caller> {
+        &self.caller
+    }
+
+    fn what(&self) -> &'static str {
+        self.what
+    }
+}

@@ -1,0 +1,156 @@
+//! The sizes of the queues and budgets, and the rules for a member whose memory is nearly used up.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use member::calls::fair_budget::FairBudget;
+use member::{Member, Overload};
+
+use super::fair_queue::FairQueue;
+use super::refusals::Refusals;
+use super::{Cost, FREE_BYTES, WRITE_BYTES};
+
+/// Weight of the writes under way on all threads. More of them would make the batches of the log no
+/// better, and a client that comes later would wait for all of them.
+const WRITES_WEIGHT_MAX: usize = 2_048;
+const WRITES_WEIGHT_LEAST: usize = 64;
+/// Calls of one thread that may wait for their turn, for each kind of turn.
+const WAITING_MAX: usize = 100_000;
+/// Writes of v2 keys up to this size may use more memory than larger ones. So they can push large
+/// values out of the history.
+const V2_SMALL_BYTES: u64 = 1 << 10;
+/// Copies of a new v2 value: in the tree, and in the catalog for its key and its event.
+const V2_COPIES: u64 = 3;
+
+/// Memory that the connection threads share.
+pub struct Budgets {
+    /// For bodies of plain HTTP that have not ended yet. A single client gets a third.
+    pub(super) bodies: Arc<FairBudget>,
+    /// For large responses that are not sent yet, and for the calls that wait for it.
+    pub(super) responses: Arc<FairBudget>,
+    pub(super) waiting: Arc<FairBudget>,
+    response_max: AtomicUsize,
+}
+
+impl Budgets {
+    pub fn new(member: &Member) -> Arc<Budgets> {
+        let budgets = Budgets {
+            bodies: FairBudget::new(0),
+            responses: FairBudget::new(0),
+            waiting: FairBudget::new(0),
+            response_max: AtomicUsize::new(0),
+        };
+        budgets.resize(member);
+        Arc::new(budgets)
+    }
+
+    /// Follows the member's memory limit, and never returns.
+    pub async fn follow(&self, member: &Member) {
+        let mut limits = member.settings().memory.limits();
+        limits.mark_changed();
+        // Fails only if the sender is dropped, and the member holds it.
+        while limits.changed().await.is_ok() {
+            self.resize(member);
+        }
+    }
+
+    fn resize(&self, member: &Member) {
+        let share =
+            |parts, usual: u32| member.settings().memory.share(parts, usual.into()) as usize;
+        let least = member.limits.message_bytes_max().saturating_mul(16);
+        self.bodies.resize(share(8, 256 << 20).max(least));
+        self.waiting.resize(share(8, 64 << 20));
+        let responses = share(4, u32::MAX);
+        self.response_max.store(responses / 6, Ordering::Relaxed);
+        self.responses.resize(responses);
+    }
+}
+
+/// The limits of one connection thread.
+pub struct Limits {
+    pub budgets: Arc<Budgets>,
+    writes: Rc<FairQueue>,
+    long_ranges: Rc<FairQueue>,
+    pub(super) refusals: Refusals,
+    threads: u64,
+    /// Bytes of requests since this thread last measured the memory.
+    unmeasured: Cell<u64>,
+}
+
+impl Limits {
+    /// `threads` is the number of connection threads.
+    pub fn new(budgets: Arc<Budgets>, threads: usize) -> Limits {
+        Limits {
+            budgets,
+            writes: FairQueue::new(
+                (WRITES_WEIGHT_MAX / threads).max(WRITES_WEIGHT_LEAST),
+                WAITING_MAX,
+            ),
+            long_ranges: FairQueue::new(1, WAITING_MAX),
+            refusals: Refusals::default(),
+            threads: threads as u64,
+            unmeasured: Cell::new(0),
+        }
+    }
+
+    /// No response counts for more bytes: a client could hardly get them.
+    pub fn response_max(&self) -> usize {
+        self.budgets.response_max.load(Ordering::Relaxed)
+    }
+
+    /// The queue in which a write or a long range takes its turn, and its weight there.
+    pub(super) fn queue_for(&self, cost: Cost) -> (&Rc<FairQueue>, usize) {
+        match cost {
+            Cost::Write(bytes) | Cost::V2Write(bytes) => {
+                (&self.writes, 1 + (bytes / WRITE_BYTES) as usize)
+            }
+            _ => (&self.long_ranges, 1),
+        }
+    }
+
+    /// Refuses what would take the member past its memory limit.
+    pub(super) fn check_memory(&self, member: &Member, cost: Cost) -> Result<(), Overload> {
+        let memory = &member.settings().memory;
+        let needs_memory = match cost {
+            Cost::Received(bytes) | Cost::Body(bytes) => {
+                // Within one tick, more can arrive than there is memory left.
+                self.unmeasured.update(|sum| sum + bytes as u64);
+                if self.unmeasured.get() * self.threads > memory.limit() / 64 {
+                    self.unmeasured.set(0);
+                    memory.look();
+                }
+                bytes > FREE_BYTES
+            }
+            Cost::V2Write(bytes @ 1..) => return self.check_v2(member, bytes),
+            Cost::Write(1..) | Cost::Lease => true,
+            _ => false,
+        };
+        if needs_memory && memory.is_short() {
+            return Err(Overload::Memory);
+        }
+        Ok(())
+    }
+
+    /// The keys of v2 take most of their memory only with the next checkpoint, and that needs up to as
+    /// much again while it runs. So they have a share, by an estimate.
+    fn check_v2(&self, member: &Member, bytes: u64) -> Result<(), Overload> {
+        let memory = &member.settings().memory;
+        let stored = member.view.load().v2().memory_bytes();
+        let (needed, eighths, checkpoint) = if bytes <= V2_SMALL_BYTES {
+            (stored, 4, 0)
+        } else {
+            let under_way = self.writes.weight() as u64 * WRITE_BYTES * self.threads;
+            let needed = stored + V2_COPIES * (bytes + under_way);
+            (needed, 3, needed.min(memory.share(4, 128 << 20)))
+        };
+        if needed > memory.limit() / 8 * eighths {
+            return Err(Overload::V2Keys);
+        }
+        if memory.is_short() || memory.headroom() < checkpoint {
+            return Err(Overload::Memory);
+        }
+        Ok(())
+    }
+}

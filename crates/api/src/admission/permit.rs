@@ -1,0 +1,85 @@
+//! What an admitted request holds.
+
+use std::pin::pin;
+use std::rc::Rc;
+
+use member::Error;
+use member::calls::fair_budget::Reservation;
+use transport::Caller;
+
+use super::fair_queue::Turn;
+use super::{Client, refusals};
+use crate::message::Hold;
+
+/// Permission for one [`super::Cost`]. Dropping it lets others go on.
+#[must_use]
+pub struct Permit(pub(super) Held);
+
+pub(super) enum Held {
+    Nothing,
+    Request(Request),
+    Turn(#[expect(dead_code, reason = "only dropped")] Turn),
+    Memory(Reservation),
+}
+
+/// Counted in [`Caller::requests`].
+pub(super) struct Request {
+    caller: Rc<Caller>,
+    is_long: bool,
+}
+
+impl Held {
+    pub fn request(caller: &Rc<Caller>, is_long: bool) -> Held {
+        caller.requests.update(|count| count + 1);
+        let caller = caller.clone();
+        Held::Request(Request { caller, is_long })
+    }
+}
+
+impl Drop for Request {
+    fn drop(&mut self) {
+        self.caller.requests.update(|count| count - 1);
+    }
+}
+
+impl Permit {
+    /// Does the work that was admitted, and gives the permit back. If other clients may wait for it,
+    /// the call is not paused meanwhile.
+    pub async fn run<T, E: Into<Error>>(
+        self,
+        client: &impl Client,
+        work: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, Error> {
+        let work = pin!(work);
+        let outcome = match self.0 {
+            Held::Turn(_) | Held::Request(Request { is_long: true, .. }) => {
+                client.caller().unpaused(work).await
+            }
+            _ => work.await,
+        };
+        drop(self);
+        outcome.map_err(|why| match why.into() {
+            Error::Overload(why) => refusals::note(client, why).into(),
+            why => why,
+        })
+    }
+
+    /// Keeps the memory of a response counted until it is sent.
+    pub fn into_hold(self) -> Hold {
+        match self.0 {
+            Held::Memory(part) => Hold::of(Some(part)),
+            _ => Hold::default(),
+        }
+    }
+
+    /// The permit for a response that needs only `bytes`. `None`: it is too small.
+    pub(super) fn shrunk_to(self, bytes: usize) -> Option<Permit> {
+        match self.0 {
+            Held::Memory(mut part) if part.size() >= bytes => {
+                part.shrink_to(bytes);
+                Some(Permit(Held::Memory(part)))
+            }
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! Rejects writes that the quota has no room for.
+
+use member::Error;
+use proto::error;
+use proto::etcdserverpb as pb;
+use state::auth::Caller;
+
+use super::{Client, Cost, admit};
+
+/// Checks a request that adds about `bytes`. If they don't fit, it first raises the alarm NOSPACE,
+/// which makes every member reject writes.
+pub async fn check(client: &impl Client, bytes: u64) -> Result<(), Error> {
+    if bytes == 0 || client.shard().member.fits_quota(bytes) {
+        return Ok(());
+    }
+    // On the heap, because it would make every write larger.
+    Box::pin(raise_alarm(client)).await?;
+    Err(Error::from(&error::NO_SPACE))
+}
+
+async fn raise_alarm(client: &impl Client) -> Result<(), Error> {
+    let (shard, member) = (client.shard(), &client.shard().member);
+    let view = member.view.load_full();
+    if view.alarms().has(member.member_id, pb::AlarmType::Nospace) {
+        return Ok(());
+    }
+    view.note_lack_of_room();
+    let alarm = pb::InternalRaftRequest {
+        alarm: Some(pb::AlarmRequest {
+            action: pb::alarm_request::AlarmAction::Activate as i32,
+            member_id: member.member_id,
+            alarm: pb::AlarmType::Nospace as i32,
+        }),
+        ..Default::default()
+    };
+    let permit = admit(client, Cost::Request).await?;
+    let applied = shard.propose(client, permit, Caller::NOBODY, alarm).await?;
+    applied.outcome.map_err(|rejected| rejected.0)?;
+    Ok(())
+}

@@ -1,0 +1,66 @@
+//! Counts refused requests, and says in the log why they get the error "too many requests".
+
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+use member::Overload;
+
+use super::Client;
+
+/// Time between two lines of a connection thread.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// Refused calls of one connection thread.
+#[derive(Debug, Default)]
+pub struct Refusals {
+    logged: Cell<Option<Instant>>,
+    /// Calls refused since the last line.
+    count: Cell<u64>,
+}
+
+/// Notes a refusal. Returns the reason as this client must learn it.
+pub fn note(client: &impl Client, why: Overload) -> Overload {
+    let why = if client.has_written() {
+        Overload::ResponseOfWrite
+    } else {
+        why
+    };
+    client.shard().member.metrics.refused[why as usize].inc();
+    let Refusals { logged, count } = &client.shard().limits.refusals;
+    count.set(count.get() + 1);
+    if logged.get().is_none_or(|at| at.elapsed() >= PAUSE) {
+        logged.set(Some(Instant::now()));
+        let calls = count.take();
+        tracing::warn!(
+            remote = client.caller().address(),
+            "response type" = client.what(),
+            reason = why.reason(),
+            calls,
+            "refused calls: too many requests"
+        );
+    }
+    why
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::methods::Method;
+
+    use super::*;
+    use crate::call::tests::call;
+
+    #[tokio::test]
+    async fn refused_calls_are_counted_and_share_a_line() {
+        let call = call(Method::Put, &[]);
+        for _ in 0..3 {
+            note(&call, Overload::Memory);
+        }
+        let refusals = &call.shard.limits.refusals;
+        assert!(refusals.logged.get().is_some());
+        assert_eq!(refusals.count.get(), 2, "one is in the line");
+        assert_eq!(
+            call.member().metrics.refused[Overload::Memory as usize].get(),
+            3
+        );
+    }
+}

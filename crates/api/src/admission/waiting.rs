@@ -1,0 +1,75 @@
+//! Calls that wait for a permit. Each is woken by what it waits for.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use member::Overload;
+use member::memory::Pressure;
+
+use super::permit::Held;
+use super::{Client, Cost, FREE_BYTES, Permit};
+
+/// Memory of a call that waits, besides its request.
+const CALL_BYTES: usize = 4 << 10;
+/// Longest wait for the memory of a response.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The reason if a call with this cost can't wait, or no longer.
+pub fn overload(cost: Cost) -> Overload {
+    match cost {
+        Cost::Response { .. } => Overload::Responses,
+        Cost::LongRange => Overload::LongRanges,
+        _ => Overload::Writes,
+    }
+}
+
+pub async fn wait(client: &impl Client, cost: Cost) -> Result<Permit, Overload> {
+    let held = match cost {
+        Cost::Response { bytes, kept } => for_memory(client, bytes, kept).await,
+        _ => for_turn(client, cost).await,
+    };
+    let permit = Permit(held.ok_or(overload(cost))?);
+    // The writes before it have taken memory meanwhile.
+    client
+        .shard()
+        .limits
+        .check_memory(&client.shard().member, cost)?;
+    Ok(permit)
+}
+
+/// `None`: too many calls of this client wait already.
+async fn for_turn(client: &impl Client, cost: Cost) -> Option<Held> {
+    let (caller, (queue, weight)) = (client.caller(), client.shard().limits.queue_for(cost));
+    loop {
+        // The connection pauses the call here.
+        caller.caught_up().await;
+        let turn = caller
+            .unpaused(pin!(queue.take(weight, || client.id())))
+            .await?;
+        if !caller.is_behind() {
+            return Some(Held::Turn(turn));
+        }
+    }
+}
+
+/// `None`: it takes too long, too many calls of this client wait already, or memory gets tight. A call
+/// that waits keeps an old view, whose size nobody knows.
+async fn for_memory(client: &impl Client, bytes: usize, kept: usize) -> Option<Held> {
+    let (shard, caller, id) = (client.shard(), client.caller(), client.id());
+    let (budgets, memory) = (&shard.limits.budgets, &shard.member.settings().memory);
+    client.note_wait();
+    let _place = budgets
+        .waiting
+        .take(id, CALL_BYTES + client.request_bytes() + kept)?;
+    let waiting = pin!(async {
+        tokio::select! {
+            biased;
+            part = budgets.responses.wait(id, bytes.min(shard.limits.response_max())) => Some(Held::Memory(part)),
+            () = caller.caught_up(), if bytes <= FREE_BYTES => Some(Held::Nothing),
+            () = memory.until(Pressure::Tight) => None,
+            () = tokio::time::sleep(RESPONSE_TIMEOUT) => None,
+        }
+    });
+    // A paused call would keep its view for ever.
+    caller.unpaused(waiting).await
+}

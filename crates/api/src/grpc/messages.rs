@@ -1,0 +1,134 @@
+//! Takes requests out of gRPC's frames, and puts responses into them.
+
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use member::memory::Pressure;
+use member::{Error, Overload};
+use transport::grpc::body::Body;
+use transport::grpc::compression::{self, Encoding};
+use transport::grpc::frame::{self, Messages};
+use transport::grpc::status::Status;
+
+use super::status;
+use crate::admission::{Anonymous, Client, Cost, admit_now, refused};
+use crate::call::Call;
+use crate::message::{Encoded, Requests, Response, Responses};
+
+/// A message that takes longer to arrive is given up when memory is short. Its sender is not known
+/// yet, and many requests that never end would leave no memory for writes.
+const ARRIVAL: Duration = Duration::from_secs(1);
+
+/// The messages of a client, while they arrive.
+pub struct Arriving {
+    messages: Messages,
+    /// Ready when the message that has begun must give way. Most are there at once, and need none.
+    gives_way: Option<Pin<Box<dyn Future<Output = ()>>>>,
+}
+
+impl Arriving {
+    pub fn new(messages: Messages) -> Arriving {
+        Arriving {
+            messages,
+            gives_way: None,
+        }
+    }
+
+    /// The request of a method that has only one.
+    pub async fn only(&mut self, client: &impl Client) -> Result<Bytes, Error> {
+        let first = std::future::poll_fn(|cx| self.poll_next(client, cx)).await?;
+        self.messages.end_with(first).await.map_err(error)
+    }
+
+    /// The requests of a method that streams.
+    pub fn into_requests(mut self, call: &Call) -> Requests {
+        let client = Anonymous::of(call);
+        if call.method.info().kind.client_streams() {
+            Box::pin(stream::poll_fn(move |cx| {
+                self.poll_next(&client, cx).map(Result::transpose)
+            }))
+        } else {
+            Box::pin(stream::once(async move { self.only(&client).await }))
+        }
+    }
+
+    fn poll_next(
+        &mut self,
+        client: &impl Client,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Option<Bytes>, Error>> {
+        if let Poll::Ready(next) = self.messages.poll_next(cx) {
+            self.gives_way = None;
+            return Poll::Ready(next.map_err(error));
+        }
+        if self.messages.buffered() == 0 {
+            return Poll::Pending;
+        }
+        drop(admit_now(client, Cost::Received(self.messages.buffered()))?);
+        let gives_way = self.gives_way.get_or_insert_with(|| {
+            let memory = client.shard().member.settings().memory.clone();
+            Box::pin(async move {
+                tokio::time::sleep(ARRIVAL).await;
+                memory.until(Pressure::Short).await;
+            })
+        });
+        ready!(gives_way.as_mut().poll(cx));
+        self.gives_way = None;
+        Poll::Ready(Err(refused(client, Overload::Memory).into()))
+    }
+}
+
+fn error(status: Status) -> Error {
+    Error::new(status.code, status.message)
+}
+
+/// The body for the response of a unary method.
+pub fn unary(response: Response, encoding: Encoding) -> Body {
+    match response {
+        Response::Whole(encoded) => {
+            let [frame, _] = frames(encoded, encoding);
+            Body::Unary(frame)
+        }
+        // Too large to be compressed.
+        Response::Large(length, pieces) => {
+            let mut prefix = BytesMut::new();
+            frame::put_prefix(&mut prefix, length);
+            let frame = stream::iter([Ok(prefix.freeze())]).chain(pieces.map_err(status));
+            Body::Stream(Some(Box::pin(frame)))
+        }
+    }
+}
+
+/// The body for the responses of a method that streams.
+pub fn streamed(mut responses: Responses, encoding: Encoding) -> Body {
+    let mut rest = Bytes::new();
+    Body::Stream(Some(Box::pin(stream::poll_fn(move |cx| {
+        if !rest.is_empty() {
+            return Poll::Ready(Some(Ok(std::mem::take(&mut rest))));
+        }
+        responses
+            .poll_next_unpin(cx)
+            .map_err(status)
+            .map_ok(|encoded| {
+                let first;
+                [first, rest] = frames(encoded, encoding);
+                first
+            })
+    }))))
+}
+
+/// The frames of messages, in two parts. The second may be empty.
+fn frames(encoded: Encoded, encoding: Encoding) -> [Bytes; 2] {
+    let ([own, shared], hold) = encoded.into_frames();
+    match encoding {
+        Encoding::Identity if shared.is_empty() => [hold.attach(own), shared],
+        Encoding::Identity => [own, hold.attach(shared)],
+        Encoding::Gzip => [
+            hold.attach(compression::compress(&[own, shared].concat())),
+            Bytes::new(),
+        ],
+    }
+}

@@ -1,0 +1,180 @@
+//! The paths of plain HTTP on the client ports. A new path is a row in [`ROUTES`].
+
+use std::pin::Pin;
+
+use config::VERSION_ETCD;
+use http::{Method, Request, Response};
+use member::Settings;
+use transport::grpc::body::Body;
+use transport::{Incoming, Protocols};
+
+use super::{Query, debug, health, metrics, not_found, v2, v3, variables, with_type, wrong_method};
+use crate::admission::Anonymous;
+use Path::{Below, Exact, Prefix, Verbatim};
+
+/// A request that has passed the checks of its host and origin.
+pub struct Exchange<'a> {
+    pub client: &'a Anonymous,
+    pub request: &'a Request<()>,
+    /// Decoded.
+    pub path: &'a [u8],
+    /// Take it if the answer needs it after its head is sent.
+    pub body: &'a mut Option<Incoming>,
+}
+
+type Handler = for<'a> fn(Exchange<'a>) -> Pin<Box<dyn Future<Output = Response<Body>> + 'a>>;
+
+/// The paths of a row, when they are served, and the function that answers. The first row that fits
+/// is taken.
+#[rustfmt::skip]
+const ROUTES: &[(Path, Served, Handler)] = &[
+    (Prefix("/v2/"),             Served::ToClients, |x| Box::pin(v2::answer(x))),
+    (Exact(v2::new_list::PATH),  Served::ToClients, |x| Box::pin(v2::answer(x))),
+    (Verbatim(v3::text::PREFIX), Served::Gateway,   |x| Box::pin(v3::text::answer(x))),
+    (Exact("/v3"),               Served::Gateway,   |x| Box::pin(async move { redirect(&x, b"/v3/") })),
+    (Prefix("/v3/"),             Served::Gateway,   |x| Box::pin(v3::answer(x))),
+    // Those of etcd 3.3 and 3.2.
+    (Prefix("/v3beta/"),         Served::Gateway,   |x| Box::pin(v3::answer(x))),
+    (Prefix("/v3alpha/"),        Served::Gateway,   |x| Box::pin(v3::answer(x))),
+    // For any method, as in etcd.
+    (Exact("/metrics"),          Served::Always,    |x| Box::pin(async move { metrics(&x.client.shard.member, x.request.headers()) })),
+    (Exact("/health"),           Served::Always,    |x| Box::pin(get(x, async |x| health::health(x.client, &Query::of(x.request)).await))),
+    (Below("/livez"),            Served::Always,    |x| Box::pin(check(x))),
+    (Below("/readyz"),           Served::Always,    |x| Box::pin(check(x))),
+    (Exact("/version"),          Served::ToClients, |x| Box::pin(get(x, async |x| with_type("application/json", x.client.shard.member.versions(VERSION_ETCD))))),
+    (Exact("/debug/vars"),       Served::ToClients, |x| Box::pin(get(x, async |x| variables(&x.client.shard.member)))),
+    (Below(debug::PROFILES),     Served::Profiles,  |x| Box::pin(debug::answer(x))),
+    (Exact(debug::LOG_LEVEL),    Served::Profiles,  |x| Box::pin(debug::answer(x))),
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Path {
+    Exact(&'static str),
+    /// This path, and all that go on with a slash.
+    Below(&'static str),
+    Prefix(&'static str),
+    /// A prefix after which the path is not made clean: a key may have slashes and dots anywhere.
+    Verbatim(&'static str),
+}
+
+#[derive(Clone, Copy)]
+enum Served {
+    /// Also at `--listen-metrics-urls`.
+    Always,
+    ToClients,
+    /// To clients, with `--enable-grpc-gateway`.
+    Gateway,
+    /// To clients, with `--enable-pprof`.
+    Profiles,
+}
+
+pub async fn answer(exchange: Exchange<'_>) -> Response<Body> {
+    let Anonymous { shard, caller, .. } = exchange.client;
+    let route = find(exchange.path, shard.member.settings(), caller.protocols);
+    if !matches!(route, Some((Verbatim(_), _)))
+        && !exchange.path.is_empty()
+        && let Some(clean) = v2::path::moved(exchange.path)
+    {
+        return redirect(&exchange, &clean);
+    }
+    match route {
+        Some((_, handler)) => handler(exchange).await,
+        None => not_found(),
+    }
+}
+
+fn find(path: &[u8], settings: &Settings, protocols: Protocols) -> Option<(Path, Handler)> {
+    let is_served = |served| match served {
+        Served::Always => true,
+        _ if protocols == Protocols::Metrics => false,
+        Served::ToClients => true,
+        Served::Gateway => settings.grpc_gateway,
+        Served::Profiles => settings.pprof,
+    };
+    let fits = |known| match known {
+        Exact(known) => path == known.as_bytes(),
+        Below(known) => matches!(path.strip_prefix(known.as_bytes()), Some([] | [b'/', ..])),
+        Prefix(known) | Verbatim(known) => path.starts_with(known.as_bytes()),
+    };
+    let mut routes = ROUTES.iter();
+    let (known, _, handler) =
+        routes.find(|(known, served, _)| fits(*known) && is_served(*served))?;
+    Some((*known, *handler))
+}
+
+fn redirect(exchange: &Exchange, to: &[u8]) -> Response<Body> {
+    v2::path::redirect(
+        exchange.request.method(),
+        to,
+        exchange.request.uri().query(),
+    )
+}
+
+/// Refuses all methods except GET.
+async fn get<'a>(
+    exchange: Exchange<'a>,
+    answer: impl AsyncFnOnce(Exchange<'a>) -> Response<Body>,
+) -> Response<Body> {
+    match *exchange.request.method() {
+        Method::GET => answer(exchange).await,
+        _ => wrong_method("GET"),
+    }
+}
+
+async fn check(exchange: Exchange<'_>) -> Response<Body> {
+    let path = str::from_utf8(exchange.path).unwrap_or_default();
+    if !health::is_check(path) {
+        return not_found();
+    }
+    get(exchange, async |x| {
+        health::check(x.client, path, &Query::of(x.request)).await
+    })
+    .await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_row_hides_a_later_one_and_the_port_for_metrics_has_only_probes() {
+        let settings = Settings {
+            pprof: true,
+            ..Settings::default()
+        };
+        let mut for_metrics = Vec::new();
+        for (known, ..) in ROUTES {
+            let (Exact(path) | Below(path) | Prefix(path) | Verbatim(path)) = *known;
+            let found =
+                |protocols| find(path.as_bytes(), &settings, protocols).map(|(found, _)| found);
+            assert_eq!(found(Protocols::Both), Some(*known));
+            for_metrics.extend(found(Protocols::Metrics).map(|_| path));
+        }
+        assert_eq!(for_metrics, ["/metrics", "/health", "/livez", "/readyz"]);
+    }
+
+    #[test]
+    fn a_path_fits_whole_names_and_older_prefixes_stay() {
+        let settings = Settings {
+            pprof: true,
+            ..Settings::default()
+        };
+        let is_found = |path: &str| find(path.as_bytes(), &settings, Protocols::Both).is_some();
+        for path in [
+            "/debug/pprof/",
+            "/debug/pprof/heap",
+            "/v3beta/kv/put",
+            "/v3alpha/kv/put",
+        ] {
+            assert!(is_found(path), "{path}");
+        }
+        for path in [
+            "/debug/pprofile",
+            "/config/local/log/",
+            "/v3beta",
+            "/v4/kv/put",
+        ] {
+            assert!(!is_found(path), "{path}");
+        }
+    }
+}

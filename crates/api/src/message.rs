@@ -1,0 +1,255 @@
+//! Encoded messages, as the services take and return them.
+//!
+//! No protocol shows here. But each message lies behind its length as gRPC frames it, so that gRPC
+//! sends it without a copy, and several of them at once.
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use futures_util::{Stream, StreamExt as _, stream};
+use member::Error;
+use prost::Message;
+use transport::grpc::frame::{self, PREFIX_BYTES};
+
+/// The messages of a client.
+pub type Requests = Pin<Box<dyn Stream<Item = Result<Bytes, Error>>>>;
+/// The messages for a client, made while it reads.
+pub type Responses = Pin<Box<dyn Stream<Item = Result<Encoded, Error>>>>;
+/// The pieces of one message, made while the client reads. Each ends behind a field, or behind the
+/// length of an inner message.
+pub type Pieces = Pin<Box<dyn Stream<Item = Result<Bytes, Error>>>>;
+
+/// The requests of a client that has only one.
+pub fn only(message: Bytes) -> Requests {
+    Box::pin(stream::iter([Ok(message)]))
+}
+
+/// Decodes a request, with the error texts of grpc-go.
+pub fn decode<M: Message + Default>(message: Bytes) -> Result<M, Error> {
+    frame::decode(message).map_err(|why| Error::new(why.code, why.message))
+}
+
+/// The response of a unary method.
+pub enum Response {
+    Whole(Encoded),
+    /// Its length, and its pieces.
+    Large(usize, Pieces),
+}
+
+impl Response {
+    pub fn len(&self) -> usize {
+        match self {
+            Response::Whole(message) => message.len(),
+            Response::Large(length, _) => *length,
+        }
+    }
+
+    /// Decodes all of it at once.
+    pub async fn decode<M: Message + Default>(self) -> Result<M, Error> {
+        let (length, mut pieces) = match self {
+            Response::Whole(encoded) => {
+                let (message, hold) = encoded.into_message();
+                return decode(hold.attach(message));
+            }
+            Response::Large(length, pieces) => (length, pieces),
+        };
+        let mut whole = BytesMut::with_capacity(length);
+        while let Some(piece) = pieces.next().await {
+            whole.extend_from_slice(&piece?);
+        }
+        decode(whole.freeze())
+    }
+}
+
+/// Keeps memory counted against its limit until the bytes that it stands for have left the member.
+#[derive(Clone, Default)]
+pub struct Hold(Option<Arc<dyn Send + Sync>>);
+
+impl Hold {
+    pub fn of(counted: Option<impl Send + Sync + 'static>) -> Hold {
+        Hold(counted.map(|counted| Arc::new(counted) as _))
+    }
+
+    /// Holds on until `data` is dropped. Attach it to the last form that a message takes.
+    pub fn attach(self, data: impl Into<Bytes>) -> Bytes {
+        struct Held(Bytes, #[expect(dead_code, reason = "only dropped")] Hold);
+        impl AsRef<[u8]> for Held {
+            fn as_ref(&self) -> &[u8] {
+                &self.0
+            }
+        }
+        match self.0 {
+            Some(_) => Bytes::from_owner(Held(data.into(), self)),
+            None => data.into(),
+        }
+    }
+}
+
+/// One or more messages.
+pub struct Encoded {
+    frames: Bytes,
+    /// The end of the last message, if other clients get the same bytes.
+    shared: Bytes,
+    count: usize,
+    hold: Hold,
+}
+
+impl Encoded {
+    pub fn of(message: &impl Message) -> Encoded {
+        let mut encoder = Encoder::default();
+        encoder.push(message, &[]);
+        encoder.finish()
+    }
+
+    /// A message of `length` bytes, which `write` appends.
+    pub fn written(length: usize, write: impl FnOnce(&mut BytesMut)) -> Encoded {
+        let mut encoder = Encoder::default();
+        write(encoder.begin(length, length));
+        assert_eq!(
+            encoder.len(),
+            length,
+            "a message has the length that stands before it"
+        );
+        encoder.finish()
+    }
+
+    pub fn holding(self, hold: Hold) -> Encoded {
+        Encoded { hold, ..self }
+    }
+
+    /// Number of messages.
+    pub fn messages(&self) -> usize {
+        self.count
+    }
+
+    /// Bytes of all messages.
+    pub fn len(&self) -> usize {
+        self.frames.len() + self.shared.len() - self.count * PREFIX_BYTES
+    }
+
+    /// The frames for gRPC, in two parts.
+    pub fn into_frames(self) -> ([Bytes; 2], Hold) {
+        ([self.frames, self.shared], self.hold)
+    }
+
+    /// The only message.
+    pub fn into_message(mut self) -> (Bytes, Hold) {
+        assert_eq!(self.count, 1, "a unary method has one response");
+        self.next().expect("one message")
+    }
+}
+
+impl Iterator for Encoded {
+    type Item = (Bytes, Hold);
+
+    fn next(&mut self) -> Option<(Bytes, Hold)> {
+        self.count = self.count.checked_sub(1)?;
+        let (_flags, length) = (self.frames.get_u8(), self.frames.get_u32() as usize);
+        if self.count > 0 {
+            return Some((self.frames.split_to(length), self.hold.clone()));
+        }
+        // A stream may wait for days: it keeps nothing of its last message.
+        let (own, shared) = (
+            std::mem::take(&mut self.frames),
+            std::mem::take(&mut self.shared),
+        );
+        let message = match shared.is_empty() {
+            true => own,
+            false => [own, shared].concat().into(),
+        };
+        Some((message, std::mem::take(&mut self.hold)))
+    }
+}
+
+/// The messages of a stream, one by one.
+pub fn each(responses: Responses) -> impl Stream<Item = Result<(Bytes, Hold), Error>> + Unpin {
+    responses.flat_map(|response| {
+        let (encoded, error) = response.map_or_else(
+            |why| (None, Some(Err(why))),
+            |encoded| (Some(encoded), None),
+        );
+        stream::iter(encoded.into_iter().flatten().map(Ok).chain(error))
+    })
+}
+
+/// Collects messages.
+#[derive(Default)]
+pub struct Encoder {
+    frames: BytesMut,
+    count: usize,
+}
+
+impl Encoder {
+    /// Adds a message, with further `fields` that are encoded already.
+    pub fn push(&mut self, message: &impl Message, fields: &[u8]) {
+        let length = message.encoded_len() + fields.len();
+        let frames = self.begin(length, length);
+        message.encode(frames).expect("there is room for it");
+        frames.put_slice(fields);
+    }
+
+    /// Adds a last message, without copying its further `fields`.
+    pub fn finish_with(mut self, message: &impl Message, fields: Bytes) -> Encoded {
+        let length = message.encoded_len();
+        let frames = self.begin(length + fields.len(), length);
+        message.encode(frames).expect("there is room for it");
+        Encoded {
+            shared: fields,
+            ..self.finish()
+        }
+    }
+
+    pub fn finish(self) -> Encoded {
+        Encoded {
+            frames: self.frames.freeze(),
+            shared: Bytes::new(),
+            count: self.count,
+            hold: Hold::default(),
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
+    /// Bytes of all messages.
+    pub fn len(&self) -> usize {
+        self.frames.len() - self.count * PREFIX_BYTES
+    }
+
+    /// Begins a message, and makes room for `copied` of its bytes.
+    fn begin(&mut self, length: usize, copied: usize) -> &mut BytesMut {
+        self.count += 1;
+        self.frames.reserve(PREFIX_BYTES + copied);
+        frame::put_prefix(&mut self.frames, length);
+        &mut self.frames
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn messages_come_out_as_they_went_in_and_hold_on_until_the_last_is_dropped() {
+        let (mut encoder, counted) = (Encoder::default(), Arc::new(()));
+        encoder.push(&(), b"ab");
+        encoder.push(&(), b"");
+        let encoded = encoder.finish_with(&true, "shared".into());
+        assert_eq!((encoded.messages(), encoded.len()), (3, 10));
+        let encoded = encoded.holding(Hold::of(Some(counted.clone())));
+        let failure = Error::internal("no more");
+        let mut messages = each(Box::pin(stream::iter([Ok(encoded), Err(failure.clone())])));
+        let mut sent = Vec::new();
+        for expected in ["ab", "", "\x08\x01shared"] {
+            let (message, hold) = messages.next().await.expect("a message").expect("no error");
+            assert_eq!(message, expected);
+            sent.push(hold.attach(message));
+        }
+        assert_eq!(Arc::strong_count(&counted), 2);
+        drop(sent);
+        assert_eq!(Arc::strong_count(&counted), 1);
+        assert_eq!(messages.next().await.and_then(Result::err), Some(failure));
+    }
+}

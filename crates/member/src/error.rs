@@ -1,0 +1,133 @@
+//! Why a request of a client has failed. Each protocol has its own way to say it.
+
+use std::borrow::Cow;
+use std::{fmt, io};
+
+use proto::error::{self, Code, RpcError};
+use state::ReadError;
+use storage::fault::Fault;
+
+/// The failure of a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Error {
+    /// One of etcd's list: a rejection, or this member is unavailable.
+    Listed(&'static RpcError),
+    /// A limit on clients has refused the request.
+    Overload(Overload),
+    /// Any other code and text.
+    Other(Code, Cow<'static, str>),
+}
+
+impl Error {
+    pub fn new(code: Code, message: impl Into<Cow<'static, str>>) -> Error {
+        Error::Other(code, message.into())
+    }
+
+    pub fn internal(message: impl Into<Cow<'static, str>>) -> Error {
+        Error::new(Code::Internal, message)
+    }
+
+    pub fn code(&self) -> Code {
+        match self {
+            Error::Listed(listed) => listed.code,
+            Error::Overload(overload) => overload.error().code,
+            Error::Other(code, _) => *code,
+        }
+    }
+
+    /// The text for the client. It is borrowed if it is a constant, and so has none of a user's data.
+    pub fn message(&self) -> Cow<'static, str> {
+        match self {
+            Error::Listed(listed) => listed.text.into(),
+            Error::Overload(overload) => overload.error().text.into(),
+            Error::Other(_, message) => message.clone(),
+        }
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message())
+    }
+}
+
+impl std::error::Error for Error {}
+
+impl From<&'static RpcError> for Error {
+    fn from(listed: &'static RpcError) -> Error {
+        Error::Listed(listed)
+    }
+}
+
+impl From<Overload> for Error {
+    fn from(overload: Overload) -> Error {
+        Error::Overload(overload)
+    }
+}
+
+/// The fault also stops the member: see [`state::ReadView::fault`].
+impl From<Fault> for Error {
+    fn from(fault: Fault) -> Error {
+        Error::new(Code::DataLoss, fault.to_string())
+    }
+}
+
+impl From<ReadError> for Error {
+    fn from(error: ReadError) -> Error {
+        match error {
+            ReadError::Rejected(rejected) => rejected.0.into(),
+            ReadError::Fault(fault) => fault.into(),
+        }
+    }
+}
+
+impl From<Error> for io::Error {
+    fn from(error: Error) -> io::Error {
+        io::Error::other(error)
+    }
+}
+
+/// Defines [`Overload`] from its table.
+macro_rules! overloads {
+    ($($name:ident $label:literal $error:ident $reason:literal;)*) => {
+        /// The limit that has refused a request.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Overload {
+            $(#[doc = $reason] $name,)*
+        }
+
+        impl Overload {
+            pub const ALL: [Overload; [$($label),*].len()] = [$(Overload::$name),*];
+
+            /// Its label in the metrics.
+            pub fn label(self) -> &'static str {
+                match self { $(Overload::$name => $label,)* }
+            }
+
+            /// What the client sees.
+            pub fn error(self) -> &'static RpcError {
+                match self { $(Overload::$name => &error::$error,)* }
+            }
+
+            /// What the log says.
+            pub fn reason(self) -> &'static str {
+                match self { $(Overload::$name => $reason,)* }
+            }
+        }
+    };
+}
+
+overloads! {
+    Memory "memory" TOO_MANY_REQUESTS "memory is short";
+    V2Keys "v2_keys" TOO_MANY_REQUESTS "the keys of the v2 API have their share of the memory; delete some, or raise the limit";
+    Writes "writes" REQUEST_TOO_MANY_REQUESTS "too many writes wait, most of them of this client";
+    Log "log" TOO_MANY_REQUESTS "too many writes wait: the disks are too slow for so many, this member applies them too slowly, or there is no leader";
+    Requests "requests" REQUEST_TOO_MANY_REQUESTS "too many requests of this connection wait for other members";
+    Responses "responses" REQUEST_TOO_MANY_REQUESTS "clients have not read their earlier large answers, and there is no memory for more";
+    // After "too many requests", a client would think that its write was not applied.
+    ResponseOfWrite "response_of_write" TIMEOUT "a write was applied, but clients have not read their earlier large answers, and there is no memory for more";
+    Bodies "bodies" REQUEST_TOO_MANY_REQUESTS "too many large requests arrive at once from this client's address";
+    LongRanges "long_ranges" REQUEST_TOO_MANY_REQUESTS "too many ranges over many keys wait, most of them of this client";
+    LongCalls "long_calls" REQUEST_TOO_MANY_REQUESTS "too many calls at once that read all data";
+    Passwords "passwords" TOO_MANY_REQUESTS "too many passwords wait to be checked, for all clients or for this one's address";
+}

@@ -1,0 +1,82 @@
+//! Keeps the messages of all streams below [`Limits::hard_bytes`](super::Limits::hard_bytes).
+//!
+//! At this limit, small messages still pass, one at a time for each stream. A stream whose next
+//! revision is larger waits in a queue. While one does, clients that read nothing lose their streams.
+
+use super::api::{Effect, SHARED_BYTES_MAX};
+use super::registry::Registry;
+use super::slots::Slot;
+
+/// Searches for stalled streams within [`Limits::stall_us`](super::Limits::stall_us).
+const SEARCHES: u64 = 5;
+
+impl Registry {
+    fn is_full(&self) -> bool {
+        self.outstanding_bytes >= self.limits.hard_bytes
+    }
+
+    /// Whether a message with this many bytes of events fits.
+    pub fn fits(&self, bytes: usize) -> bool {
+        bytes <= self.limits.small_bytes || !self.is_full()
+    }
+
+    /// Size up to which several revisions share a message.
+    pub fn shared_bytes(&self) -> usize {
+        let usual = self.limits.message_bytes.min(SHARED_BYTES_MAX);
+        match self.is_full() {
+            true => usual.min(self.limits.small_bytes),
+            false => usual,
+        }
+    }
+
+    /// Bytes of history to read at once. With small messages, most of a usual slice would be wasted.
+    pub fn slice_bytes(&self) -> usize {
+        match self.is_full() {
+            true => self.limits.slice_bytes.min(4 * self.limits.small_bytes),
+            false => self.limits.slice_bytes,
+        }
+    }
+
+    /// Queues a stream that has a blocked watcher although it owes nothing.
+    pub fn starve(&mut self, slot: Slot) {
+        assert!(self.is_full(), "a stream that owes nothing has credit");
+        if !std::mem::replace(&mut self.streams.get_mut(slot).is_starved, true) {
+            self.starved.push_back(slot);
+        }
+    }
+
+    /// Ends stalled streams if others starve, and lets the first of those read on if there is room.
+    pub fn feed_starved(&mut self, effects: &mut Vec<Effect>) {
+        if self.search_due_us().is_some_and(|due| due <= self.now_us) {
+            self.searched_us = self.now_us;
+            self.end_stalled(effects);
+        }
+        // One is enough: its watchers ask for a turn, and that step feeds the next one.
+        while !self.is_full()
+            && let Some(slot) = self.starved.pop_front()
+        {
+            self.streams.get_mut(slot).is_starved = false;
+            self.unblock(slot);
+            if !self.behind.is_empty() {
+                return;
+            }
+        }
+    }
+
+    /// Time of the next search for stalled streams.
+    pub fn search_due_us(&self) -> Option<u64> {
+        let is_needed = !self.starved.is_empty() && self.is_full();
+        is_needed.then(|| self.searched_us + self.limits.stall_us / SEARCHES)
+    }
+
+    fn end_stalled(&mut self, effects: &mut Vec<Effect>) {
+        let stalled = self.streams.iter().filter(|(_, stream)| {
+            stream.out_messages > 0 && self.now_us - stream.moved_us >= self.limits.stall_us
+        });
+        let stalled: Vec<_> = stalled.map(|(slot, stream)| (slot, stream.id)).collect();
+        for (slot, id) in stalled {
+            self.remove_stream(slot);
+            effects.push(Effect::Stalled(id));
+        }
+    }
+}

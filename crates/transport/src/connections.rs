@@ -1,0 +1,202 @@
+//! Bounds the open client connections. Further ones wait until one closes, as in etcd.
+//!
+//! Connections get the files that the member's store leaves. If it grows, the newest ones are closed.
+//! While memory is tight, so are those of clients that read nothing.
+//!
+//! Source: upstream `client/pkg/transport/limit_listen.go`.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use tokio::sync::Notify;
+
+use crate::{Caller, Handler, Protocols};
+
+/// Further connections for the listeners of metrics, so that a full member still answers probes.
+/// They use files of the member's reserve.
+const SPARE: usize = 16;
+/// Files of the store that the member's reserve covers. The rest of it is for peers and growth.
+const STORE_FILES_RESERVED: usize = 32;
+/// Connections that clients keep however large the store is.
+const CONNECTIONS_LEAST: usize = 8;
+/// Shortest time between two warnings.
+const WARNING_GAP: Duration = Duration::from_secs(10);
+/// Time between two reviews of the open connections.
+const REVIEW_EVERY: Duration = Duration::from_millis(250);
+/// A client has stalled if it reads nothing for this long.
+const STALL: Duration = Duration::from_secs(5);
+
+/// Counts the connections of all threads.
+pub struct ConnectionLimit {
+    /// The limit while the store is small.
+    connections_max: usize,
+    state: Mutex<State>,
+    freed: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    open: usize,
+    /// Those of them that are [`SPARE`] ones.
+    spare: usize,
+    /// The limit beside the store as it is now.
+    limit: usize,
+    last_warning: Option<Instant>,
+}
+
+/// Held by each open connection.
+pub struct ConnectionPermit {
+    limit: Arc<ConnectionLimit>,
+    is_spare: bool,
+}
+
+impl ConnectionLimit {
+    pub fn new(connections_max: usize) -> Arc<Self> {
+        let state = State {
+            limit: connections_max,
+            ..State::default()
+        };
+        Arc::new(ConnectionLimit {
+            connections_max,
+            state: Mutex::new(state),
+            freed: Notify::new(),
+        })
+    }
+
+    /// Waits until one more connection may be open.
+    pub async fn admit(self: &Arc<Self>, protocols: Protocols) -> ConnectionPermit {
+        loop {
+            let freed = self.freed.notified();
+            if let Some(permit) = self.try_admit(protocols) {
+                return permit;
+            }
+            freed.await;
+        }
+    }
+
+    fn try_admit(self: &Arc<Self>, protocols: Protocols) -> Option<ConnectionPermit> {
+        let mut state = self.state();
+        let is_spare = state.open - state.spare >= state.limit;
+        if is_spare {
+            state.warn();
+            if protocols != Protocols::Metrics || state.spare == SPARE {
+                return None;
+            }
+        }
+        state.open += 1;
+        state.spare += usize::from(is_spare);
+        let limit = self.clone();
+        Some(ConnectionPermit { limit, is_spare })
+    }
+
+    /// Number of open connections.
+    pub fn open(&self) -> usize {
+        self.state().open
+    }
+
+    /// Leaves this many files to the store. Returns the number of connections that must close for it.
+    fn reserve(&self, store_files: usize) -> usize {
+        let taken = store_files.saturating_sub(STORE_FILES_RESERVED);
+        let least = CONNECTIONS_LEAST.min(self.connections_max);
+        let limit = self.connections_max.saturating_sub(taken).max(least);
+        let mut state = self.state();
+        if std::mem::replace(&mut state.limit, limit) < limit {
+            self.freed.notify_waiters();
+        }
+        (state.open - state.spare).saturating_sub(limit)
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    fn warn(&mut self) {
+        if self
+            .last_warning
+            .is_none_or(|last| last.elapsed() > WARNING_GAP)
+        {
+            self.last_warning = Some(Instant::now());
+            tracing::warn!(
+                open = self.limit,
+                "new connections wait until others close; raise the hard limit of open files"
+            );
+        }
+    }
+}
+
+impl Drop for ConnectionPermit {
+    fn drop(&mut self) {
+        let mut state = self.limit.state();
+        state.open -= 1;
+        state.spare -= usize::from(self.is_spare);
+        self.limit.freed.notify_waiters();
+    }
+}
+
+/// The connections of one thread, oldest first.
+#[derive(Default)]
+pub struct Callers(RefCell<BTreeMap<u64, Rc<Caller>>>);
+
+impl Callers {
+    /// Runs a connection until it ends or is disconnected. `number` grows with each one.
+    pub async fn run(&self, number: u64, caller: Rc<Caller>, serving: impl Future + Unpin) {
+        self.0.borrow_mut().insert(number, caller.clone());
+        tokio::select! {
+            biased;
+            _ = serving => {}
+            () = caller.disconnected() => {}
+        }
+        self.0.borrow_mut().remove(&number);
+    }
+
+    /// Runs beside the connections of one of `threads` threads, and never returns.
+    pub async fn review(&self, limit: &ConnectionLimit, threads: usize, handler: &impl Handler) {
+        loop {
+            let excess = limit.reserve(handler.store_files()).div_ceil(threads);
+            let reason = "the store needs their files; raise the hard limit of open files";
+            disconnect(self.0.borrow().values().rev().take(excess), reason);
+            if handler.is_memory_tight() {
+                let callers = self.0.borrow();
+                let stalled = callers
+                    .values()
+                    .filter(|caller| caller.stalled_for() >= STALL);
+                disconnect(stalled, "memory is tight, and their clients read nothing");
+            }
+            tokio::time::sleep(REVIEW_EVERY).await;
+        }
+    }
+}
+
+fn disconnect<'a>(callers: impl Iterator<Item = &'a Rc<Caller>>, reason: &str) {
+    let mut callers = callers.inspect(|caller| caller.disconnect());
+    if let Some(first) = callers.next() {
+        let (remote, connections) = (first.address(), 1 + callers.count());
+        tracing::warn!(remote, connections, reason, "closed connections");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connections_get_the_files_that_the_store_leaves_and_probes_get_spare_ones() {
+        let limit = ConnectionLimit::new(100);
+        let fill =
+            |protocols| -> Vec<_> { std::iter::from_fn(|| limit.try_admit(protocols)).collect() };
+        assert_eq!(limit.reserve(STORE_FILES_RESERVED), 0);
+        let (mut clients, probes) = (fill(Protocols::Both), fill(Protocols::Metrics));
+        assert_eq!((clients.len(), probes.len()), (100, SPARE));
+        assert_eq!(limit.reserve(STORE_FILES_RESERVED + 30), 30);
+        clients.truncate(60);
+        assert_eq!(fill(Protocols::Both).len(), 10);
+        assert_eq!(limit.reserve(10_000), 60 - CONNECTIONS_LEAST);
+        drop((clients, probes));
+        assert_eq!(limit.open(), 0);
+    }
+}
