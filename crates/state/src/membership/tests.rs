@@ -71,6 +71,24 @@ fn an_id_does_not_depend_on_the_order_of_urls_but_on_the_time() {
     assert_ne!(member_id(&a, "", Some(5)), member_id(&a, "", Some(6)));
 }
 
+/// These bytes are in raft entries, and count in `Hash`.
+#[test]
+fn every_ascii_character_of_a_name_keeps_its_stored_form() {
+    let member = Member {
+        name: ('\0'..='\u{80}').chain(['\u{2029}', '\u{fffd}']).collect(),
+        ..Default::default()
+    };
+    let expected = concat!(
+        r#"{"id":0,"peerURLs":null,"name":"#,
+        r#""\u0000\u0001\u0002\u0003\u0004\u0005\u0006\u0007\b\t\n\u000b\f\r\u000e\u000f"#,
+        r"\u0010\u0011\u0012\u0013\u0014\u0015\u0016\u0017\u0018\u0019\u001a\u001b\u001c\u001d",
+        r##"\u001e\u001f !\"#$%\u0026'()*+,-./0123456789:;\u003c=\u003e?@"##,
+        r"ABCDEFGHIJKLMNOPQRSTUVWXYZ[\\]^_`abcdefghijklmnopqrstuvwxyz{|}~",
+        "\u{7f}\u{80}\\u2029\u{fffd}\"}"
+    );
+    assert_eq!(member.to_json(), expected.as_bytes());
+}
+
 #[test]
 fn json_has_gos_field_order_and_escapes() {
     let member = Member {

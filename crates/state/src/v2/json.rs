@@ -296,6 +296,20 @@ mod tests {
         assert_eq!(written, r#""a\"\\\n\u0001\u003c\u2028\ufffd\ufffd\ufffdä""#);
     }
 
+    /// Snapshots and backups have these bytes.
+    #[test]
+    fn every_ascii_character_keeps_its_stored_form() {
+        let all: Vec<u8> = (0..0x80).chain("\u{80}\u{2029}\u{fffd}".bytes()).collect();
+        let expected = concat!(
+            r#""\u0000\u0001\u0002\u0003\u0004\u0005\u0006\u0007\u0008\t\n\u000b\u000c\r\u000e\u000f"#,
+            r"\u0010\u0011\u0012\u0013\u0014\u0015\u0016\u0017\u0018\u0019\u001a\u001b\u001c\u001d",
+            r##"\u001e\u001f !\"#$%\u0026'()*+,-./0123456789:;\u003c=\u003e?@"##,
+            r"ABCDEFGHIJKLMNOPQRSTUVWXYZ[\\]^_`abcdefghijklmnopqrstuvwxyz{|}~",
+            "\u{7f}\u{80}\\u2029\u{fffd}\""
+        );
+        assert_eq!(text(|out| write_string(out, &all)), expected);
+    }
+
     /// Blocks without special bytes are copied at once.
     #[test]
     fn a_special_byte_is_escaped_wherever_it_stands() {
