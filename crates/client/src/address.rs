@@ -2,9 +2,10 @@
 
 use std::io;
 
+use go::quote;
 use tokio::net::UnixStream;
 use transport::dial::{Dialer, Stream};
-use transport::go_errors::{self, quote};
+use transport::go_errors;
 use transport::url::Url;
 
 /// Where a server listens.

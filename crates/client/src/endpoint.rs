@@ -5,9 +5,9 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::time::Duration;
 
+use go::quote;
 use tokio::task::JoinSet;
 use transport::dial::{Dialer, Stream};
-use transport::go_errors::quote;
 use transport::tls::{Connector, ToolOptions};
 
 use crate::address::Address;

@@ -32,5 +32,3 @@ pub use transport::open_files::command;
 pub use transport::tls::ToolOptions as TlsOptions;
 /// URLs as etcd accepts them.
 pub use transport::url::Url;
-/// Values in Go's notation, for the flags of the tools.
-pub use transport::{booleans, durations, lists, numbers};

@@ -3,7 +3,7 @@
 //!
 //! etcd's own texts, such as `invalid value`, often name a consequence. Start with [`of_refusal`].
 
-use transport::go_errors::quote;
+use go::quote;
 use transport::url::Url;
 
 use super::finding::Cause;

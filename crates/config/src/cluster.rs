@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use transport::go_errors::quote;
+use go::quote;
 use transport::url::{Url, show_list};
 
 use super::causes::{self, Spaces};

@@ -2,8 +2,7 @@
 //!
 //! Source: upstream `server/features/etcd_features.go`, `pkg/featuregate`.
 
-use transport::booleans::read_bool;
-use transport::go_errors::quote;
+use go::{quote, read_bool};
 
 /// Maturity of a feature. The groups `AllAlpha` and `AllBeta` set all gates of one stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

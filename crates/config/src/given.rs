@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use transport::go_errors::quote;
+use go::quote;
 use transport::url::Url;
 
 use super::finding::{Finding, Source};

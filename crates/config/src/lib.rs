@@ -164,10 +164,7 @@ pub fn read(args: &[String], env: &Env<'_>) -> Outcome {
     if let Some(argument) = positional.first() {
         return failed(
             Vec::new(),
-            vec![format!(
-                "{} is not a valid flag",
-                transport::go_errors::quote(argument)
-            )],
+            vec![format!("{} is not a valid flag", go::quote(argument))],
         );
     }
     if flags.flag("version") {

@@ -8,10 +8,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use go::{quote, read_duration, show_duration};
 use logging::{Format, LogConfig, Output, Rotation};
 use state::version::Version;
-use transport::durations::{read_duration, show_duration};
-use transport::go_errors::quote;
 use transport::tls::TlsVersion;
 use transport::url::{Url, show_list};
 

@@ -2,10 +2,7 @@
 //!
 //! Error texts are Go's, because etcd prints them. Start with [`Kind::read`].
 
-use transport::booleans::read_bool;
-use transport::durations::{read_duration, show_duration};
-use transport::go_errors::quote;
-use transport::numbers::{NumberError, read_int, read_uint};
+use go::{NumberError, quote, read_bool, read_duration, read_int, read_uint, show_duration};
 use transport::url::{self, Url};
 
 /// Kind of an option's value.

@@ -3,7 +3,7 @@
 //! Unlike in etcd 3.4 and later, a flag wins over its variable, as it does up to 3.3. Start with
 //! [`read`].
 
-use transport::go_errors::quote;
+use go::quote;
 use transport::url::Url;
 
 use super::env_file::EnvFile;

@@ -20,7 +20,7 @@ pub(super) use document::decode;
 
 use std::collections::BTreeMap;
 
-use transport::go_errors::quote;
+use go::quote;
 use transport::url::Url;
 
 use super::finding::{Position, Report};

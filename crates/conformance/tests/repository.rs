@@ -11,20 +11,24 @@ use std::path::{Path, PathBuf};
 
 /// The crates that each crate may use (normal and build dependencies). Core crates first.
 const ARROWS: &[(&str, &[&str])] = &[
+    ("go", &[]),
     ("proto", &[]),
     ("storage", &["proto"]),
-    ("state", &["proto", "storage"]),
+    ("state", &["go", "proto", "storage"]),
     ("replica", &["proto", "storage", "state"]),
     ("http2", &[]),
-    ("logging", &[]),
-    ("transport", &["proto", "logging", "http2"]),
-    ("client", &["proto", "transport"]),
-    ("discovery", &["client", "proto", "transport"]),
-    ("proxy", &["discovery", "transport", "logging"]),
-    ("config", &["state", "logging", "transport"]),
+    ("logging", &["go"]),
+    ("transport", &["go", "proto", "logging", "http2"]),
+    ("client", &["go", "proto", "transport"]),
+    ("discovery", &["go", "client", "proto", "transport"]),
+    ("proxy", &["go", "discovery", "transport", "logging"]),
+    ("config", &["go", "state", "logging", "transport"]),
     ("member", MEMBER),
     ("api", API),
-    ("ctl", &["client", "discovery", "proto", "storage", "state"]),
+    (
+        "ctl",
+        &["go", "client", "discovery", "proto", "storage", "state"],
+    ),
     ("quorate", QUORATE),
     ("sim", &["proto", "storage", "state", "replica"]),
     // `sim` for its checker, which also judges what real clients saw.
@@ -34,6 +38,7 @@ const ARROWS: &[(&str, &[&str])] = &[
 ];
 
 const MEMBER: &[&str] = &[
+    "go",
     "config",
     "client",
     "discovery",
@@ -45,6 +50,7 @@ const MEMBER: &[&str] = &[
     "transport",
 ];
 const API: &[&str] = &[
+    "go",
     "member",
     "config",
     "client",
@@ -55,6 +61,7 @@ const API: &[&str] = &[
     "transport",
 ];
 const QUORATE: &[&str] = &[
+    "go",
     "api",
     "member",
     "config",
@@ -85,7 +92,7 @@ const STOREYS: &[&[&str]] = &[
 ];
 
 /// Crates whose results depend only on their inputs.
-const CORE: &[&str] = &["proto", "storage", "state", "replica", "http2"];
+const CORE: &[&str] = &["go", "proto", "storage", "state", "replica", "http2"];
 
 /// Names that core crates must not use, with the reason. Only the file in `OS_DISK` may.
 const FORBIDDEN_IN_CORE: &[(&str, &str)] = &[

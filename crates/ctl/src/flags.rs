@@ -6,8 +6,8 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
+use ::go::read_csv;
 use clap::{Arg, ArgAction, ArgMatches, value_parser};
-use client::lists::read_csv;
 
 use crate::go;
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use client::booleans::read_bool;
-use client::durations::read_duration;
-use client::numbers::{NumberError, read_int, read_uint};
+use ::go::read_bool;
+use ::go::read_duration;
+use ::go::{NumberError, read_int, read_uint};
 
 /// The value of a flag: decimal, `0x10`, `0b10`, `0o10` or `010`, with `_` between digits.
 pub(crate) fn int(text: &str) -> Result<i64, String> {

@@ -39,7 +39,7 @@ impl Place {
     /// # Errors
     /// The text is no URL of HTTP.
     pub fn parse(text: &str) -> Result<Place, String> {
-        let wrong = |why: &str| format!("{}: {why}", go_errors::quote(text));
+        let wrong = |why: &str| format!("{}: {why}", go::quote(text));
         let (scheme, rest) = text
             .split_once("://")
             .ok_or_else(|| wrong("the URL has no scheme"))?;

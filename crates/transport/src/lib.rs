@@ -6,7 +6,6 @@
 //!
 //! Start with [`Transport::start`].
 
-pub mod booleans;
 mod caller;
 pub mod client_id;
 mod connections;
@@ -14,7 +13,6 @@ pub mod counters;
 pub mod dial;
 mod disconnect;
 pub mod dns;
-pub mod durations;
 pub mod go_errors;
 pub mod grpc;
 pub mod gzip;
@@ -22,8 +20,6 @@ mod http1;
 mod http2;
 mod incoming;
 pub mod listen;
-pub mod lists;
-pub mod numbers;
 pub mod open_files;
 pub mod origins;
 pub mod service_manager;

@@ -9,7 +9,7 @@
 
 use std::fmt;
 
-use crate::go_errors::quote;
+use go::quote;
 
 /// A parsed URL. Compared and sorted by its text, as in etcd's lists.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]

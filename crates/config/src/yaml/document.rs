@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use base64::Engine as _;
-use transport::numbers::{read_int, read_uint};
+use go::{read_int, read_uint};
 
 use super::events::{Invalid, Kind, Parser};
 use crate::finding::Position;

@@ -1,7 +1,6 @@
 //! Converts the values of the configuration file to those of options.
 
-use transport::durations::read_duration;
-use transport::go_errors::quote;
+use go::{quote, read_duration};
 
 use super::document::{Content, Meaning, Node};
 use crate::causes;

@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use go::read_duration;
 use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::jwk::Jwk;
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, EncodingKey, Header, Validation};
 use proto::error::{self, RpcError};
 use serde::{Deserialize, Serialize};
-use transport::durations::read_duration;
 
 use super::es512::{self, Es512};
 

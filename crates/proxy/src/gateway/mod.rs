@@ -232,7 +232,7 @@ fn record_of(endpoint: &str) -> Result<Srv, String> {
         .map_or(endpoint, |(_, rest)| rest);
     let host_port = rest.split('/').next().unwrap_or_default();
     let url = Url::parse(&format!("http://{host_port}"));
-    let wrong = || format!("error parsing endpoint {}", go_errors::quote(host_port));
+    let wrong = || format!("error parsing endpoint {}", go::quote(host_port));
     let url = url.map_err(|_| wrong())?;
     Ok(Srv {
         priority: 0,

@@ -5,10 +5,7 @@ use std::time::Duration;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{ArgAction, Parser};
-use transport::booleans::read_bool;
-use transport::durations::read_duration;
-use transport::go_errors::quote;
-use transport::lists::read_csv;
+use go::{quote, read_bool, read_csv, read_duration};
 
 const GATEWAY_HELP: &str = "\
 gateway related command

@@ -10,9 +10,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use go::read_bool;
 use percent_encoding::percent_decode_str;
 use tokio::time::sleep;
-use transport::booleans::read_bool;
 use transport::listen::{Remote, Stream};
 use transport::origins::{Access, Lists, NOSNIFF, Sender};
 use transport::streams::{JSON_FILLER, QUIET_MAX, UNBUFFERED};

@@ -1,11 +1,11 @@
 //! Log lines of the start, and the notice to the service manager.
 
 use config::{Config, InitialCheck};
+use go::show_duration;
 use logging::{Level, Note};
 use state::membership::id_to_hex;
 use storage::wal::Identity;
 use transport::Protocols;
-use transport::durations::show_duration;
 use transport::service_manager;
 use transport::url::Url;
 

@@ -6,10 +6,9 @@
 
 use std::collections::BTreeMap;
 
+use go::{quote, read_bool};
 use http::{HeaderMap, header};
 use memchr::{memchr, memchr_iter, memchr2};
-use transport::booleans::read_bool;
-use transport::go_errors::quote;
 
 /// Only these are kept, so a body of a million fields costs no more than its bytes.
 const NAMES: &[&str] = &[

@@ -6,10 +6,10 @@
 use base64::Engine as _;
 use base64::alphabet;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+use go::quote;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use proto::nested::DEPTH_MAX;
 use proto::schema::{Field, Kind, Message};
-use transport::go_errors::quote;
 
 /// Messages within each other in the deepest transaction that gRPC takes: the outermost one, two for
 /// each one within, and two for an operation in the innermost.

@@ -13,7 +13,7 @@ use x509_parser::num_bigint::BigUint;
 use super::certificate::Certificate;
 use super::signature::{self, Algorithms};
 use super::{constraints, policy};
-use crate::go_errors::quote;
+use go::quote;
 
 /// Limit of issuers that are tried for one certificate and its chains. It also limits the depth of
 /// the search. Source: Go, `maxChainSignatureChecks`.

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use super::certificate::Certificate;
 use super::der::{Reader, SEQUENCE, constructed};
 use super::extensions::{AlternativeNames, DNS, EMAIL, IP, URI, address, ascii};
-use crate::go_errors::quote;
+use go::quote;
 
 /// Limit of names times constraints in one verification, as in Go until 1.25.
 pub const COMPARISONS_MAX: usize = 250_000;

@@ -10,7 +10,7 @@ use x509_parser::asn1_rs::Oid;
 use super::constraints::{self, NameConstraints};
 use super::der::{INTEGER, OCTET_STRING, Reader, SEQUENCE, constructed, primitive};
 use super::policy::Policies;
-use crate::go_errors::quote;
+use go::quote;
 
 /// Tags of the kinds of `GeneralName` that Go knows.
 pub const EMAIL: u8 = primitive(1);

@@ -1,6 +1,6 @@
 //! Durations in Go's notation, as etcd's options and log lines have them: `1h0m0s`, `300ms`.
 
-use crate::go_errors::quote;
+use crate::quote;
 
 const UNITS: [(&str, i64); 8] = [
     ("ns", 1),
