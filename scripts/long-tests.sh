@@ -28,7 +28,7 @@ for part in ${*:-v2 v3 lost decoders simulator packages}; do
             ;;
         lost) QUORATE_KILLS=200 QUORATE_POWER_CUTS=50 suite blackbox lost ;;
         decoders)
-            QUORATE_MUTATIONS=1000000 cargo test --locked -p discovery -p http2 -p transport -p api -p config -p member -p proxy -p state changed_
+            QUORATE_MUTATIONS=1000000 cargo test --locked -p go -p discovery -p http2 -p transport -p api -p config -p member -p proxy -p state changed_
             scripts/fuzz.sh
             ;;
         simulator)

@@ -153,7 +153,7 @@ pub(super) fn is_invisible(letter: char) -> bool {
 
 /// A character as a message names it.
 pub(super) fn name_of(letter: char) -> String {
-    name_of_strange(letter).unwrap_or_else(|| quote(&letter.to_string()))
+    name_of_strange(letter).unwrap_or_else(|| quote(letter.to_string()))
 }
 
 fn name_of_strange(letter: char) -> Option<String> {

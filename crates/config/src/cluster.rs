@@ -57,12 +57,7 @@ fn missing_name(config: &Config) -> Finding {
         return Finding::new(OPTION, text).caused_by(Some(cause));
     }
     let finding = Finding::new("name", text).or(OPTION);
-    let names: Vec<_> = config
-        .bootstrap
-        .initial_cluster
-        .keys()
-        .map(|name| quote(name))
-        .collect();
+    let names: Vec<_> = config.bootstrap.initial_cluster.keys().map(quote).collect();
     let names: Vec<_> = names.iter().map(String::as_str).collect();
     match names.is_empty() {
         true => finding,
@@ -221,7 +216,7 @@ pub fn same_urls(
                 return Ok(url.clone());
             }
             let address = resolve(url.host_port())
-                .ok_or_else(|| format!("failed to resolve {}", quote(&url.to_string())))?;
+                .ok_or_else(|| format!("failed to resolve {}", quote(url.to_string())))?;
             Ok(url.with_host(address))
         };
         urls.iter()
@@ -233,8 +228,8 @@ pub fn same_urls(
     match a.iter().zip(&b).find(|(a, b)| a != b) {
         Some((a, b)) => Err(format!(
             "resolved urls: {} != {}",
-            quote(&a.to_string()),
-            quote(&b.to_string())
+            quote(a.to_string()),
+            quote(b.to_string())
         )),
         None => Ok(()),
     }

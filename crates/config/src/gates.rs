@@ -2,7 +2,7 @@
 //!
 //! Source: upstream `server/features/etcd_features.go`, `pkg/featuregate`.
 
-use go::{quote, read_bool};
+use go::parse_bool;
 
 /// Maturity of a feature. The groups `AllAlpha` and `AllBeta` set all gates of one stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,13 +79,8 @@ impl FeatureGates {
                 Some((name, value)) => (name.trim(), value.trim()),
                 None => return Err(format!("missing bool value for {}", part.trim())),
             };
-            let Some(on) = read_bool(value) else {
-                let why = format!(
-                    "strconv.ParseBool: parsing {}: invalid syntax",
-                    quote(value)
-                );
-                return Err(format!("invalid value of {name}={value}, err: {why}"));
-            };
+            let on = parse_bool(value)
+                .map_err(|why| format!("invalid value of {name}={value}, err: {why}"))?;
             match (name, GATES.iter().position(|gate| gate.name == name)) {
                 ("AllAlpha", _) => self.all_alpha = Some(on),
                 ("AllBeta", _) => self.all_beta = Some(on),

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use go::{quote, read_duration, show_duration};
+use go::{quote, read_duration, read_int, show_duration};
 use logging::{Format, LogConfig, Output, Rotation};
 use state::version::Version;
 use transport::tls::TlsVersion;
@@ -296,7 +296,7 @@ fn check_urls(given: &Given, notes: &mut Vec<Note>, mistakes: &mut Vec<Finding>)
     }
     let peer = given.urls("initial-advertise-peer-urls");
     if let Some(why) = host_mistake(&peer) {
-        let urls = quote(&show_list(&peer));
+        let urls = quote(show_list(&peer));
         mistakes.push(Finding::new(
             "initial-advertise-peer-urls",
             format!("--initial-advertise-peer-urls {urls} must be \"host:port\" ({why})"),
@@ -306,7 +306,7 @@ fn check_urls(given: &Given, notes: &mut Vec<Note>, mistakes: &mut Vec<Finding>)
     if let Some(why) = host_mistake(&client) {
         mistakes.push(Finding::new("advertise-client-urls", format!(
             "--advertise-client-urls {} must be in the format \"host:port\", \"unix:/path/to/socket\" or \"unixs:/path/to/socket\" ({why})",
-            quote(&show_list(&client))
+            quote(show_list(&client))
         )));
     }
     let listen = given.urls("listen-client-urls");
@@ -423,7 +423,7 @@ fn auto_compaction(given: &Given) -> Result<Option<AutoCompaction>, Vec<Finding>
     if text.is_empty() {
         text = "0".into();
     }
-    let number = read_decimal(&text);
+    let number = read_int(&text, 10).ok();
     let fail = |text: String| Err(vec![Finding::new("auto-compaction-retention", text)]);
     let wrong_mode = |text: String| {
         let finding = Finding::new("auto-compaction-mode", text);
@@ -465,13 +465,6 @@ fn auto_compaction(given: &Given) -> Result<Option<AutoCompaction>, Vec<Finding>
         },
         Err(why) => fail(format!("error parsing CompactionRetention: {why}")),
     }
-}
-
-/// Go's `strconv.Atoi`: decimal only.
-fn read_decimal(text: &str) -> Option<i64> {
-    let digits = text.strip_prefix(['-', '+']).unwrap_or(text);
-    let plain = !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit());
-    if plain { text.parse().ok() } else { None }
 }
 
 /// Least memory that a member with few keys needs, with its caches and queues at their smallest.
@@ -704,7 +697,7 @@ fn note_unused(
 
 /// Formats a list like Go's `%q`.
 pub(super) fn quote_list(items: &[String]) -> String {
-    let quoted: Vec<_> = items.iter().map(|item| quote(item)).collect();
+    let quoted: Vec<_> = items.iter().map(quote).collect();
     format!("[{}]", quoted.join(" "))
 }
 

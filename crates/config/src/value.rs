@@ -2,7 +2,7 @@
 //!
 //! Error texts are Go's, because etcd prints them. Start with [`Kind::read`].
 
-use go::{NumberError, quote, read_bool, read_duration, read_int, read_uint, show_duration};
+use go::{NumberError, read_bool, read_duration, read_int, read_uint, show_duration};
 use transport::url::{self, Url};
 
 /// Kind of an option's value.
@@ -69,10 +69,10 @@ impl Kind {
             Kind::Bool => read_bool(text)
                 .map(Value::Bool)
                 .ok_or_else(|| "parse error".to_owned()),
-            Kind::Int => read_int(text)
+            Kind::Int => read_int(text, 0)
                 .map(Value::Int)
                 .map_err(|e| e.flag_text().to_owned()),
-            Kind::Uint => read_uint(text)
+            Kind::Uint => read_uint(text, 0)
                 .map(Value::Uint)
                 .map_err(|e| e.flag_text().to_owned()),
             Kind::Uint32 => read_uint32(text),
@@ -125,14 +125,10 @@ impl std::fmt::Display for Value {
 }
 
 fn read_uint32(text: &str) -> Result<Value, String> {
-    let number = read_uint(text).and_then(|n| u32::try_from(n).map_err(|_| NumberError::Range));
+    let number = read_uint(text, 0).and_then(|n| u32::try_from(n).map_err(|_| NumberError::Range));
     match number {
         Ok(number) => Ok(Value::Uint(number.into())),
-        Err(e) => Err(format!(
-            "strconv.ParseUint: parsing {}: {}",
-            quote(text),
-            e.strconv_text()
-        )),
+        Err(e) => Err(e.strconv_text("ParseUint", text)),
     }
 }
 

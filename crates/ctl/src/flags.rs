@@ -6,10 +6,24 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
-use ::go::read_csv;
 use clap::{Arg, ArgAction, ArgMatches, value_parser};
+use go::read_csv;
 
-use crate::go;
+/// The value of a flag: decimal, `0x10`, `0b10`, `0o10` or `010`, with `_` between digits.
+pub(crate) fn parse_int(text: &str) -> Result<i64, String> {
+    go::parse_int(text, 0)
+}
+
+/// As [`parse_int`], without a sign.
+pub(crate) fn parse_uint(text: &str) -> Result<u64, String> {
+    go::parse_uint(text, 0)
+}
+
+/// The value of a flag: `10s`, `1m30s`, `500ms`, `0`. A negative one counts as 0.
+pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
+    let nanos = go::read_duration(text)?;
+    Ok(Duration::from_nanos(u64::try_from(nanos).unwrap_or(0)))
+}
 
 /// The type of a flag in Go. Of a flag that is given twice the last value counts, except for lists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,10 +53,10 @@ impl Kind {
     /// Whether `text` is a value of this type. The error has Go's words.
     pub(crate) fn check(self, text: &str) -> Result<(), String> {
         match self {
-            Kind::Bool => go::boolean(text).map(drop),
-            Kind::Int => go::int(text).map(drop),
-            Kind::Uint => go::uint(text).map(drop),
-            Kind::Duration => go::duration(text).map(drop),
+            Kind::Bool => go::parse_bool(text).map(drop),
+            Kind::Int => parse_int(text).map(drop),
+            Kind::Uint => parse_uint(text).map(drop),
+            Kind::Duration => parse_duration(text).map(drop),
             Kind::List => read_csv(text).map(drop),
             Kind::Text => Ok(()),
         }
@@ -71,7 +85,7 @@ pub(crate) fn switch(name: &'static str, help: &'static str) -> Arg {
         .default_value("false")
         .hide_default_value(true)
         .default_missing_value("true")
-        .value_parser(go::boolean)
+        .value_parser(go::parse_bool)
 }
 
 /// `--name TEXT`.
@@ -84,12 +98,12 @@ pub(crate) fn number(name: &'static str, help: &'static str) -> Arg {
     value(name, help, "int")
         .default_value("0")
         .hide_default_value(true)
-        .value_parser(go::int)
+        .value_parser(parse_int)
 }
 
 /// `--name NUMBER`, without a sign.
 pub(crate) fn unsigned(name: &'static str, help: &'static str) -> Arg {
-    value(name, help, "uint").value_parser(go::uint)
+    value(name, help, "uint").value_parser(parse_uint)
 }
 
 /// `--name A,B --name C`.
@@ -106,7 +120,7 @@ pub(crate) fn repeated(name: &'static str, help: &'static str) -> Arg {
 
 /// `--name DURATION`.
 pub(crate) fn duration(name: &'static str, help: &'static str) -> Arg {
-    value(name, help, "duration").value_parser(go::duration)
+    value(name, help, "duration").value_parser(parse_duration)
 }
 
 fn value(name: &'static str, help: &'static str, kind: &'static str) -> Arg {
@@ -162,5 +176,32 @@ impl Given for ArgMatches {
     fn args(&self) -> Vec<Vec<u8>> {
         let args = self.get_many::<OsString>("args").unwrap_or_default();
         args.map(|arg| arg.as_encoded_bytes().to_vec()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_are_those_of_go() {
+        for (text, ms) in [
+            ("10s", 10_000),
+            ("0", 0),
+            ("1m30s", 90_000),
+            ("1.5h", 5_400_000),
+            ("20ms", 20),
+            ("+1s", 1_000),
+            ("-1s", 0),
+        ] {
+            assert_eq!(
+                parse_duration(text),
+                Ok(Duration::from_millis(ms)),
+                "{text}"
+            );
+        }
+        for text in ["", "5", "s", "5 s", "--1s", "1d", "."] {
+            assert!(parse_duration(text).is_err(), "{text}");
+        }
     }
 }

@@ -11,7 +11,6 @@
 mod documents;
 mod etcdctl;
 mod flags;
-mod go;
 mod line;
 mod offline;
 mod online;

@@ -14,7 +14,6 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgMatches, Command};
 
 use crate::flags::{self, Kind};
-use crate::go;
 
 /// The library that reads the line in etcd's tool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -365,7 +364,7 @@ impl Line {
 
     fn add(&mut self, (name, value): (String, OsString)) {
         if name == "help" {
-            self.wants_help |= go::boolean(&value.to_string_lossy()) == Ok(true);
+            self.wants_help |= go::parse_bool(&value.to_string_lossy()) == Ok(true);
         } else {
             self.set(name, value);
         }

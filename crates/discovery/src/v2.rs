@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use go::url::query_escape;
 use hyper::Method;
 use hyper::StatusCode;
 use serde::Deserialize;
@@ -132,7 +133,7 @@ impl Service for Url {
         is_repeated: bool,
     ) -> Result<(), RegistryError> {
         let path = format!("/{id}?prevExist=false");
-        let form = format!("value={}", escape(value));
+        let form = format!("value={}", query_escape(value));
         let answer = self.send(Method::PUT, &path, &form, REQUEST_MAX).await?;
         if matches!(answer.status, StatusCode::OK | StatusCode::CREATED) {
             return read::<Found>(&answer).map(|_| ());
@@ -187,20 +188,6 @@ fn other(refused: &ErrorBody) -> RegistryError {
         index,
     } = refused;
     Error::Other(format!("{code}: {message} ({cause}) [{index}]")).into()
-}
-
-/// A value as forms have it.
-fn escape(value: &str) -> String {
-    let mut out = String::with_capacity(value.len());
-    for byte in value.bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => {
-                out.push(byte.into())
-            }
-            _ => out += &format!("%{byte:02X}"),
-        }
-    }
-    out
 }
 
 #[cfg(test)]
@@ -282,7 +269,7 @@ mod tests {
 
     #[test]
     fn values_are_escaped_as_in_forms() {
-        assert_eq!(escape("a=http://b:1,c"), "a%3Dhttp%3A%2F%2Fb%3A1%2Cc");
+        assert_eq!(query_escape("a=http://b:1,c"), "a%3Dhttp%3A%2F%2Fb%3A1%2Cc");
     }
 
     #[test]

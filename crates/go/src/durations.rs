@@ -1,8 +1,11 @@
 //! Durations in Go's notation, as etcd's options and log lines have them: `1h0m0s`, `300ms`.
 
-use crate::quote;
+use std::time::Duration;
 
-const UNITS: [(&str, i64); 8] = [
+/// Size of the most negative duration.
+const SIZE_MAX: u64 = 1 << 63;
+
+const UNITS: [(&str, u64); 8] = [
     ("ns", 1),
     ("us", 1_000),
     ("\u{b5}s", 1_000),
@@ -16,65 +19,73 @@ const UNITS: [(&str, i64); 8] = [
 /// Go's `time.ParseDuration`, in nanoseconds, with its error texts.
 pub fn read_duration(text: &str) -> Result<i64, String> {
     let invalid = || format!("time: invalid duration {}", quote(text));
-    let negative = text.starts_with('-');
     let mut rest = text.strip_prefix(['-', '+']).unwrap_or(text);
     if rest == "0" {
         return Ok(0);
     }
-    if rest.is_empty() {
-        return Err(invalid());
-    }
     let mut total: i128 = 0;
-    while !rest.is_empty() {
-        let end = rest
-            .find(|c: char| c != '.' && !c.is_ascii_digit())
-            .unwrap_or(rest.len());
-        let (number, tail) = rest.split_at(end);
-        let unit_end = tail
-            .find(|c: char| c == '.' || c.is_ascii_digit())
-            .unwrap_or(tail.len());
-        let (unit, tail) = tail.split_at(unit_end);
-        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-        if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {
+    loop {
+        let (whole, tail) = split_digits(rest);
+        let (fraction, tail) = tail.strip_prefix('.').map_or(("", tail), split_digits);
+        if whole.is_empty() && fraction.is_empty() {
             return Err(invalid());
         }
+        let whole = whole.bytes().try_fold(0, push_digit).ok_or_else(invalid)?;
+        let end = tail.find(|c: char| c == '.' || c.is_ascii_digit());
+        let (unit, tail) = tail.split_at(end.unwrap_or(tail.len()));
         if unit.is_empty() {
             return Err(format!("time: missing unit in duration {}", quote(text)));
         }
         let Some((_, scale)) = UNITS.iter().find(|(name, _)| *name == unit) else {
-            return Err(format!(
-                "time: unknown unit {} in duration {}",
-                quote(unit),
-                quote(text)
-            ));
+            let (unit, text) = (quote(unit), quote(text));
+            return Err(format!("time: unknown unit {unit} in duration {text}"));
         };
-        total = scaled(whole, fraction, *scale)
-            .and_then(|part| total.checked_add(part))
-            .ok_or_else(invalid)?;
+        total += i128::from(whole) * i128::from(*scale) + fraction_of(*scale, fraction);
+        if total > SIZE_MAX.into() {
+            return Err(invalid());
+        }
+        if tail.is_empty() {
+            let signed = if text.starts_with('-') { -total } else { total };
+            return i64::try_from(signed).map_err(|_| invalid());
+        }
         rest = tail;
     }
-    let signed = if negative { -total } else { total };
-    i64::try_from(signed).map_err(|_| invalid())
 }
 
-/// `whole.fraction` times `scale`, cut to a whole number. `None` if it cannot be a duration.
-fn scaled(whole: &str, fraction: &str, scale: i64) -> Option<i128> {
-    let whole: i128 = if whole.is_empty() {
-        0
-    } else {
-        whole.parse().ok()?
-    };
-    // Beyond eighteen places the digits are worth less than a nanosecond even for hours.
-    let places = &fraction[..fraction.len().min(18)];
-    let part: i128 = if places.is_empty() {
-        0
-    } else {
-        places.parse().ok()?
-    };
-    let divisor = 10_i128.pow(places.len() as u32);
-    whole
-        .checked_mul(scale.into())?
-        .checked_add(part * i128::from(scale) / divisor)
+fn split_digits(text: &str) -> (&str, &str) {
+    text.split_at(text.bytes().take_while(u8::is_ascii_digit).count())
+}
+
+fn push_digit(number: u64, digit: u8) -> Option<u64> {
+    let number = number.checked_mul(10)?.checked_add((digit - b'0').into())?;
+    (number <= SIZE_MAX).then_some(number)
+}
+
+/// `scale` times `0.digits`, with the roundings of Go. Digits beyond 63 bits do not count.
+fn fraction_of(scale: u64, digits: &str) -> i128 {
+    let (mut number, mut divisor) = (0, 1.0);
+    for digit in digits.bytes() {
+        let Some(more) = push_digit(number, digit) else {
+            break;
+        };
+        (number, divisor) = (more, divisor * 10.0);
+    }
+    (number as f64 * (scale as f64 / divisor)) as i128
+}
+
+/// The package `time` has a `%q` of its own, which escapes bytes instead of characters.
+fn quote(text: &str) -> String {
+    let escaped = text.bytes().map(|byte| match byte {
+        b'"' | b'\\' => format!("\\{}", char::from(byte)),
+        b' '..0x80 => char::from(byte).to_string(),
+        _ => format!("\\x{byte:02x}"),
+    });
+    format!("\"{}\"", escaped.collect::<String>())
+}
+
+/// As [`show_duration`], for a time that was measured.
+pub fn show_elapsed(elapsed: Duration) -> String {
+    show_duration(i64::try_from(elapsed.as_nanos()).unwrap_or(i64::MAX))
 }
 
 /// Go's `time.Duration.String`: `1h0m0s`, `1.5s`, `300ms`.
@@ -156,6 +167,23 @@ mod tests {
                 show_duration(read_duration(text).expect("a duration")),
                 text
             );
+        }
+    }
+
+    #[test]
+    fn elapsed_times_are_written_likewise() {
+        for (nanos, text) in [
+            (0, "0s"),
+            (17, "17ns"),
+            (1_500, "1.5\u{b5}s"),
+            (2_000_000, "2ms"),
+            (2_000_100, "2.0001ms"),
+            (1_500_000_000, "1.5s"),
+            (60_000_000_000, "1m0s"),
+            (3_600_001_000_000, "1h0m0.001s"),
+            (3_661_000_000_001, "1h1m1.000000001s"),
+        ] {
+            assert_eq!(show_elapsed(Duration::from_nanos(nanos)), text);
         }
     }
 }

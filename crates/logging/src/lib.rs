@@ -21,6 +21,8 @@ mod terminal;
 #[cfg(test)]
 mod tests;
 
+use go::json::Encoder;
+use go::rfc3339;
 use output::Sink;
 use serde::Deserialize;
 use serde_json::Value;
@@ -543,7 +545,7 @@ fn line(
             let _ = write!(
                 out,
                 "{{\"level\":\"{level}\",\"ts\":\"{}\",\"caller\":",
-                timestamp(now)
+                stamp(now)
             );
             push_text(&mut out, caller);
             out.push_str(",\"msg\":");
@@ -555,7 +557,7 @@ fn line(
             out.push_str("}\n");
         }
         Shape::Console => {
-            let _ = write!(out, "{}\t{level}\t{caller}\t", timestamp(now));
+            let _ = write!(out, "{}\t{level}\t{caller}\t", stamp(now));
             // Escape control characters, so that each event is a single line.
             message.chars().for_each(|c| {
                 if c.is_control() {
@@ -603,51 +605,15 @@ fn show(out: &mut String, value: impl fmt::Display) {
     write!(out, "{value}").expect("writing to a string succeeds");
 }
 
-/// Appends a JSON string. Escapes only what JSON requires, like zap.
 fn push_text(out: &mut String, text: &str) {
-    out.push('"');
-    for c in text.chars() {
-        match c {
-            '"' => out.push_str("\\\""),
-            '\\' => out.push_str("\\\\"),
-            '\n' => out.push_str("\\n"),
-            '\r' => out.push_str("\\r"),
-            '\t' => out.push_str("\\t"),
-            c if (c as u32) < 0x20 => show(out, format_args!("\\u{:04x}", c as u32)),
-            c => out.push(c),
-        }
-    }
-    out.push('"');
+    Encoder::Zap.write_string(out, text.as_bytes());
 }
 
 /// Formats a time as `2026-11-23T08:45:01.123456Z`.
 pub fn timestamp(now: SystemTime) -> String {
-    let since = now.duration_since(UNIX_EPOCH).unwrap_or_default();
-    let (days, seconds) = (since.as_secs() / 86_400, since.as_secs() % 86_400);
-    let (year, month, day) = civil(days);
-    let (hour, minute, second) = (seconds / 3_600, seconds / 60 % 60, seconds % 60);
-    format!(
-        "{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{:06}Z",
-        since.subsec_micros()
-    )
+    stamp(now).to_string()
 }
 
-/// Converts days since 1970-01-01 to year, month and day of the Gregorian calendar.
-///
-/// Years are counted from March, so that the leap day is the last day of a year. 400 years have
-/// 146097 days.
-fn civil(days: u64) -> (u64, u64, u64) {
-    let days = days + 719_468; // from 0000-03-01
-    let (era, day_of_era) = (days / 146_097, days % 146_097);
-    let year_of_era =
-        (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_from_march = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
-    let month = if month_from_march < 10 {
-        month_from_march + 3
-    } else {
-        month_from_march - 9
-    };
-    (era * 400 + year_of_era + u64::from(month <= 2), month, day)
+fn stamp(now: SystemTime) -> impl fmt::Display {
+    rfc3339::micros(now.duration_since(UNIX_EPOCH).unwrap_or_default())
 }

@@ -3,6 +3,19 @@
 //! Go's servers accept it, and the HTTP library answers 400. So the first line of each request is
 //! changed before the library sees it. Source: Go `net/http`, `readRequest`; `net/url`, `parse`.
 
+use std::borrow::Cow;
+
+use percent_encoding::{AsciiSet, percent_encode};
+
+/// These, and all that is not ASCII. `#` begins a fragment only in a browser's address line. To a
+/// server it is part of the path.
+const ESCAPED: &AsciiSet = &AsciiSet::EMPTY
+    .add(b'"')
+    .add(b'<')
+    .add(b'>')
+    .add(b'`')
+    .add(b'#');
+
 /// What the next byte from a client belongs to. The first line may arrive in any number of parts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RequestLineState {
@@ -32,19 +45,9 @@ impl RequestLineState {
         }
         let end = length.map_or(data.len(), |length| begin + length);
         let url = &data[begin..end];
-        if !url.iter().copied().any(needs_escape) {
-            return None;
-        }
-        let mut escaped = data[..begin].to_vec();
-        for byte in url {
-            if needs_escape(*byte) {
-                escaped.extend(format!("%{byte:02X}").into_bytes());
-            } else {
-                escaped.push(*byte);
-            }
-        }
-        escaped.extend_from_slice(&data[end..]);
-        Some(escaped)
+        let escaped = Cow::from(percent_encode(url, ESCAPED));
+        let is_changed = escaped.len() > url.len();
+        is_changed.then(|| [&data[..begin], escaped.as_bytes(), &data[end..]].concat())
     }
 
     /// Returns where the URL begins.
@@ -67,11 +70,6 @@ impl RequestLineState {
         };
         (*self == RequestLineState::Url).then_some(at)
     }
-}
-
-/// `#` begins a fragment only in a browser's address line. To a server it is part of the path.
-fn needs_escape(byte: u8) -> bool {
-    matches!(byte, b'"' | b'<' | b'>' | b'`' | b'#' | 0x80..)
 }
 
 #[cfg(test)]

@@ -298,7 +298,7 @@ fn check_host(host: &str) -> Result<(), String> {
     match host.chars().find(|c| !allowed(*c)) {
         Some(c) => Err(format!(
             "invalid character {} in host name",
-            quote(&c.to_string())
+            quote(c.to_string())
         )),
         None => Ok(()),
     }

@@ -64,7 +64,7 @@ async fn respond(
     if let Err(refusal) = access::need_host(request) {
         return *refusal;
     }
-    let path = v2::unescape(request.uri().path().as_bytes(), false);
+    let path = go::url::path_unescape(request.uri().path().as_bytes());
     let get_writes = path.as_deref() == Ok(v2::new_list::PATH.as_bytes());
     if let Some(refusal) = access.refusal(get_writes) {
         return access::refused(refusal);
@@ -205,23 +205,7 @@ impl Query {
 
 /// Decodes `%XX` and `+`. Invalid escapes stay as they are.
 fn unescape(text: &str) -> String {
-    let hex = |byte: Option<&u8>| byte.and_then(|byte| char::from(*byte).to_digit(16));
-    let bytes = text.as_bytes();
-    let mut plain = Vec::with_capacity(bytes.len());
-    let mut at = 0;
-    while let Some(&byte) = bytes.get(at) {
-        match (byte, hex(bytes.get(at + 1)), hex(bytes.get(at + 2))) {
-            (b'%', Some(high), Some(low)) => {
-                plain.push((high * 16 + low) as u8);
-                at += 3;
-            }
-            _ => {
-                plain.push(if byte == b'+' { b' ' } else { byte });
-                at += 1;
-            }
-        }
-    }
-    String::from_utf8_lossy(&plain).into_owned()
+    String::from_utf8_lossy(&go::url::query_unescape_lenient(text.as_bytes())).into_owned()
 }
 
 #[cfg(test)]

@@ -326,8 +326,8 @@ fn resolve(text: &str) -> Meaning {
 }
 
 fn integer(text: &str) -> Option<i128> {
-    let signed = read_int(text).map(i128::from);
-    let whole = signed.or_else(|_| read_uint(text).map(i128::from));
+    let signed = read_int(text, 0).map(i128::from);
+    let whole = signed.or_else(|_| read_uint(text, 0).map(i128::from));
     // Go writes a float with the fewest digits that identify it, and reads these as the integer.
     let float = || text.parse::<f64>().ok()?.to_string().parse().ok();
     whole.ok().or_else(float)

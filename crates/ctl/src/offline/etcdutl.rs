@@ -8,13 +8,12 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use ::go::read_duration;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{ArgAction, ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use go::{parse_bool, read_duration};
 
 use super::{defrag, hashkv, restore, status};
-use crate::flags::{self, Given as _};
-use crate::go::{boolean, duration, int, uint};
+use crate::flags::{self, Given as _, parse_duration, parse_int, parse_uint};
 use crate::line::{Line, Syntax};
 use crate::print::columns::Printer;
 use crate::print::say;
@@ -84,7 +83,7 @@ enum Command {
             long,
             value_name = "int",
             default_value = "0",
-            value_parser = int
+            value_parser = parse_int
         )]
         rev: i64,
     },
@@ -121,7 +120,7 @@ pub(crate) struct Restore {
     #[arg(hide = true, value_parser = path())]
     pub(crate) file: Vec<PathBuf>,
     /// How much to increase the latest revision after restore
-    #[arg(long, value_name = "uint", default_value = "0", value_parser = uint)]
+    #[arg(long, value_name = "uint", default_value = "0", value_parser = parse_uint)]
     pub(crate) bump_revision: u64,
     /// Path to the output data directory
     #[arg(long, value_name = "string", value_parser = path(), value_hint = clap::ValueHint::DirPath)]
@@ -141,17 +140,17 @@ pub(crate) struct Restore {
     pub(crate) initial_cluster_token: String,
     /// Initial memory map size of the database in bytes. Accepted and without effect: nothing is
     /// mapped here
-    #[arg(long, value_name = "uint", default_value = "0", value_parser = uint)]
+    #[arg(long, value_name = "uint", default_value = "0", value_parser = parse_uint)]
     pub(crate) initial_memory_map_size: u64,
     /// Mark the latest revision after restore as the point of scheduled compaction (required if
     /// --bump-revision > 0, disallowed otherwise)
-    #[arg(long, value_name = "bool", action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true", value_parser = boolean)]
+    #[arg(long, value_name = "bool", action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true", value_parser = parse_bool)]
     pub(crate) mark_compacted: bool,
     /// Human-readable name for this member
     #[arg(long, value_name = "string", default_value = "default")]
     pub(crate) name: String,
     /// Ignore snapshot integrity hash value (required if copied from data directory)
-    #[arg(long, value_name = "bool", action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true", value_parser = boolean)]
+    #[arg(long, value_name = "bool", action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true", value_parser = parse_bool)]
     pub(crate) skip_hash_check: bool,
     /// Path to the WAL directory (use --data-dir if none given)
     #[arg(long, value_name = "string", value_parser = path(), value_hint = clap::ValueHint::DirPath)]
@@ -254,7 +253,7 @@ fn lock_timeout(text: &str) -> Result<Duration, String> {
     if read_duration(text)? < 0 {
         Ok(Duration::from_nanos(1))
     } else {
-        duration(text)
+        parse_duration(text)
     }
 }
 

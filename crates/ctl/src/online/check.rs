@@ -22,7 +22,7 @@ use super::turn::Signals;
 use super::{chosen, end_of_prefix, in_group};
 use crate::flags::{Given as _, switch, text};
 use crate::print::say;
-use crate::{CommandError, EXIT_INTERRUPTED, go};
+use crate::{CommandError, EXIT_INTERRUPTED};
 
 /// Duration of `check perf`.
 const PERF_TIME: Duration = Duration::from_secs(60);

@@ -6,9 +6,9 @@ use proto::methods::Method;
 
 use super::only;
 use super::session::Session;
+use crate::CommandError;
 use crate::flags::{Given as _, rest, switch};
 use crate::print::say;
-use crate::{CommandError, go};
 
 pub(super) fn command() -> Command {
     Command::new("compaction")
@@ -24,7 +24,7 @@ pub(super) fn command() -> Command {
 pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let args = given.args();
     let revision = only(&args, "compaction command needs 1 argument")?;
-    let revision = go::decimal(&String::from_utf8_lossy(revision))?;
+    let revision = go::parse_int(&String::from_utf8_lossy(revision), 10)?;
     let request = CompactionRequest {
         revision,
         physical: given.is_on("physical"),

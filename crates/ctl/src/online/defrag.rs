@@ -8,9 +8,9 @@ use proto::methods::Method;
 
 use super::endpoint;
 use super::session::Session;
+use crate::CommandError;
 use crate::flags::rest;
 use crate::print::say;
-use crate::{CommandError, go};
 
 pub(super) fn command() -> Command {
     Command::new("defrag")
@@ -31,7 +31,7 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
             .unary(Method::Defragment, &request, session.deadline())
             .await;
         let answer: Result<DefragmentResponse, _> = answer;
-        let took = go::show_duration(begun.elapsed());
+        let took = go::show_elapsed(begun.elapsed());
         match answer {
             Ok(_) => say!("Finished defragmenting etcd member[{name}]. took {took}"),
             Err(why) => {

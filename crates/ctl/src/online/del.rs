@@ -8,8 +8,8 @@ use proto::methods::Method;
 
 use super::keys;
 use super::session::Session;
+use crate::CommandError;
 use crate::flags::{Given as _, rest, switch};
-use crate::{CommandError, go};
 
 /// Time to interrupt the deletion of a range.
 const WARNING: Duration = Duration::from_secs(2);

@@ -14,9 +14,9 @@ use proto::methods::Method;
 
 use super::chosen;
 use super::session::Session;
+use crate::CommandError;
 use crate::flags::{Given as _, number, rest, switch};
 use crate::print::{HashOf, Health, StatusOf};
-use crate::{CommandError, go};
 
 pub(super) fn command() -> Command {
     let command = |name, about| Command::new(name).about(about).arg(rest());
@@ -162,7 +162,7 @@ async fn health_of(session: &Session, endpoint: Endpoint) -> Health {
         Ok(channel) => {
             let begun = Instant::now();
             let committed = commits(session, &channel).await;
-            health.took = go::show_duration(begun.elapsed());
+            health.took = go::show_elapsed(begun.elapsed());
             let outcome = match committed {
                 Ok(()) => alarms(session, &channel).await,
                 failed => failed,

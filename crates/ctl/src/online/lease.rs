@@ -13,7 +13,7 @@ use super::session::Session;
 use super::{chosen, in_group, only};
 use crate::flags::{Given as _, switch};
 use crate::print::{Format, Revoked, say};
-use crate::{CommandError, EXIT_BAD_CONNECTION, go};
+use crate::{CommandError, EXIT_BAD_CONNECTION};
 
 pub(super) fn command() -> Command {
     let command = |name, about, usage| in_group("lease", name, about, usage);
@@ -55,7 +55,7 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
 async fn grant(given: &ArgMatches) -> Result<(), CommandError> {
     let args = given.args();
     let ttl = only(&args, "lease grant command needs TTL argument")?;
-    let ttl = go::decimal(&String::from_utf8_lossy(ttl))
+    let ttl = go::parse_int(&String::from_utf8_lossy(ttl), 10)
         .map_err(|why| CommandError::bad_args(format!("bad TTL ({why})")))?;
     let session = Session::new(given)?;
     let request = LeaseGrantRequest { ttl, id: 0 };
@@ -129,12 +129,8 @@ fn bad_connection(why: client::Error) -> CommandError {
 
 fn id(given: &ArgMatches, otherwise: &str) -> Result<i64, CommandError> {
     let args = given.args();
-    let id = go::hex(
-        &String::from_utf8_lossy(only(&args, otherwise)?),
-        "ParseInt",
-    );
-    let id = id.map_err(|why| {
+    let id = go::parse_int(&String::from_utf8_lossy(only(&args, otherwise)?), 16);
+    id.map_err(|why| {
         CommandError::bad_args(format!("bad lease ID arg ({why}), expecting ID in Hex"))
-    })?;
-    Ok(id.cast_signed())
+    })
 }

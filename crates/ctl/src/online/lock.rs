@@ -13,8 +13,8 @@ use tokio::sync::oneshot;
 
 use super::session::Session;
 use super::turn::{self, Signals};
+use crate::CommandError;
 use crate::flags::{Given as _, number, rest};
-use crate::{CommandError, go};
 
 /// Seconds for a time to live that is no time. Source: upstream `client/v3/concurrency/session.go`.
 pub(super) const TTL_S: i64 = 60;

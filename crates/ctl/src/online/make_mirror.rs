@@ -22,9 +22,9 @@ use proto::mvccpb::{Event, KeyValue};
 
 use super::session::Session;
 use super::{keys, only, watch};
+use crate::CommandError;
 use crate::flags::{Given as _, number, rest, switch, text, unsigned};
 use crate::print::say;
-use crate::{CommandError, go};
 
 /// How often the number of copied changes is printed.
 const REPORT_EVERY: Duration = Duration::from_secs(30);

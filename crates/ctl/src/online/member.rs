@@ -13,9 +13,9 @@ use proto::methods::Method;
 use super::get::is_serializable;
 use super::session::Session;
 use super::{chosen, in_group, member_id, only};
+use crate::CommandError;
 use crate::flags::{Given as _, switch, text};
 use crate::print::{Format, MemberChanged, say};
-use crate::{CommandError, go};
 
 pub(super) fn command() -> Command {
     let command = |name, about, usage| in_group("member", name, about, usage);

@@ -224,7 +224,7 @@ fn words<const COUNT: usize>(
 
 /// The id of a member, as it is printed.
 fn member_id(text: &[u8]) -> Result<u64, CommandError> {
-    let id = crate::go::hex(&String::from_utf8_lossy(text), "ParseUint");
+    let id = go::parse_uint(&String::from_utf8_lossy(text), 16);
     id.map_err(|why| {
         CommandError::bad_args(format!("bad member ID arg ({why}), expecting ID in Hex"))
     })

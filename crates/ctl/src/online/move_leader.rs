@@ -6,9 +6,9 @@ use proto::methods::Method;
 
 use super::only;
 use super::session::Session;
+use crate::CommandError;
 use crate::flags::{Given as _, rest};
 use crate::print::LeaderMoved;
-use crate::{CommandError, go};
 
 pub(super) fn command() -> Command {
     Command::new("move-leader")
@@ -20,7 +20,7 @@ pub(super) fn command() -> Command {
 pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let args = given.args();
     let to = only(&args, "move-leader command needs 1 argument")?;
-    let to = go::hex(&String::from_utf8_lossy(to), "ParseUint").map_err(CommandError::bad_args)?;
+    let to = go::parse_uint(&String::from_utf8_lossy(to), 16).map_err(CommandError::bad_args)?;
     let session = Session::new(given)?;
     let until = session.deadline();
     // Only the leader itself answers such a request.

@@ -7,8 +7,8 @@ use proto::etcdserverpb::{PutRequest, PutResponse};
 use proto::methods::Method;
 
 use super::session::Session;
+use crate::CommandError;
 use crate::flags::{Given as _, rest, switch, text};
-use crate::{CommandError, go};
 
 pub(super) fn command() -> Command {
     Command::new("put")
@@ -77,13 +77,13 @@ pub(super) fn request(
             value
         }
     };
-    let lease = go::hex(given.text("lease"), "ParseInt").map_err(|why| {
+    let lease = go::parse_int(given.text("lease"), 16).map_err(|why| {
         CommandError::bad_args(format!("bad lease ID ({why}), expecting ID in Hex"))
     })?;
     Ok(PutRequest {
         key: key.into(),
         value: value.into(),
-        lease: lease.cast_signed(),
+        lease,
         prev_kv: given.is_on("prev-kv"),
         ignore_value,
         ignore_lease: given.is_on("ignore-lease"),

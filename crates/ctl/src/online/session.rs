@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::variables;
 use crate::flags::{self, Given as _, Kind};
 use crate::print::Printer;
-use crate::{CommandError, EXIT_BAD_CONNECTION, go, terminal};
+use crate::{CommandError, EXIT_BAD_CONNECTION, terminal};
 
 /// Flags of every command. Source: upstream `etcdctl/ctlv3/ctl.go`.
 pub(super) fn flags() -> Vec<Arg> {

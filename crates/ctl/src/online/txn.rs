@@ -13,10 +13,10 @@ use proto::methods::Method;
 
 use super::session::Session;
 use super::{del, get, put};
+use crate::CommandError;
 use crate::flags::{Given as _, rest, switch};
 use crate::line::{Line, Syntax};
 use crate::print::say;
-use crate::{CommandError, go};
 
 pub(super) fn command() -> Command {
     Command::new("txn")
@@ -107,7 +107,7 @@ fn comparison(line: &str) -> Result<Compare, CommandError> {
     };
     let text = String::from_utf8_lossy(&value);
     let invalid = |_| CommandError::bad_input(format!("invalid txn compare request: {line}"));
-    let number = || go::decimal(&text).map_err(invalid);
+    let number = || go::parse_int(&text, 10).map_err(invalid);
     let (target, value) = match target {
         "ver" | "version" => (CompareTarget::Version, TargetUnion::Version(number()?)),
         "c" | "create" => (
@@ -117,8 +117,8 @@ fn comparison(line: &str) -> Result<Compare, CommandError> {
         "m" | "mod" => (CompareTarget::Mod, TargetUnion::ModRevision(number()?)),
         "val" | "value" => (CompareTarget::Value, TargetUnion::Value(value.into())),
         "lease" => {
-            let id = go::hex(&text, "ParseInt").map_err(invalid)?;
-            (CompareTarget::Lease, TargetUnion::Lease(id.cast_signed()))
+            let id = go::parse_int(&text, 16).map_err(invalid)?;
+            (CompareTarget::Lease, TargetUnion::Lease(id))
         }
         other => {
             let why = format!("malformed comparison: {line} (unknown target {other})");

@@ -16,7 +16,7 @@ use super::{end_of_prefix, txn};
 use crate::flags::{Given as _, number, rest, switch};
 use crate::line::{Line, Syntax};
 use crate::print::{Printer, say};
-use crate::{CommandError, EXIT_INTERRUPTED, go};
+use crate::{CommandError, EXIT_INTERRUPTED};
 
 /// Lines and requests for progress that wait. The reader of standard input waits when it is full.
 const WAITING_MAX: usize = 16;

@@ -9,7 +9,6 @@ use proto::etcdserverpb::{
 
 use super::json::{self, Object};
 use super::{Out, Printable, Printer, line, quoted};
-use crate::go;
 use client::concurrency::end_of_prefix;
 
 /// A change: its description, and the header of the answer, which has nothing else.

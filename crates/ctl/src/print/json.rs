@@ -5,6 +5,7 @@ use std::fmt::Display;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use go::json::Encoder;
 use proto::etcdserverpb::ResponseHeader;
 
 /// An object under construction.
@@ -101,23 +102,8 @@ pub(crate) fn bytes(value: &[u8]) -> String {
 
 /// A string, with the characters escaped that Go escapes: also those that mean something in HTML.
 pub(crate) fn text(value: &str) -> String {
-    let mut out = String::from("\"");
-    for character in value.chars() {
-        match character {
-            '"' => out.push_str("\\\""),
-            '\\' => out.push_str("\\\\"),
-            '\x08' => out.push_str("\\b"),
-            '\x0c' => out.push_str("\\f"),
-            '\n' => out.push_str("\\n"),
-            '\r' => out.push_str("\\r"),
-            '\t' => out.push_str("\\t"),
-            '<' | '>' | '&' | '\u{2028}' | '\u{2029}' | '\0'..=' ' if character != ' ' => {
-                out.push_str(&format!("\\u{:04x}", character as u32));
-            }
-            character => out.push(character),
-        }
-    }
-    out.push('"');
+    let mut out = String::new();
+    Encoder::Standard.write_string(&mut out, value.as_bytes());
     out
 }
 

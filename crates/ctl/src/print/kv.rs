@@ -10,7 +10,6 @@ use proto::mvccpb::{Event, KeyValue};
 
 use super::json::{self, Object};
 use super::{Out, Printable, Printer, hex, line};
-use crate::go;
 
 impl Printer {
     fn pair(self, pair: &KeyValue, out: &mut Out) {

@@ -8,7 +8,6 @@ use proto::etcdserverpb::{
 
 use super::json::{self, Object};
 use super::{Out, Printable, Printer, line};
-use crate::go;
 
 /// etcd's tool prints only the header of these answers: its client wraps the rest.
 fn header_bytes(header: Option<&ResponseHeader>) -> Option<Vec<u8>> {

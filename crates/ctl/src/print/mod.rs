@@ -17,7 +17,7 @@ use std::io::Write;
 
 use proto::etcdserverpb::ResponseHeader;
 
-use crate::{CommandError, go};
+use crate::CommandError;
 
 pub(crate) use auth::{AuthChanged, RoleOf, UserOf};
 pub(crate) use cluster::{Downgraded, HashOf, Health, LeaderMoved, MemberChanged, StatusOf};

@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::time::Instant;
 
+use go::json::Encoder;
 use transport::Caller;
 
 use super::{Api, Batch};
@@ -174,16 +175,16 @@ fn push_unusual_field(to: &mut Vec<u8>, name: &str, bytes: &[u8]) {
         Err(_) => None,
     };
     push_name(to, name, if text.is_some() { "" } else { "_hex" });
-    to.push(b'"');
     match text {
-        Some(text) => push_escaped(to, text),
+        Some(text) => Encoder::Zap.write_string(to, text.as_bytes()),
         None => {
+            to.push(b'"');
             for byte in shown {
                 to.extend([byte >> 4, byte & 15].map(hex));
             }
+            to.push(b'"');
         }
     }
-    to.push(b'"');
     if shown.len() < bytes.len() {
         push_name(to, name, "_bytes");
         to.extend(bytes.len().to_string().into_bytes());
@@ -202,16 +203,6 @@ fn is_plain(bytes: &[u8]) -> bool {
     let is_plain = |byte: u8| (0x20..0x80).contains(&byte) && byte != b'"' && byte != b'\\';
     // Looks at all bytes, which is faster than to stop at the first one.
     bytes.iter().fold(true, |all, byte| all & is_plain(*byte))
-}
-
-fn push_escaped(to: &mut Vec<u8>, text: &str) {
-    for byte in text.bytes() {
-        match byte {
-            b'"' | b'\\' => to.extend([b'\\', byte]),
-            0..0x20 => to.extend([b'\\', b'u', b'0', b'0', hex(byte >> 4), hex(byte & 15)]),
-            _ => to.push(byte),
-        }
-    }
 }
 
 fn hex(digit: u8) -> u8 {

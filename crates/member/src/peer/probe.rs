@@ -120,40 +120,7 @@ async fn probe(peer: &Peer, kept: &mut Option<Connection>) -> Result<Duration, F
 
 /// Seconds since 1970 of a time in RFC 3339.
 fn seconds_of(text: &str) -> Option<f64> {
-    let number = |range: std::ops::Range<usize>| text.get(range)?.parse::<i64>().ok();
-    let day = days_of(number(0..4)?, number(5..7)?, number(8..10)?);
-    let clock = number(11..13)? * 3_600 + number(14..16)? * 60 + number(17..19)?;
-    let rest = text.get(19..)?;
-    let zone_at = rest.find(['Z', '+', '-'])?;
-    let fraction: f64 = match &rest[..zone_at] {
-        "" => 0.0,
-        digits => format!("0{digits}").parse().ok()?,
-    };
-    let zone = &rest[zone_at..];
-    let offset = match zone {
-        "Z" => 0,
-        _ => {
-            let part = |range: std::ops::Range<usize>| zone.get(range)?.parse::<i64>().ok();
-            let seconds = part(1..3)? * 3_600 + part(4..6)? * 60;
-            if zone.starts_with('-') {
-                -seconds
-            } else {
-                seconds
-            }
-        }
-    };
-    Some((day * 86_400 + clock - offset) as f64 + fraction)
-}
-
-/// Days since 1970 of a date. Years begin in March here, so that a leap
-/// day is the last of its year.
-fn days_of(year: i64, month: i64, day: i64) -> i64 {
-    let year = if month <= 2 { year - 1 } else { year };
-    let month = if month > 2 { month - 3 } else { month + 9 };
-    let (era, year_of_era) = (year.div_euclid(400), year.rem_euclid(400));
-    let day_of_year = (153 * month + 2) / 5 + day - 1;
-    let day_of_era = year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year;
-    era * 146_097 + day_of_era - 719_468
+    go::rfc3339::read(text).map(|unix_ns| unix_ns as f64 / 1e9)
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{ArgAction, Parser};
-use go::{quote, read_bool, read_csv, read_duration};
+use go::{parse_bool, read_csv, read_duration};
 
 const GATEWAY_HELP: &str = "\
 gateway related command
@@ -74,7 +74,7 @@ struct Line {
     #[arg(long, allow_hyphen_values = true, default_value = "")]
     discovery_srv_name: String,
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true,
-        default_value = "false", default_missing_value = "true", value_parser = boolean)]
+        default_value = "false", default_missing_value = "true", value_parser = parse_bool)]
     insecure_discovery: bool,
     #[arg(long, allow_hyphen_values = true, default_value = "")]
     trusted_ca_file: String,
@@ -83,7 +83,7 @@ struct Line {
     #[arg(long, allow_hyphen_values = true, value_parser = duration, default_value = "1m0s")]
     retry_delay: Duration,
     #[arg(short, long, action = ArgAction::Set, num_args = 0..=1, require_equals = true,
-        default_value = "false", default_missing_value = "true", value_parser = boolean)]
+        default_value = "false", default_missing_value = "true", value_parser = parse_bool)]
     help: bool,
 }
 
@@ -145,11 +145,6 @@ fn text_of(error: &clap::Error) -> String {
             first.trim_start_matches("error: ").to_owned()
         }
     }
-}
-
-fn boolean(text: &str) -> Result<bool, String> {
-    read_bool(text)
-        .ok_or_else(|| format!("strconv.ParseBool: parsing {}: invalid syntax", quote(text)))
 }
 
 fn duration(text: &str) -> Result<Duration, String> {

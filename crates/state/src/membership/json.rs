@@ -11,6 +11,7 @@
 
 use std::fmt::Write;
 
+use go::json::Encoder;
 use proto::raftpb::ConfState;
 use serde_json::Value;
 
@@ -186,25 +187,6 @@ pub(super) fn write_strings(out: &mut String, strings: &[String]) {
     out.push(']');
 }
 
-/// Writes a string like Go: escapes characters that could end an HTML script element, and the line
-/// separators U+2028 and U+2029, which JavaScript did not allow in strings.
 pub(super) fn write_string(out: &mut String, string: &str) {
-    out.push('"');
-    for char in string.chars() {
-        match char {
-            '"' => out.push_str("\\\""),
-            '\\' => out.push_str("\\\\"),
-            '\n' => out.push_str("\\n"),
-            '\r' => out.push_str("\\r"),
-            '\t' => out.push_str("\\t"),
-            '\u{8}' => out.push_str("\\b"),
-            '\u{c}' => out.push_str("\\f"),
-            '<' | '>' | '&' | '\u{2028}' | '\u{2029}' | '\0'..='\u{1f}' => {
-                write!(out, "\\u{:04x}", u32::from(char))
-                    .expect("writing to a string does not fail");
-            }
-            char => out.push(char),
-        }
-    }
-    out.push('"');
+    Encoder::Standard.write_string(out, string.as_bytes());
 }

@@ -15,10 +15,11 @@
 use std::collections::BTreeMap;
 use std::io::Write as _;
 
+use go::rfc3339;
 use serde::Deserialize;
 
 use super::json::{write_counters, write_event, write_string, write_time};
-use super::read_json::{Reader, time_of};
+use super::read_json::Reader;
 use super::rows::counters_of;
 use super::view::{Stored, View, is_fixed};
 use super::{Action, Counters, Event, HISTORY_MAX, Node, Store, path};
@@ -201,7 +202,7 @@ fn read_nodes(reader: &mut Reader<'_>) -> Result<BTreeMap<Vec<u8>, Stored>, Stri
                     node.expiration_ns = if time == NEVER {
                         None
                     } else {
-                        Some(time_of(&time).ok_or_else(|| format!("\"{time}\" is no time"))?)
+                        Some(rfc3339::read(&time).ok_or_else(|| format!("\"{time}\" is no time"))?)
                     };
                 }
                 "Children" if !reader.skip_null() => {
@@ -301,7 +302,8 @@ impl TheirEvent {
         // The document has the rounded TTL, from which the time of the event follows.
         let node = |node: TheirNode| {
             let expiration = node.expiration.as_deref();
-            let expiration_ns = expiration.map(|time| time_of(time).ok_or("an event has no time"));
+            let expiration_ns =
+                expiration.map(|time| rfc3339::read(time).ok_or("an event has no time"));
             let expiration_ns = expiration_ns.transpose()?;
             let time_ns = expiration_ns.and_then(|time| {
                 let left = node.ttl.checked_mul(1_000_000_000)?;

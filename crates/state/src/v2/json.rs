@@ -2,6 +2,9 @@
 
 use std::io::Write as _;
 
+use go::json::Encoder;
+use go::rfc3339;
+
 use super::{Counters, Error, Event, Node};
 
 /// Writes an event as the body of a response, without the final newline.
@@ -57,89 +60,14 @@ pub fn write_counters(out: &mut Vec<u8>, counters: &Counters, watchers: u64) {
     put(out, format_args!(",\"watchers\":{watchers}}}"));
 }
 
-/// Writes a string. As in Go, `<`, `>` and `&` are escaped, and each byte that is not UTF-8 becomes
-/// `\ufffd`.
-pub fn write_string(out: &mut Vec<u8>, mut text: &[u8]) {
-    out.push(b'"');
-    loop {
-        let (plain, rest) = text.split_at(count_plain(text));
-        out.extend_from_slice(plain);
-        let Some(first) = rest.first() else { break };
-        if first.is_ascii() {
-            write_escaped(out, *first);
-            text = &rest[1..];
-        } else {
-            let end = rest.iter().position(u8::is_ascii).unwrap_or(rest.len());
-            write_non_ascii(out, &rest[..end]);
-            text = &rest[end..];
-        }
-    }
-    out.push(b'"');
-}
-
-/// Number of bytes before the first that may have to be escaped.
-fn count_plain(text: &[u8]) -> usize {
-    // Numbers instead of truths, and no branch within a block: so the compiler compares many bytes
-    // at once.
-    let special = |byte: u8| {
-        [b'"', b'\\', b'<', b'>', b'&']
-            .iter()
-            .fold(u8::from(!(b' '..=b'~').contains(&byte)), |any, other| {
-                any | u8::from(byte == *other)
-            })
-    };
-    let (blocks, _) = text.as_chunks::<32>();
-    let is_plain = |block: &&[u8; 32]| block.iter().fold(0, |any, b| any | special(*b)) == 0;
-    let start = blocks.iter().take_while(is_plain).count() * 32;
-    let rest = text[start..].iter();
-    start + rest.take_while(|byte| special(**byte) == 0).count()
-}
-
-fn write_escaped(out: &mut Vec<u8>, byte: u8) {
-    match byte {
-        b'"' => out.extend(b"\\\""),
-        b'\\' => out.extend(b"\\\\"),
-        b'\n' => out.extend(b"\\n"),
-        b'\r' => out.extend(b"\\r"),
-        b'\t' => out.extend(b"\\t"),
-        b'<' | b'>' | b'&' | ..b' ' => put(out, format_args!("\\u{byte:04x}")),
-        _ => out.push(byte),
-    }
-}
-
-fn write_non_ascii(out: &mut Vec<u8>, text: &[u8]) {
-    for chunk in text.utf8_chunks() {
-        for c in chunk.valid().chars() {
-            match c {
-                '\u{2028}' | '\u{2029}' => put(out, format_args!("\\u{:04x}", u32::from(c))),
-                _ => out.extend(c.encode_utf8(&mut [0; 4]).as_bytes()),
-            }
-        }
-        for _ in chunk.invalid() {
-            out.extend(b"\\ufffd");
-        }
-    }
+/// Writes a string as the releases of etcd with a v2 API do.
+pub fn write_string(out: &mut Vec<u8>, text: &[u8]) {
+    Encoder::Legacy.write_string(out, text);
 }
 
 /// Writes a time as Go does: RFC 3339 in UTC, without trailing zeros of the fraction.
 pub fn write_time(out: &mut Vec<u8>, unix_ns: i64) {
-    const DAY_S: i64 = 86_400;
-    let (seconds, ns) = (
-        unix_ns.div_euclid(1_000_000_000),
-        unix_ns.rem_euclid(1_000_000_000),
-    );
-    let (year, month, day) = date(seconds.div_euclid(DAY_S));
-    let second = seconds.rem_euclid(DAY_S);
-    let (hour, minute, second) = (second / 3600, second / 60 % 60, second % 60);
-    put(
-        out,
-        format_args!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}"),
-    );
-    if ns != 0 {
-        let fraction = format!("{ns:09}");
-        put(out, format_args!(".{}", fraction.trim_end_matches('0')));
-    }
-    out.push(b'Z');
+    put(out, format_args!("{}", rfc3339::nanos(unix_ns)));
 }
 
 /// The node of an event with everything below it.
@@ -259,23 +187,6 @@ fn put_number(out: &mut Vec<u8>, number: u64) {
 
 fn put(out: &mut Vec<u8>, text: std::fmt::Arguments<'_>) {
     out.write_fmt(text).expect("writing to memory cannot fail");
-}
-
-/// Year, month and day of a day since 1970-01-01, by the Gregorian calendar.
-fn date(day: i64) -> (i64, i64, i64) {
-    // Count from 0000-03-01, so that a leap day ends its year. 400 years have 146,097 days.
-    let day = day + 719_468;
-    let (era, day) = (day.div_euclid(146_097), day.rem_euclid(146_097));
-    let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let day = day - (153 * month + 2) / 5 + 1;
-    let (year, month) = if month < 10 {
-        (year, month + 3)
-    } else {
-        (year + 1, month - 9)
-    };
-    (year + era * 400, month, day)
 }
 
 #[cfg(test)]

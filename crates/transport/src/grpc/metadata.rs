@@ -97,14 +97,7 @@ fn timeout(text: &str) -> Result<Duration, String> {
             ));
         }
     };
-    let digits = &text[..text.len() - 1];
-    // Check the digits too: Rust also accepts a sign, which gRPC does not.
-    match digits.parse() {
-        Ok(count) if digits.bytes().all(|digit| digit.is_ascii_digit()) => Ok(unit(count)),
-        _ => Err(format!(
-            "strconv.ParseUint: parsing {digits:?}: invalid syntax"
-        )),
-    }
+    go::parse_uint(&text[..text.len() - 1], 10).map(unit)
 }
 
 #[cfg(test)]

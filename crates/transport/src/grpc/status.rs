@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode, utf8_percent_encode};
 use proto::error::{Code, RpcError};
 
 /// Reason why a call failed.
@@ -14,6 +15,8 @@ pub struct Status {
 
 pub const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 pub const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
+/// gRPC requires `%XX` for these in a message, and for all that is not ASCII.
+const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 
 impl Status {
     pub fn new(code: Code, message: impl Into<Cow<'static, str>>) -> Self {
@@ -46,7 +49,7 @@ impl Status {
             HeaderValue::from(u16::from(self.code.number())),
         );
         if !self.message.is_empty() {
-            let encoded = percent_encode(&self.message);
+            let encoded = Cow::from(utf8_percent_encode(&self.message, ESCAPED));
             let value =
                 HeaderValue::from_str(&encoded).expect("percent-encoded text is visible ASCII");
             headers.insert(GRPC_MESSAGE, value);
@@ -65,7 +68,7 @@ impl Status {
             return Some(Ok(()));
         }
         let text = headers.get(GRPC_MESSAGE);
-        let message = text.map_or_else(String::new, |text| percent_decode(text.as_bytes()));
+        let message = text.map_or_else(String::new, |text| decode_message(text.as_bytes()));
         Some(Err(Status::new(code, message)))
     }
 }
@@ -83,37 +86,9 @@ pub fn ok_trailers() -> HeaderMap {
     trailers
 }
 
-/// Encodes a message as gRPC requires: bytes outside printable ASCII, and the percent sign, as
-/// `%XX`.
-fn percent_encode(text: &str) -> Cow<'_, str> {
-    let is_plain = |b: u8| (b' '..=b'~').contains(&b) && b != b'%';
-    if text.bytes().all(is_plain) {
-        return Cow::Borrowed(text);
-    }
-    let mut encoded = String::with_capacity(text.len() + 16);
-    for byte in text.bytes() {
-        if is_plain(byte) {
-            encoded.push(char::from(byte));
-        } else {
-            encoded.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    Cow::Owned(encoded)
-}
-
-/// Reverses [`percent_encode`]. What is no valid escape stays as it is.
-fn percent_decode(text: &[u8]) -> String {
-    let mut plain = Vec::with_capacity(text.len());
-    let mut rest = text;
-    while let [first, tail @ ..] = rest {
-        let digits = tail.get(..2).and_then(|two| str::from_utf8(two).ok());
-        let escaped = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok());
-        (rest, _) = match escaped.filter(|_| *first == b'%') {
-            Some(byte) => (&tail[2..], plain.push(byte)),
-            None => (tail, plain.push(*first)),
-        };
-    }
-    String::from_utf8_lossy(&plain).into_owned()
+/// What is no valid escape stays as it is.
+fn decode_message(text: &[u8]) -> String {
+    percent_decode(text).decode_utf8_lossy().into_owned()
 }
 
 #[cfg(test)]
@@ -146,7 +121,7 @@ mod tests {
     fn changed_messages_never_panic() {
         let samples: [&[u8]; 2] = [b"50%25 f%C3%BCr%0A", b"%"];
         fuzz::target("grpc-status", &samples, |text| {
-            percent_decode(text);
+            decode_message(text);
         });
     }
 }

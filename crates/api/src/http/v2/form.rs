@@ -1,14 +1,10 @@
 //! Parameters of a request as Go's `ParseForm` merges them: fields of the body, then those of the
 //! query. Of several with one name the first counts.
 //!
-//! Source: Go `net/http`, `Request.ParseForm`; `net/url`, `ParseQuery`; `mime`, `ParseMediaType`;
-//! `strconv`, `ParseBool` and `ParseUint`.
+//! Source: Go `net/http`, `Request.ParseForm`.
 
-use std::collections::BTreeMap;
-
-use go::{quote, read_bool};
+use go::{read_bool, read_uint};
 use http::{HeaderMap, header};
-use memchr::{memchr, memchr_iter, memchr2};
 
 /// Only these are kept, so a body of a million fields costs no more than its bytes.
 const NAMES: &[&str] = &[
@@ -39,38 +35,14 @@ impl Form {
     /// # Errors
     /// Go's text for the first field that is malformed.
     pub fn add(&mut self, text: &[u8]) -> Result<(), String> {
-        let mut wrong = Ok(());
-        let mut start = 0;
-        for end in memchr_iter(b'&', text).chain([text.len()]) {
-            let field = &text[start..end];
-            start = end + 1;
-            if memchr(b';', field).is_some() {
-                wrong = Err("invalid semicolon separator in query".to_owned());
-                continue;
+        go::url::parse_query(text, |name, value| {
+            let known = NAMES.iter().find(|known| known.as_bytes() == name);
+            if let Some(name) = known
+                && self.get(name).is_none()
+            {
+                self.0.push((name, value.into_owned()));
             }
-            if field.is_empty() {
-                continue;
-            }
-            let equals = field.iter().position(|byte| *byte == b'=');
-            let (name, value) = match equals {
-                Some(at) => (&field[..at], &field[at + 1..]),
-                None => (field, &[][..]),
-            };
-            let decoded = unescape(name, true).and_then(|name| Ok((name, unescape(value, true)?)));
-            match decoded {
-                Ok((name, value)) => {
-                    let known = NAMES.iter().find(|known| known.as_bytes() == name);
-                    if let Some(name) = known
-                        && self.get(name).is_none()
-                    {
-                        self.0.push((name, value));
-                    }
-                }
-                Err(why) if wrong.is_ok() => wrong = Err(why),
-                Err(_) => {}
-            }
-        }
-        wrong
+        })
     }
 
     /// The value of a parameter, if it was given.
@@ -94,46 +66,9 @@ impl Form {
 
     /// Reads a number. `None`: its value is none.
     pub fn number(&self, name: &'static str) -> Option<u64> {
-        self.get(name).map_or(Some(0), parse_number)
+        self.get(name)
+            .map_or(Some(0), |text| read_uint(text, 10).ok())
     }
-}
-
-/// A decimal number without a sign.
-fn parse_number(text: &[u8]) -> Option<u64> {
-    if !text.iter().all(u8::is_ascii_digit) {
-        return None;
-    }
-    std::str::from_utf8(text).ok()?.parse().ok()
-}
-
-/// Undoes `%XX`, and in a form also `+`.
-///
-/// # Errors
-/// Go's text for a `%` without two hexadecimal digits.
-pub fn unescape(text: &[u8], is_form: bool) -> Result<Vec<u8>, String> {
-    if memchr2(b'%', b'+', text).is_none() {
-        return Ok(text.to_vec());
-    }
-    let digit = |byte: Option<&u8>| byte.and_then(|byte| char::from(*byte).to_digit(16));
-    let mut plain = Vec::with_capacity(text.len());
-    let mut at = 0;
-    while let Some(&byte) = text.get(at) {
-        match (byte, digit(text.get(at + 1)), digit(text.get(at + 2))) {
-            (b'%', Some(high), Some(low)) => {
-                plain.push((high * 16 + low) as u8);
-                at += 2;
-            }
-            (b'%', ..) => {
-                let escape = &text[at..text.len().min(at + 3)];
-                let escape = quote(&String::from_utf8_lossy(escape));
-                return Err(format!("invalid URL escape {escape}"));
-            }
-            (b'+', ..) if is_form => plain.push(b' '),
-            _ => plain.push(byte),
-        }
-        at += 1;
-    }
-    Ok(plain)
 }
 
 /// Whether the body of a request is a form.
@@ -146,73 +81,7 @@ pub fn has_form(headers: &HeaderMap) -> Result<bool, &'static str> {
     if kind.is_empty() {
         return Ok(false);
     }
-    let end = kind.iter().position(|byte| *byte == b';');
-    let (kind, parameters) = kind.split_at(end.unwrap_or(kind.len()));
-    let kind = kind.trim_ascii().to_ascii_lowercase();
-    let (main, rest) = token(&kind);
-    if main.is_empty() {
-        return Err("mime: no media type");
-    }
-    if !rest.is_empty() {
-        let below = rest.strip_prefix(b"/");
-        let below = below.ok_or("mime: expected slash after first token")?;
-        match token(below) {
-            ([], _) => return Err("mime: expected token after slash"),
-            (_, []) => {}
-            _ => return Err("mime: unexpected content after media subtype"),
-        }
-    }
-    check_parameters(parameters)?;
-    Ok(kind == b"application/x-www-form-urlencoded")
-}
-
-/// Checks `; name=value` and so on.
-fn check_parameters(mut text: &[u8]) -> Result<(), &'static str> {
-    let mut seen: BTreeMap<Vec<u8>, &[u8]> = BTreeMap::new();
-    loop {
-        text = text.trim_ascii();
-        if text.is_empty() || text == b";" {
-            return Ok(());
-        }
-        let (name, value, rest) = parameter(text).ok_or("mime: invalid media parameter")?;
-        if seen.insert(name, value).is_some_and(|other| other != value) {
-            return Err("mime: duplicate parameter name");
-        }
-        text = rest;
-    }
-}
-
-/// The first parameter's name and value, and the text behind it.
-fn parameter(text: &[u8]) -> Option<(Vec<u8>, &[u8], &[u8])> {
-    let text = text.strip_prefix(b";")?.trim_ascii_start();
-    let (name, rest) = token(text);
-    let rest = rest.trim_ascii_start().strip_prefix(b"=")?;
-    let rest = rest.trim_ascii_start();
-    let (value, rest) = match rest.strip_prefix(b"\"") {
-        None => token(rest),
-        Some(quoted) => {
-            let mut is_escaped = false;
-            let end = quoted.iter().position(|byte| {
-                let is_end = *byte == b'"' && !is_escaped;
-                is_escaped = *byte == b'\\' && !is_escaped;
-                is_end
-            })?;
-            return Some((
-                name.to_ascii_lowercase(),
-                &quoted[..end],
-                &quoted[end + 1..],
-            ));
-        }
-    };
-    let is_whole = !name.is_empty() && !value.is_empty();
-    is_whole.then(|| (name.to_ascii_lowercase(), value, rest))
-}
-
-/// Splits behind the first token. Source: RFC 2045, section 5.1.
-fn token(text: &[u8]) -> (&[u8], &[u8]) {
-    let is_part = |byte: &u8| byte.is_ascii_graphic() && !b"()<>@,;:\\\"/[]?=".contains(byte);
-    let end = text.iter().position(|byte| !is_part(byte));
-    text.split_at(end.unwrap_or(text.len()))
+    Ok(go::media_type(kind)? == b"application/x-www-form-urlencoded")
 }
 
 #[cfg(test)]

@@ -35,8 +35,6 @@ use crate::admission::body_limit;
 use crate::observe::audit;
 use context::RequestContext;
 
-pub use form::unescape;
-
 /// Answers a request whose path is clean.
 pub async fn answer(exchange: Exchange<'_>) -> Response<Body> {
     let Exchange { request, path, .. } = exchange;

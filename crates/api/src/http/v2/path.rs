@@ -2,8 +2,7 @@
 //!
 //! Source: Go `net/http`, `ServeMux.Handler` and `Redirect`; `net/url`, `URL.EscapedPath`.
 
-use std::fmt::Write;
-
+use go::url::{escape_non_ascii, escaped_path};
 use http::{HeaderValue, Method, Response, StatusCode, header};
 use state::v2;
 use transport::grpc::body::Body;
@@ -21,15 +20,10 @@ pub fn moved(path: &[u8]) -> Option<Vec<u8>> {
 /// Sends a client to another path, with the status that Go used when etcd last had the path: 301 for
 /// paths of v2, and 307 for all others.
 pub fn redirect(method: &Method, path: &[u8], query: Option<&str>) -> Response<Body> {
-    let mut location = escape(path);
+    let mut location = escaped_path(path);
     if let Some(query) = query {
         location.push('?');
-        for byte in query.bytes() {
-            match byte {
-                b'!'..=b'~' => location.push(char::from(byte)),
-                _ => write!(location, "%{byte:x}").expect("writing to a string does not fail"),
-            }
-        }
+        location += &escape_non_ascii(query);
     }
     let mut response = Response::new(Body::Empty);
     let (status, name) = if path.starts_with(b"/v2/") {
@@ -56,18 +50,6 @@ pub fn redirect(method: &Method, path: &[u8], query: Option<&str>) -> Response<B
         *response.body_mut() = Body::Full(Some(page.into()));
     }
     response
-}
-
-fn escape(path: &[u8]) -> String {
-    let mut escaped = String::with_capacity(path.len());
-    for &byte in path {
-        if byte.is_ascii_alphanumeric() || b"-_.~$&+,/:;=@".contains(&byte) {
-            escaped.push(char::from(byte));
-        } else {
-            write!(escaped, "%{byte:02X}").expect("writing to a string does not fail");
-        }
-    }
-    escaped
 }
 
 #[cfg(test)]

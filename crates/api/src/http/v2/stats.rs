@@ -79,7 +79,7 @@ async fn own(member: &Member) -> Vec<u8> {
     };
     let info = format!(
         "\",\"leaderInfo\":{{\"leader\":\"{leader}\",\"uptime\":\"{}\",\"startTime\":\"",
-        show_duration(led)
+        go::show_elapsed(led)
     );
     body.extend(info.into_bytes());
     v2::write_time(&mut body, unix_ns(since));
@@ -174,27 +174,6 @@ fn unix_ns(time: SystemTime) -> i64 {
     i64::try_from(time.as_nanos()).unwrap_or(i64::MAX)
 }
 
-/// As Go prints a duration above one second: `1h2m3.5s`.
-fn show_duration(duration: Duration) -> String {
-    if duration.is_zero() {
-        return "0s".to_owned();
-    }
-    if duration < Duration::from_secs(1) {
-        return format!("{duration:?}");
-    }
-    let seconds = duration.as_secs();
-    let fraction = match duration.subsec_nanos() {
-        0 => String::new(),
-        ns => format!(".{ns:09}").trim_end_matches('0').to_owned(),
-    };
-    let (hours, minutes, seconds) = (seconds / 3600, seconds / 60 % 60, seconds % 60);
-    match (hours, minutes) {
-        (0, 0) => format!("{seconds}{fraction}s"),
-        (0, _) => format!("{minutes}m{seconds}{fraction}s"),
-        _ => format!("{hours}h{minutes}m{seconds}{fraction}s"),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -208,7 +187,7 @@ mod tests {
             (60_000, "1m0s"),
             (3_600_001, "1h0m0.001s"),
         ] {
-            assert_eq!(show_duration(Duration::from_millis(ms)), expected);
+            assert_eq!(go::show_elapsed(Duration::from_millis(ms)), expected);
         }
     }
 

@@ -296,7 +296,7 @@ impl<'a> Reader<'a> {
         let second = escape.get(6..12).ok_or("unexpected EOF")?;
         let pair = code(second).and_then(|second| char::decode_utf16([first, second]).next()?.ok());
         let wrong = || {
-            let shown = quote(&String::from_utf8_lossy(second));
+            let shown = quote(&*String::from_utf8_lossy(second));
             self.syntax_error(begin, &format!("invalid escape code {shown} in string"))
         };
         Ok((pair.ok_or_else(wrong)?, 12))

@@ -202,7 +202,7 @@ fn wrong(byte: u8, place: &str) -> String {
         b'\'' => "\\'".to_owned(),
         b'"' => "\"".to_owned(),
         _ => {
-            let quoted = go::quote(&char::from(byte).to_string());
+            let quoted = go::quote(char::from(byte).to_string());
             quoted[1..quoted.len() - 1].to_owned()
         }
     };

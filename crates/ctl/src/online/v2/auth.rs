@@ -6,7 +6,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::keys::{canonical, escape};
+use super::keys::canonical;
 use super::session::{BAD_ARGS, Call, Error, Session, name_and_password, parse};
 use crate::flags::{Given as _, repeated, rest, switch, text};
 use crate::print::{say, show};
@@ -164,7 +164,7 @@ async fn run_role(
     name: &str,
     change: Option<Value>,
 ) -> Result<(), Error> {
-    let path = format!("/v2/auth/roles/{}", escape(name, b"-_.~"));
+    let path = format!("/v2/auth/roles/{}", go::url::path_escape(name));
     match command {
         "list" => {
             let Value::Object(list) = session.get::<Value>("/v2/auth/roles").await? else {
@@ -251,7 +251,7 @@ async fn run_user(
 }
 
 fn user_path(name: &str) -> String {
-    format!("/v2/auth/users/{}", escape(name, b"-_.~"))
+    format!("/v2/auth/users/{}", go::url::path_escape(name))
 }
 
 /// Sends a request. An answer without JSON is `null`.

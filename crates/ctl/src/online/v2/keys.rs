@@ -3,6 +3,7 @@
 use std::io::Read as _;
 
 use clap::{ArgMatches, Command};
+use go::url::{escaped_path, query_escape};
 use http::Method;
 
 use super::node::{KeysResponse, Node};
@@ -218,7 +219,7 @@ fn value_from_stdin() -> Result<String, CommandError> {
 /// The path of a key, and a query whose fields are sorted.
 pub(super) fn path(key: &str, query: &[(&str, String)]) -> String {
     let path = canonical(&format!("/v2/keys/{key}"));
-    let escaped = escape(&path, b"-_.~$&+,/:;=@");
+    let escaped = escaped_path(path.as_bytes());
     match query {
         [] => escaped,
         query => format!("{escaped}?{}", encoded(query)),
@@ -246,24 +247,8 @@ pub(super) fn canonical(path: &str) -> String {
 
 /// A form or a query.
 fn encoded(fields: &[(&str, String)]) -> String {
-    let field = |(name, value): &(&str, String)| {
-        let value = escape(value, b"-_.~ ").replace(' ', "+");
-        format!("{name}={value}")
-    };
+    let field = |(name, value): &(&str, String)| format!("{name}={}", query_escape(value));
     fields.iter().map(field).collect::<Vec<_>>().join("&")
-}
-
-/// Escapes everything but letters, digits and `plain`.
-pub(super) fn escape(text: &str, plain: &[u8]) -> String {
-    let mut out = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || plain.contains(&byte) {
-            out.push(char::from(byte))
-        } else {
-            out.push_str(&format!("%{byte:02X}"))
-        }
-    }
-    out
 }
 
 #[cfg(test)]

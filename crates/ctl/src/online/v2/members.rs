@@ -7,9 +7,9 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::session::{BAD_ARGS, Call, Error, Session, parse};
+use crate::CommandError;
 use crate::flags::{Given as _, rest};
 use crate::print::say;
-use crate::{CommandError, go};
 
 /// A member as servers describe it.
 #[derive(Debug, Default, Deserialize)]
@@ -172,7 +172,7 @@ async fn remove(session: &Session, id: &str) -> Result<(), CommandError> {
 
 async fn update(session: &Session, id: &str, urls: &str) -> Result<(), Error> {
     let body = json!({ "peerURLs": checked(urls)? }).to_string();
-    let path = format!("/v2/members/{}", super::keys::escape(id, b"-_.~"));
+    let path = format!("/v2/members/{}", go::url::path_escape(id));
     let answer = session.send(&Call::json(Method::PUT, path, body)).await?;
     match answer.status() {
         StatusCode::NO_CONTENT => {

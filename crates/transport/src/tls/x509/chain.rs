@@ -4,7 +4,7 @@
 //!
 //! Source: Go `crypto/x509`, `verify.go`, `Verify`, `buildChains`, `isValid`.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use rustls::DistinguishedName;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -217,9 +217,8 @@ pub fn check_alone(certificate: &Certificate<'_>, now: UnixTime) -> Result<(), I
         now if now > certificate.not_after => ("after", certificate.not_after),
         _ => return Ok(()),
     };
-    let [now, limit] = [now.as_secs(), limit.try_into().unwrap_or(0)].map(|seconds| {
-        logging::timestamp(UNIX_EPOCH + Duration::from_secs(seconds)).replace(".000000", "")
-    });
+    let [now, limit] = [now.as_secs(), limit.try_into().unwrap_or(0)]
+        .map(|seconds| go::rfc3339::seconds(Duration::from_secs(seconds)));
     Err(Invalid::Expired(format!(
         "x509: certificate has expired or is not yet valid: current time {now} is {relation} {limit}"
     )))

@@ -61,7 +61,7 @@ impl<'a> Extensions<'a> {
         let (mut extensions, mut seen) = (Extensions::default(), BTreeSet::new());
         for (id, is_critical, value) in all.ok_or("x509: malformed extension")? {
             if !seen.insert(id) {
-                let id = quote(&Oid::new(id.into()).to_id_string());
+                let id = quote(Oid::new(id.into()).to_id_string());
                 return Err(format!(
                     "x509: certificate contains duplicate extension with OID {id}"
                 ));
