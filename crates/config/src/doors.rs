@@ -8,7 +8,6 @@
 use std::sync::LazyLock;
 
 use super::given::{Given, default_of};
-use super::hints::distance;
 use super::table::{self, Row};
 use super::value::Value;
 
@@ -115,7 +114,7 @@ pub(super) fn meant_by(name: &str) -> Option<&'static Row> {
         .iter()
         .filter(|(known, _)| known.len() > 2 && known.len().abs_diff(name.len()) <= mistakes_max)
         .filter(|(known, _)| has_digits(known))
-        .map(|(known, row)| (distance(&name, known), *row))
+        .map(|(known, row)| (strsim::osa_distance(&name, known), *row))
         .filter(|(mistakes, _)| *mistakes <= mistakes_max)
         .min_by_key(|(mistakes, row)| (*mistakes, DOORS.contains(&row.name)))
         .map(|(_, row)| row)

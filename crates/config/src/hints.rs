@@ -47,7 +47,7 @@ pub(super) fn nearest_flag(name: &str) -> Option<&'static str> {
         .map(|row| row.name)
         .filter(|known| !known.starts_with("experimental-") && known.len() > 2)
         .filter(|known| known.len().abs_diff(name.chars().count()) <= mistakes_max)
-        .map(|known| (distance(&name, known), known))
+        .map(|known| (strsim::osa_distance(&name, known), known))
         .min()
         .filter(|(mistakes, _)| *mistakes <= mistakes_max)
         .map(|(_, known)| known)
@@ -63,28 +63,7 @@ pub(super) fn variable_with_right_prefix(name: &str) -> Option<String> {
     let rows =
         table::rows().filter(|row| ("ETCD_".len() + row.name.len()).abs_diff(name.len()) <= 1);
     rows.map(table::Row::env)
-        .find(|known| distance(&name, known) <= 1)
-}
-
-/// Number of letters to add, remove, replace or swap with a neighbour to change `a` into `b`.
-pub(super) fn distance(a: &str, b: &str) -> usize {
-    let (a, b): (Vec<char>, Vec<char>) = (a.chars().collect(), b.chars().collect());
-    let mut rows: Vec<Vec<usize>> = vec![(0..=b.len()).collect()];
-    for i in 1..=a.len() {
-        let mut row = vec![i];
-        for j in 1..=b.len() {
-            let is_other = usize::from(a[i - 1] != b[j - 1]);
-            let mut least = (rows[i - 1][j - 1] + is_other)
-                .min(rows[i - 1][j] + 1)
-                .min(row[j - 1] + 1);
-            if i > 1 && j > 1 && a[i - 1] == b[j - 2] && a[i - 2] == b[j - 1] {
-                least = least.min(rows[i - 2][j - 2] + 1);
-            }
-            row.push(least);
-        }
-        rows.push(row);
-    }
-    rows[a.len()][b.len()]
+        .find(|known| strsim::osa_distance(&name, known) <= 1)
 }
 
 /// Names the right program for a client's command such as `member list`. Does not repeat the

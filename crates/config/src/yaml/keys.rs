@@ -8,7 +8,6 @@
 //! `transport/listener.go` (`TLSInfo`) of each release.
 
 use crate::doors::{self, letters};
-use crate::hints::distance;
 use crate::table::{self, Row};
 
 /// Further keys of options.
@@ -103,7 +102,7 @@ pub(super) fn side_of(key: &str) -> Option<Side> {
 }
 
 fn is_near(letters: &str, name: &str) -> bool {
-    letters.len() < 32 && distance(letters, name) <= 3
+    letters.len() < 32 && strsim::osa_distance(letters, name) <= 3
 }
 
 /// Whether an unknown key below `prefix` is nearly the name of a section about TLS, or stands in one.

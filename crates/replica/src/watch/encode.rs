@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use prost::encoding::encode_varint;
+use prost::{decode_length_delimiter, length_delimiter_len};
 use storage::fault::Fault;
 
 use super::history::{Event, EventKind, History};
@@ -120,7 +122,7 @@ impl<'a, V: History> Batch<'a, V> {
                 taken = (n, bytes);
             }
             let body = self.body_size(hit, prev_kv);
-            bytes += 1 + varint_size(body) + body;
+            bytes += 1 + length_delimiter_len(body) + body;
             if bytes > self.bytes_max && taken.0 > 0 {
                 return taken;
             }
@@ -132,7 +134,7 @@ impl<'a, V: History> Batch<'a, V> {
         let mut out = BytesMut::with_capacity(bytes);
         for &hit in hits {
             out.put_u8(TAG_EVENT);
-            put_varint(&mut out, self.body_size(hit, prev_kv));
+            encode_varint(self.body_size(hit, prev_kv) as u64, &mut out);
             let event = &self.events[hit as usize];
             if event.kind == EventKind::Delete {
                 out.put_u8(TAG_TYPE);
@@ -191,36 +193,17 @@ pub(super) fn fragments(events: &Bytes, bytes_max: usize) -> Vec<(Bytes, usize)>
 /// The length of the encoded event at the front, tag and length included.
 fn event_size(bytes: &[u8]) -> usize {
     assert_eq!(bytes[0], TAG_EVENT, "what is cut here was encoded here");
-    let (mut size, mut shift) = (0, 0);
-    for (n, byte) in bytes[1..].iter().enumerate() {
-        size |= usize::from(byte & 0x7f) << shift;
-        if byte & 0x80 == 0 {
-            return 1 + n + 1 + size;
-        }
-        shift += 7;
-    }
-    unreachable!("what is cut here was encoded here, with a complete length");
+    let mut body = &bytes[1..];
+    let size = decode_length_delimiter(&mut body).expect("what is cut here has a complete length");
+    bytes.len() - body.len() + size
 }
 
 fn message_size(body: &Bytes) -> usize {
-    1 + varint_size(body.len()) + body.len()
+    1 + length_delimiter_len(body.len()) + body.len()
 }
 
 fn put_message(out: &mut BytesMut, tag: u8, body: &Bytes) {
     out.put_u8(tag);
-    put_varint(out, body.len());
+    encode_varint(body.len() as u64, out);
     out.put_slice(body);
-}
-
-fn varint_size(n: usize) -> usize {
-    let bits = (usize::BITS - (n | 1).leading_zeros()) as usize;
-    bits.div_ceil(7)
-}
-
-fn put_varint(out: &mut BytesMut, mut n: usize) {
-    while n >= 0x80 {
-        out.put_u8(n as u8 | 0x80);
-        n >>= 7;
-    }
-    out.put_u8(n as u8);
 }

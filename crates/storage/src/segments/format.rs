@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use prost::Message;
+use prost::encoding::{decode_varint, encode_varint};
 
 use super::{RecordMeta, Revision};
 use crate::planted;
@@ -265,26 +266,26 @@ impl FooterWriter {
                 | flag(meta.lease != 0, FLAG_LEASE)
                 | flag(first, FLAG_FIRST),
         );
-        put_varint(&mut self.body, main.wrapping_sub(self.main) as u64);
+        encode_varint(main.wrapping_sub(self.main) as u64, &mut self.body);
         if sub != 0 {
-            put_varint(&mut self.body, sub as u64);
+            encode_varint(sub as u64, &mut self.body);
         }
-        put_varint(&mut self.body, payload_bytes as u64);
+        encode_varint(payload_bytes as u64, &mut self.body);
         let shared = self
             .key
             .iter()
             .zip(meta.key)
             .take_while(|(a, b)| a == b)
             .count();
-        put_varint(&mut self.body, shared as u64);
-        put_varint(&mut self.body, (meta.key.len() - shared) as u64);
+        encode_varint(shared as u64, &mut self.body);
+        encode_varint((meta.key.len() - shared) as u64, &mut self.body);
         self.body.extend_from_slice(&meta.key[shared..]);
         if !first {
-            put_varint(&mut self.body, meta.create_revision as u64);
-            put_varint(&mut self.body, meta.version as u64);
+            encode_varint(meta.create_revision as u64, &mut self.body);
+            encode_varint(meta.version as u64, &mut self.body);
         }
         if meta.lease != 0 {
-            put_varint(&mut self.body, meta.lease as u64);
+            encode_varint(meta.lease as u64, &mut self.body);
         }
         self.key.truncate(shared);
         self.key.extend_from_slice(&meta.key[shared..]);
@@ -389,14 +390,6 @@ fn footer_crc(seed: u32, footer: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c_append(seed, &footer[..12]), &footer[16..])
 }
 
-fn put_varint(out: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        out.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push(value as u8);
-}
-
 struct Cursor<'a> {
     bytes: &'a [u8],
     at: usize,
@@ -413,15 +406,15 @@ impl<'a> Cursor<'a> {
     }
 
     fn varint(&mut self) -> Result<u64, &'static str> {
-        let mut value = 0u64;
-        for shift in (0..64).step_by(7) {
-            let byte = self.byte()?;
-            value |= u64::from(byte & 0x7f) << shift;
-            if byte < 0x80 {
-                return Ok(value);
-            }
-        }
-        Err("a footer entry has an endless number")
+        let mut rest = &self.bytes[self.at..];
+        // A number has at most ten bytes.
+        let why = match rest.len() {
+            ..10 => "a footer entry is cut short",
+            _ => "a footer entry has an endless number",
+        };
+        let value = decode_varint(&mut rest).map_err(|_| why)?;
+        self.at = self.bytes.len() - rest.len();
+        Ok(value)
     }
 
     fn take(&mut self, count: u64) -> Result<&'a [u8], &'static str> {
