@@ -1,4 +1,4 @@
-//! Writes the metrics in the text format of Prometheus. [`TABLE`] has one row for each metric.
+//! A member's page of metrics. [`TABLE`] has one row for each metric.
 //!
 //! Names, types and help texts are etcd's. A metric with labels does not appear until it has a
 //! value, as in etcd.
@@ -8,10 +8,10 @@ mod peers;
 mod tls;
 mod v2;
 
-use std::fmt::{Display, Write};
 use std::sync::Arc;
 
 use config::VERSION_ETCD;
+use http::{HeaderMap, HeaderValue, Response, header};
 use member::Member;
 use member::metrics::{CallMetrics, MethodMetrics, Metrics, REQUEST_TYPES};
 use proto::error::Code;
@@ -22,26 +22,31 @@ use replica::watch::Stats;
 use state::ReadView;
 use state::membership::id_to_hex;
 use transport::counters::{Counter, Histogram};
+use transport::exposition::{Lines, Page};
+use transport::grpc::body::Body;
 
 use super::process::{FileLimit, Process};
 use peers::Peer;
 
-/// Writes all metrics with their current values.
-pub fn page(member: &Member) -> String {
+/// Answers a request with these headers: all metrics with their current values.
+pub fn answer(member: &Member, request: &HeaderMap) -> Response<Body> {
     let _serving = member.metrics.pages_in_progress.begin();
-    let now = Now::of(member);
-    let mut page = String::with_capacity(64 << 10);
-    for row in TABLE
-        .iter()
-        .chain(peers::TABLE)
-        .chain(tls::TABLE)
-        .chain(v2::TABLE)
-        .chain(absent::TABLE)
-    {
-        row.write(&now, &mut page);
-    }
+    let (now, mut page) = (Now::of(member), Page::default());
+    rows().for_each(|row| row.write(&now, &mut page));
     member.metrics.pages.inc();
-    page
+    let accepted = request.get_all(header::ACCEPT_ENCODING).iter();
+    let (headers, body) = page.into_response(accepted.map(HeaderValue::as_bytes));
+    let mut response = Response::builder();
+    for (name, value) in headers {
+        response = response.header(*name, *value);
+    }
+    let response = response.body(Body::Full(Some(body.into())));
+    response.expect("the headers are constants")
+}
+
+fn rows() -> impl Iterator<Item = &'static Row> {
+    let tables = [TABLE, peers::TABLE, tls::TABLE, v2::TABLE, absent::TABLE];
+    tables.into_iter().flatten()
 }
 
 /// All data that rows read, taken at one moment.
@@ -365,152 +370,26 @@ fn number(revision: i64) -> u64 {
 }
 
 impl Row {
-    fn write(&self, now: &Now, page: &mut String) {
-        let before = page.len();
-        let (name, kind, help) = (self.name, self.kind, self.help);
-        let _ = writeln!(page, "# HELP {name} {help}\n# TYPE {name} {kind}");
-        let head_end = page.len();
-        let mut lines = Lines { name, page };
-        match self.value {
+    fn write(&self, now: &Now, page: &mut Page) {
+        page.metric(self.name, self.kind, self.help, |lines| match self.value {
             Value::One(value) => lines.put(&[], value(now)),
             Value::Seconds(value) => lines.put(&[], value(now)),
             Value::Histogram(value) => lines.every_bucket(&[], value(now.metrics)),
-            Value::Lines(write) => write(&mut lines, now),
-        }
-        if page.len() == head_end {
-            page.truncate(before);
-        }
-    }
-}
-
-/// Writes the lines of one metric.
-pub(super) struct Lines<'a> {
-    name: &'static str,
-    page: &'a mut String,
-}
-
-impl Lines<'_> {
-    /// Writes one line. The caller sorts the labels by name.
-    pub fn put(&mut self, labels: &[(&str, &str)], value: impl Display) {
-        self.line("", labels, None, value);
-    }
-
-    /// Writes a histogram with labels if it has counted something.
-    pub fn buckets(&mut self, labels: &[(&str, &str)], histogram: &Histogram) {
-        if histogram.counts().any(|count| count > 0) {
-            self.every_bucket(labels, histogram);
-        }
-    }
-
-    /// Writes a histogram even if it is empty.
-    pub fn every_bucket(&mut self, labels: &[(&str, &str)], histogram: &Histogram) {
-        let mut sum = 0;
-        let bounds = histogram.bounds().iter().map(|bound| go_float(*bound));
-        let bounds = bounds.chain(["+Inf".to_owned()]);
-        for (bound, count) in bounds.zip(histogram.counts()) {
-            sum += count;
-            self.line("_bucket", labels, Some(&bound), sum);
-        }
-        let seconds = histogram.sum().as_secs_f64();
-        self.line("_sum", labels, None, seconds);
-        self.line("_count", labels, None, sum);
-    }
-
-    /// Writes one line. The bound of a bucket becomes its last label.
-    fn line(
-        &mut self,
-        suffix: &str,
-        labels: &[(&str, &str)],
-        bound: Option<&str>,
-        value: impl Display,
-    ) {
-        let page = &mut *self.page;
-        page.push_str(self.name);
-        page.push_str(suffix);
-        let bound = bound.map(|bound| ("le", bound));
-        let mut before = '{';
-        for (label, text) in labels.iter().copied().chain(bound) {
-            let _ = write!(page, "{before}{label}=\"{}\"", escape(text));
-            before = ',';
-        }
-        let end = if before == ',' { "}" } else { "" };
-        let _ = writeln!(page, "{end} {value}");
-    }
-}
-
-/// Escapes a label's value as the format requires.
-fn escape(text: &str) -> std::borrow::Cow<'_, str> {
-    if !text.contains(['\\', '"', '\n']) {
-        return text.into();
-    }
-    text.replace('\\', "\\\\")
-        .replace('"', "\\\"")
-        .replace('\n', "\\n")
-        .into()
-}
-
-/// Formats a number like Go, without the rounding errors of binary fractions.
-fn go_float(number: f64) -> String {
-    let number = (number * 1e6).round() / 1e6;
-    if number < 1e6 {
-        return number.to_string();
-    }
-    let text = format!("{number:e}");
-    match text.split_once('e') {
-        Some((digits, exponent)) => format!("{digits}e+{exponent:0>2}"),
-        None => text,
+            Value::Lines(write) => write(lines, now),
+        });
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
-
-    #[test]
-    fn a_histogram_is_cumulative_and_its_bounds_are_written_as_etcd_does() {
-        let histogram = Histogram::new(0.001, 3);
-        histogram.observe(Duration::from_micros(1500));
-        histogram.observe(Duration::from_secs(5));
-        let mut page = String::new();
-        let mut lines = Lines {
-            name: "h",
-            page: &mut page,
-        };
-        lines.buckets(&[("a", "b")], &histogram);
-        assert_eq!(
-            page,
-            "h_bucket{a=\"b\",le=\"0.001\"} 0\nh_bucket{a=\"b\",le=\"0.002\"} 1\n\
-             h_bucket{a=\"b\",le=\"0.004\"} 1\nh_bucket{a=\"b\",le=\"+Inf\"} 2\n\
-             h_sum{a=\"b\"} 5.0015\nh_count{a=\"b\"} 2\n"
-        );
-    }
 
     #[test]
     fn no_metric_stands_in_the_table_twice() {
-        let mut names: Vec<_> = TABLE
-            .iter()
-            .chain(peers::TABLE)
-            .chain(tls::TABLE)
-            .chain(v2::TABLE)
-            .chain(absent::TABLE)
-            .map(|row| row.name)
-            .collect();
+        let mut names: Vec<_> = rows().map(|row| row.name).collect();
         let count = names.len();
         names.sort_unstable();
         names.dedup();
         assert_eq!(names.len(), count);
-    }
-
-    #[test]
-    fn large_bounds_are_written_as_go_writes_them() {
-        assert_eq!(go_float(524_288.0), "524288");
-        assert_eq!(go_float(1_048_576.0), "1.048576e+06");
-        assert_eq!(go_float(0.0001 * 8.0), "0.0008");
-    }
-
-    #[test]
-    fn labels_are_escaped() {
-        assert_eq!(escape("a\"b\\c\nd"), "a\\\"b\\\\c\\nd");
     }
 }

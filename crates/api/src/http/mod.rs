@@ -16,13 +16,13 @@ mod v3;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version, header};
+use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header};
 use member::Member;
 use serde_json::json;
 use transport::Incoming;
 use transport::grpc::body::Body;
 use transport::origins::{self, Access};
-use transport::{Caller, gzip};
+use transport::Caller;
 
 use crate::admission::Anonymous;
 use crate::shard::Shard;
@@ -82,25 +82,6 @@ async fn respond(
         body,
     })
     .await
-}
-
-fn metrics(member: &Member, headers: &HeaderMap) -> Response<Body> {
-    const KIND: &str = "text/plain; version=0.0.4; charset=utf-8";
-    let page = metrics::page(member);
-    let accepted = headers.get_all(header::ACCEPT_ENCODING).iter();
-    let mut response = if gzip::is_preferred(accepted.map(HeaderValue::as_bytes)) {
-        let mut response = with_type(KIND, gzip::compress(page.as_ref()));
-        let gzip = HeaderValue::from_static("gzip");
-        response
-            .headers_mut()
-            .insert(header::CONTENT_ENCODING, gzip);
-        response
-    } else {
-        with_type(KIND, page)
-    };
-    let vary = HeaderValue::from_static("Accept-Encoding");
-    response.headers_mut().insert(header::VARY, vary);
-    response
 }
 
 fn not_found() -> Response<Body> {

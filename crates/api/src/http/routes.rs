@@ -37,7 +37,7 @@ const ROUTES: &[(Path, Served, Handler)] = &[
     (Prefix("/v3beta/"),         Served::Gateway,   |x| Box::pin(v3::answer(x))),
     (Prefix("/v3alpha/"),        Served::Gateway,   |x| Box::pin(v3::answer(x))),
     // For any method, as in etcd.
-    (Exact("/metrics"),          Served::Always,    |x| Box::pin(async move { metrics(&x.client.shard.member, x.request.headers()) })),
+    (Exact("/metrics"),          Served::Always,    |x| Box::pin(async move { metrics::answer(&x.client.shard.member, x.request.headers()) })),
     (Exact("/health"),           Served::Always,    |x| Box::pin(get(x, async |x| health::health(x.client, &Query::of(x.request)).await))),
     (Below("/livez"),            Served::Always,    |x| Box::pin(check(x))),
     (Below("/readyz"),           Served::Always,    |x| Box::pin(check(x))),

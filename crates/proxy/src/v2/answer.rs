@@ -1,6 +1,6 @@
 //! Answers of the proxy itself.
 
-use transport::gzip;
+use transport::exposition::Page;
 use transport::origins::{NOSNIFF, OriginError};
 
 use super::message::Headers;
@@ -35,13 +35,12 @@ impl Own {
     }
 
     /// The page of metrics, compressed if the request's headers ask for it.
-    pub fn metrics(page: String, request: &Headers) -> Self {
-        let mut own = Own::new(200, "text/plain; version=0.0.4; charset=utf-8", page);
-        if gzip::is_preferred(request.values("accept-encoding")) {
-            own.body = gzip::compress(&own.body);
-            own.headers.add("Content-Encoding", "gzip");
+    pub fn metrics(page: Page, request: &Headers) -> Self {
+        let (headers, body) = page.into_response(request.values("accept-encoding"));
+        let mut own = Own::new(200, "", body);
+        for (name, value) in headers {
+            own.headers.add(name, *value);
         }
-        own.headers.add("Vary", "Accept-Encoding");
         own
     }
 
