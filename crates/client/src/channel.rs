@@ -203,13 +203,38 @@ impl Channel {
         request: &Q,
         deadline: Option<Instant>,
     ) -> Result<R, Error> {
+        let answer = self.authenticated(method, self.encode(request)?, deadline);
+        Ok(frame::decode(self.limited(deadline, answer).await?)?)
+    }
+
+    /// Calls the method at `path`, which need not be etcd's. It does not wait for an endpoint to come
+    /// up, and repeats nothing.
+    ///
+    /// # Errors
+    /// As [`Channel::unary`], or no endpoint can be connected to.
+    pub async fn unary_once<Q: Message, R: Message + Default>(
+        &self,
+        path: &str,
+        request: &Q,
+        deadline: Option<Instant>,
+    ) -> Result<R, Error> {
+        let body = Body::Whole(Some(self.encode(request)?));
+        let answer = async {
+            let connected = self.try_connect().await;
+            let connected = connected.map_err(|why| Status::new(Code::Unavailable, why))?;
+            let answer = self.send(&connected, path, body, deadline).await?;
+            self.only_message(answer).await
+        };
+        Ok(frame::decode(self.limited(deadline, answer).await?)?)
+    }
+
+    fn encode(&self, request: &impl Message) -> Result<Bytes, Error> {
         let (size, limit) = (request.encoded_len(), self.options.message_bytes_max.0);
         if size > limit {
             let why = format!("trying to send message larger than max ({size} vs. {limit})");
             return Err(Status::new(Code::ResourceExhausted, why).into());
         }
-        let answer = self.authenticated(method, frame::encode(request), deadline);
-        Ok(frame::decode(self.limited(deadline, answer).await?)?)
+        Ok(frame::encode(request))
     }
 
     /// Opens a stream and sends its first message. Waits until a server has begun to answer.
@@ -229,7 +254,9 @@ impl Channel {
             Body::Whole(receiver.try_recv().ok())
         };
         let connected = self.connected().await;
-        let answer = self.send(&connected, method, body, None).await?;
+        let answer = self
+            .send(&connected, method.info().path, body, None)
+            .await?;
         Ok(Stream::new(
             answer,
             self.options.message_bytes_max.1,
@@ -307,7 +334,10 @@ impl Channel {
         loop {
             let connected = self.connected().await;
             let body = Body::Whole(Some(framed.clone()));
-            let answer = match self.send(&connected, method, body, deadline).await {
+            let answer = match self
+                .send(&connected, method.info().path, body, deadline)
+                .await
+            {
                 Ok(answer) => self.only_message(answer).await,
                 Err(why) => Err(why),
             };
@@ -339,16 +369,16 @@ impl Channel {
     async fn send(
         &self,
         connected: &Connected,
-        method: Method,
+        path: &str,
         body: Body,
         deadline: Option<Instant>,
     ) -> Result<Response<Incoming>, Error> {
-        let mut request = Request::post(format!("{}{}", connected.base, method.info().path))
+        let mut request = Request::post(format!("{}{path}", connected.base))
             .header("content-type", "application/grpc")
             .header("te", "trailers")
             .header("user-agent", "quorate-client")
             .header("client-api-version", API_VERSION);
-        if method == Method::Watch {
+        if path == Method::Watch.info().path {
             // A member without a leader would be silent for ever.
             request = request.header("hasleader", "true");
         }
@@ -356,7 +386,7 @@ impl Channel {
             let left = until.saturating_duration_since(Instant::now());
             request = request.header("grpc-timeout", timeout_of(left));
         }
-        if method != Method::Authenticate
+        if path != Method::Authenticate.info().path
             && let Some(token) = &self.state.lock().await.token
         {
             request = request.header("token", token.clone());
@@ -379,39 +409,46 @@ impl Channel {
     async fn connected(&self) -> Connected {
         let mut pause = PAUSE_MIN;
         loop {
-            // Held while connecting, so that calls made at the same time share one connection.
-            let mut state = self.state.lock().await;
-            if let Some(connected) = &state.connected
-                && !connected.requests.is_closed()
-            {
-                return connected.clone();
+            if let Ok(connected) = self.try_connect().await {
+                return connected;
             }
-            let open = |endpoint| {
-                let connections = self.connections.clone();
-                open(connections, endpoint, self.options.keepalive)
-            };
-            // After a failure the next endpoint gets its time: the one that failed may be faster.
-            let head_start = if self.options.spreads && state.next == 0 {
-                HEAD_START_SPREADING
-            } else {
-                HEAD_START
-            };
-            match first_open(&self.options.endpoints, state.next, head_start, open).await {
-                Ok((index, connected)) => {
-                    state.next = index;
-                    state.unreachable = None;
-                    state.connected = Some(connected.clone());
-                    return connected;
-                }
-                Err(why) => {
-                    // An endpoint may accept connections and speak something else.
-                    state.next += 1;
-                    state.unreachable = Some(why);
-                }
-            }
-            drop(state);
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(PAUSE_MAX);
+        }
+    }
+
+    /// The present connection, or a new one. Tries each endpoint once.
+    async fn try_connect(&self) -> Result<Connected, String> {
+        // Held while connecting, so that calls made at the same time share one connection.
+        let mut state = self.state.lock().await;
+        if let Some(connected) = &state.connected
+            && !connected.requests.is_closed()
+        {
+            return Ok(connected.clone());
+        }
+        let open = |endpoint| {
+            let connections = self.connections.clone();
+            open(connections, endpoint, self.options.keepalive)
+        };
+        // After a failure the next endpoint gets its time: the one that failed may be faster.
+        let head_start = if self.options.spreads && state.next == 0 {
+            HEAD_START_SPREADING
+        } else {
+            HEAD_START
+        };
+        match first_open(&self.options.endpoints, state.next, head_start, open).await {
+            Ok((index, connected)) => {
+                state.next = index;
+                state.unreachable = None;
+                state.connected = Some(connected.clone());
+                Ok(connected)
+            }
+            Err(why) => {
+                // An endpoint may accept connections and speak something else.
+                state.next += 1;
+                state.unreachable = Some(why.clone());
+                Err(why)
+            }
         }
     }
 

@@ -4,25 +4,24 @@ use std::io;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use bytes::Bytes;
-use http::{Request, StatusCode};
-use http_body_util::{BodyExt as _, Full};
-use hyper::client::conn::http2;
-use hyper_util::rt::{TokioExecutor, TokioIo};
-use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
+use client::{Channel, Endpoint, Options};
+use opentelemetry_proto::tonic::collector::trace::v1::{
+    ExportTraceServiceRequest, ExportTraceServiceResponse,
+};
 use opentelemetry_proto::transform::common::tonic::ResourceAttributesWithSchema;
 use opentelemetry_proto::transform::trace::tonic::group_spans_by_resource_and_scope;
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::error::{OTelSdkError, OTelSdkResult};
 use opentelemetry_sdk::trace::{SpanData, SpanExporter};
-use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Runtime};
-use transport::grpc::frame;
-use transport::grpc::status::Status;
+use tokio::time::Instant;
+use transport::url::Url;
 
 const PATH: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
 /// Time for one batch. The default of Go's library.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// The answer says at most how many spans were rejected, and why.
+const ANSWER_BYTES_MAX: usize = 64 << 10;
 
 /// A collector. Each batch of spans has a connection of its own: there are few of them, and between
 /// them the connection would not be served.
@@ -46,39 +45,16 @@ impl Collector {
         })
     }
 
-    async fn send(&self, message: Bytes) -> Result<(), String> {
-        let text = |why: &dyn std::error::Error| match why.source() {
-            Some(cause) => format!("{why}: {cause}"),
-            None => why.to_string(),
-        };
-        let addresses = transport::dns::addresses(&self.address).await?;
-        let stream = TcpStream::connect(&addresses[..]).await;
-        let stream = TokioIo::new(stream.map_err(|why| text(&why))?);
-        let opened = http2::handshake(TokioExecutor::new(), stream).await;
-        let (mut requests, connection) = opened.map_err(|why| text(&why))?;
-        // It ends with its only request.
-        tokio::spawn(connection);
-        let request = Request::post(format!("http://{}{PATH}", self.address))
-            .header("content-type", "application/grpc")
-            .header("te", "trailers")
-            .header("user-agent", "quorate")
-            .body(Full::new(message))
-            .map_err(|why| text(&why))?;
-        let answer = requests.send_request(request).await;
-        let answer = answer.map_err(|why| text(&why))?;
-        if answer.status() != StatusCode::OK {
-            return Err(format!("HTTP status {}", answer.status()));
-        }
-        let outcome = match Status::read(answer.headers()) {
-            Some(outcome) => outcome,
-            None => {
-                let rest = http_body_util::Limited::new(answer.into_body(), ANSWER_BYTES_MAX);
-                let rest = rest.collect().await.map_err(|why| why.to_string())?;
-                let outcome = rest.trailers().and_then(Status::read);
-                outcome.ok_or("the answer has no gRPC status")?
-            }
-        };
-        outcome.map_err(|status| format!("{}: {}", status.code.name(), status.message))
+    async fn send(&self, request: &ExportTraceServiceRequest) -> Result<(), String> {
+        // An URL needs a port. An endpoint would get etcd's.
+        let url = Url::parse(&format!("http://{}", self.address))?;
+        let channel = Channel::new(Options {
+            message_bytes_max: (usize::MAX, ANSWER_BYTES_MAX),
+            ..Options::to(vec![Endpoint::parse(&url.to_string())?])
+        })?;
+        let sent = channel.unary_once(PATH, request, Some(Instant::now() + TIMEOUT));
+        let _: ExportTraceServiceResponse = sent.await.map_err(|why| why.to_string())?;
+        Ok(())
     }
 
     /// Logs the first failure, and the end of an outage.
@@ -102,9 +78,6 @@ impl Collector {
     }
 }
 
-/// The answer says at most how many spans were rejected, and why.
-const ANSWER_BYTES_MAX: usize = 64 << 10;
-
 impl SpanExporter for Collector {
     /// The library calls it on a thread that does nothing else.
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
@@ -112,11 +85,7 @@ impl SpanExporter for Collector {
         let request = ExportTraceServiceRequest {
             resource_spans: group_spans_by_resource_and_scope(batch, &self.resource),
         };
-        let sent = async {
-            let sent = tokio::time::timeout(TIMEOUT, self.send(frame::encode(&request))).await;
-            sent.unwrap_or_else(|_| Err(format!("no answer within {TIMEOUT:?}")))
-        };
-        let outcome = self.runtime.block_on(sent);
+        let outcome = self.runtime.block_on(self.send(&request));
         self.report(spans, &outcome);
         outcome.map_err(OTelSdkError::InternalFailure)
     }
