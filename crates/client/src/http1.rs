@@ -1,14 +1,12 @@
-//! HTTP/1 requests, for the v2 API.
+//! Requests to an [`Endpoint`] with `transport`'s HTTP/1 client, for the v2 API.
 
 use std::io::ErrorKind;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderValue, Request, Response, header};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
+use http::{Request, Response};
 use transport::go_errors;
+use transport::http_client::Connection;
 use transport::tls::ToolOptions;
 
 use crate::endpoint::{Connections, Endpoint};
@@ -71,24 +69,10 @@ impl Http {
                 .parse()
                 .map_err(|why| failed(format!("{path}: {why}")))?;
         }
-        let host = HeaderValue::try_from(endpoint.authority());
-        let host = host.map_err(|why| failed(why.to_string()))?;
-        request.headers_mut().insert(header::HOST, host);
-        let opened = http1::handshake(TokioIo::new(stream)).await;
-        let (mut requests, connection) = opened.map_err(|why| failed(go_errors::of(&why)))?;
-        // A failure reaches the request.
-        let connection = tokio::spawn(connection);
         let answer = async {
-            let answer = requests.send_request(request.map(Full::new)).await;
-            let (head, body) = answer
-                .map_err(|why| failed(go_errors::of(&why)))?
-                .into_parts();
-            let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
-            let body = body.map_err(|why| failed(go_errors::of(&*why)))?.to_bytes();
-            Ok(Response::from_parts(head, body))
+            let mut connection = Connection::new(stream, endpoint.authority()).await?;
+            connection.fetch(request, ANSWER_BYTES_MAX).await
         };
-        let answer = answer.await;
-        connection.abort();
-        answer
+        answer.await.map_err(|why| failed(why.to_string()))
     }
 }

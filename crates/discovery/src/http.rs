@@ -1,19 +1,18 @@
-//! Small HTTP/1 requests to a discovery service, also through an HTTP proxy.
+//! What requests to a discovery service need beyond `transport`'s HTTP/1 client: URLs with a path,
+//! redirections, and an HTTP proxy.
 
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::client::conn::http1;
-use hyper::header::{self, HeaderValue};
-use hyper::{Method, Request, StatusCode};
-use hyper_util::rt::TokioIo;
+use http::{HeaderValue, Method, Request, StatusCode, header};
+use http_body_util::Full;
 use percent_encoding::percent_decode_str;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use transport::dial::{Dialer, Io, Stream};
 use transport::go_errors;
+use transport::http_client::{self, Connection};
 use transport::tls::{Connector, ToolOptions};
 use transport::url::Url;
 
@@ -137,19 +136,14 @@ impl Http {
     ) -> Result<Result<Answer, String>, String> {
         let Place { server, path } = place;
         let (stream, passes_proxy) = self.connect(server).await?;
-        let opened = http1::handshake(TokioIo::new(stream)).await;
-        let (mut requests, connection) = opened.map_err(|why| go_errors::of(&why))?;
-        // Ends the connection also if the caller gives up.
-        let _connection = Task(tokio::spawn(connection));
+        let opened = Connection::new(stream, server.host_port()).await;
+        let mut connection = opened.map_err(|why| why.to_string())?;
         let target = if passes_proxy {
             format!("{server}{path}")
         } else {
             path.clone()
         };
-        let mut request = Request::builder()
-            .method(method)
-            .uri(target)
-            .header(header::HOST, server.host_port());
+        let mut request = Request::builder().method(method).uri(target);
         if let Some(user) = self.authorization.as_ref().filter(|_| passes_proxy) {
             request = request.header(header::PROXY_AUTHORIZATION, user);
         }
@@ -159,8 +153,8 @@ impl Http {
         }
         let request = request.body(Full::new(Bytes::copy_from_slice(form.as_bytes())));
         let request = request.map_err(|why| why.to_string())?;
-        let answer = requests.send_request(request).await;
-        let (head, body) = answer.map_err(|why| go_errors::of(&why))?.into_parts();
+        let answer = connection.send(request).await;
+        let (head, body) = answer.map_err(|why| why.to_string())?.into_parts();
         let text = |name: &str| head.headers.get(name).and_then(|value| value.to_str().ok());
         if head.status.is_redirection()
             && let Some(location) = text("location")
@@ -168,8 +162,8 @@ impl Http {
             return Ok(Err(location.to_owned()));
         }
         let index = text("x-etcd-index").and_then(|index| index.parse().ok());
-        let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
-        let body = body.map_err(|why| go_errors::of(&*why))?.to_bytes();
+        let body = http_client::read_body(body, ANSWER_BYTES_MAX).await;
+        let body = body.map_err(|why| why.to_string())?;
         Ok(Ok(Answer {
             status: head.status,
             index: index.unwrap_or(0),
@@ -235,15 +229,6 @@ async fn tunnel(
     match line.split(' ').nth(1) {
         Some("200") => Ok(()),
         _ => Err(format!("the proxy refuses to connect to {target}: {line}")),
-    }
-}
-
-/// A task that ends with its owner.
-struct Task<T>(tokio::task::JoinHandle<T>);
-
-impl<T> Drop for Task<T> {
-    fn drop(&mut self) {
-        self.0.abort();
     }
 }
 

@@ -6,8 +6,7 @@
 use std::time::Duration;
 
 use go::url::query_escape;
-use hyper::Method;
-use hyper::StatusCode;
+use http::{Method, StatusCode};
 use serde::Deserialize;
 
 use crate::http::{Answer, Http, Place};

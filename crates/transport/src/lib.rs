@@ -19,6 +19,7 @@ pub mod grpc;
 mod gzip;
 mod http1;
 mod http2;
+pub mod http_client;
 mod incoming;
 pub mod listen;
 pub mod open_files;

@@ -1,15 +1,9 @@
 //! Requests to other members on their peer port, each with a limit on the answer's size and time.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
-use http_body::Body as _;
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::client::conn::http1::SendRequest;
-use hyper_util::rt::TokioIo;
+use http::{HeaderValue, Request, Response, StatusCode, header, request};
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
@@ -18,7 +12,7 @@ use state::KvHash;
 use state::digest::Digest;
 use state::membership::{Member, id_from_hex, id_to_hex};
 use transport::dial::Dialer;
-use transport::go_errors;
+use transport::http_client::{self, Client, Limits};
 use transport::url::Url;
 
 use super::CLUSTER_ID;
@@ -30,8 +24,6 @@ const MEMBERS_MAX: usize = 4 << 20;
 /// Largest answer about a lease with all its keys, in bytes. Source: upstream
 /// `maxLeaseHTTPResponseSize`.
 const LEASE_MAX: usize = 100 << 20;
-/// Idle connections kept per peer URL. More are closed after their answer.
-const IDLE_MAX: usize = 16;
 
 /// Reasons why a request got no valid answer.
 #[derive(Debug, thiserror::Error)]
@@ -39,18 +31,9 @@ pub enum AskError {
     /// The member's peer URL is not valid.
     #[error("{0}")]
     Url(String),
-    /// Connecting failed.
-    #[error("{}", go_errors::of_io(.0))]
-    Dial(#[from] std::io::Error),
-    /// The connection broke, or the answer is not HTTP.
-    #[error("{}", go_errors::of(.0))]
-    Http(#[from] hyper::Error),
-    /// The time limit has passed.
-    #[error("no answer within {0:?}")]
-    Late(Duration),
-    /// The answer exceeds its limit.
-    #[error("the answer is larger than {0} bytes")]
-    TooLarge(usize),
+    /// The connection failed, or the answer is late or too large.
+    #[error(transparent)]
+    Http(#[from] http_client::Error),
     /// The member rejected the request, or its answer makes no sense.
     #[error("{status}: {text}")]
     Refused { status: StatusCode, text: String },
@@ -75,63 +58,37 @@ pub struct Versions {
 /// Sends requests to other members. Cheap to clone; all clones share the idle connections.
 #[derive(Clone, Debug)]
 pub struct PeerClient {
-    dialer: Dialer,
-    /// Idle connections by URL. Locked only to add or take one.
-    idle: Arc<Mutex<BTreeMap<String, Vec<Sender>>>>,
-}
-
-/// A connection for one request after the other.
-type Sender = SendRequest<Full<Bytes>>;
-
-struct InternalCall<'a> {
-    method: Method,
-    url: &'a str,
-    path: &'a str,
-    headers: HeaderMap,
-    body: Bytes,
-    timeout: Duration,
-    bytes_max: usize,
-    /// Whether to use an idle connection, and keep it afterwards. The request
-    /// may reach the member twice.
-    keep: bool,
-}
-
-struct Answered {
-    status: StatusCode,
-    headers: HeaderMap,
-    body: Bytes,
+    http: Client,
 }
 
 impl PeerClient {
     pub fn new(dialer: Dialer) -> Self {
         PeerClient {
-            dialer,
-            idle: Arc::default(),
+            http: Client::new(dialer),
         }
     }
 
     /// `GET /members` of one member.
     pub async fn members(&self, url: &str, timeout: Duration) -> Result<RemoteCluster, AskError> {
-        let mut question = InternalCall::get(url, "/members", timeout);
-        question.bytes_max = MEMBERS_MAX;
-        let answered = self.ask(question).await?.ok()?;
-        let nonsense = |why: String| answered.refusal(&why);
+        let request = build(Request::get("/members"), "");
+        let answered = self.send(url, request, MEMBERS_MAX, timeout).await?;
+        let nonsense = |why: String| refused(&answered, &why);
         let id = answered
-            .headers
+            .headers()
             .get(&CLUSTER_ID)
             .and_then(|id| id_from_hex(id.to_str().ok()?))
             .ok_or_else(|| nonsense("failed to parse cluster ID".to_owned()))?;
-        let mut members = read_members(&answered.body).map_err(nonsense)?;
+        let mut members = read_members(answered.body()).map_err(nonsense)?;
         members.sort_by_key(|member| member.id);
         Ok(RemoteCluster { id, members })
     }
 
     /// `GET /version` of a member, at the first of its URLs that answers.
     pub async fn version(&self, urls: &[String], timeout: Duration) -> Result<Versions, AskError> {
-        let question = |url| InternalCall::get(url, "/version", timeout);
-        let answered = self.first(urls, question).await?;
-        let value: Value = serde_json::from_slice(&answered.body)
-            .map_err(|why| answered.refusal(&why.to_string()))?;
+        let request = build(Request::get("/version"), "");
+        let answered = self.first(urls, request, timeout).await?;
+        let value: Value = serde_json::from_slice(answered.body())
+            .map_err(|why| refused(&answered, &why.to_string()))?;
         let text = |name| {
             let text = value.get(name).and_then(Value::as_str);
             text.unwrap_or_default().to_owned()
@@ -148,12 +105,12 @@ impl PeerClient {
         urls: &[String],
         timeout: Duration,
     ) -> Result<bool, AskError> {
-        let question = |url| InternalCall::get(url, "/downgrade/enabled", timeout);
-        let answered = self.first(urls, question).await?;
-        match &answered.body[..] {
+        let request = build(Request::get("/downgrade/enabled"), "");
+        let answered = self.first(urls, request, timeout).await?;
+        match &answered.body()[..] {
             b"true" => Ok(true),
             b"false" => Ok(false),
-            _ => Err(answered.refusal("neither true nor false")),
+            _ => Err(refused(&answered, "neither true nor false")),
         }
     }
 
@@ -165,16 +122,13 @@ impl PeerClient {
         token: Option<&HeaderValue>,
         timeout: Duration,
     ) -> Result<Vec<Member>, AskError> {
-        let path = format!("/members/promote/{id}");
-        let mut question = InternalCall::get(url, &path, timeout);
-        question.method = Method::POST;
-        question.bytes_max = MEMBERS_MAX;
+        let mut head = Request::post(format!("/members/promote/{id}"));
         if let Some(token) = token {
-            let headers = &mut question.headers;
-            headers.insert(header::AUTHORIZATION, token.clone());
+            head = head.header(header::AUTHORIZATION, token);
         }
-        let answered = self.ask(question).await?.ok()?;
-        read_members(&answered.body).map_err(|why| answered.refusal(&why))
+        let request = build(head, "");
+        let answered = self.send(url, request, MEMBERS_MAX, timeout).await?;
+        read_members(answered.body()).map_err(|why| refused(&answered, &why))
     }
 
     /// `POST /leases` to the leader: the granted TTL in seconds, or `None` if
@@ -185,16 +139,13 @@ impl PeerClient {
         id: i64,
         timeout: Duration,
     ) -> Result<Option<i64>, AskError> {
-        let body = pb::LeaseKeepAliveRequest { id }.encode_to_vec();
-        let question = InternalCall::protobuf(url, "/leases", body, timeout);
-        let answered = self.ask(question).await?;
-        if answered.status == StatusCode::NOT_FOUND {
+        let request = protobuf("/leases", &pb::LeaseKeepAliveRequest { id });
+        let Some(answered) = self.about_lease(url, request, SMALL_MAX, timeout).await? else {
             return Ok(None);
-        }
-        let answered = answered.ok()?;
-        match pb::LeaseKeepAliveResponse::decode(answered.body.clone()) {
+        };
+        match pb::LeaseKeepAliveResponse::decode(answered.body().clone()) {
             Ok(response) if response.id == id => Ok(Some(response.ttl)),
-            _ => Err(answered.refusal("lease: renew id mismatch")),
+            _ => Err(refused(&answered, "lease: renew id mismatch")),
         }
     }
 
@@ -210,20 +161,16 @@ impl PeerClient {
         let body = LeaseInternalRequest {
             lease_time_to_live_request: Some(request),
         };
-        let mut question =
-            InternalCall::protobuf(url, "/leases/internal", body.encode_to_vec(), timeout);
-        question.bytes_max = LEASE_MAX;
-        let answered = self.ask(question).await?;
-        if answered.status == StatusCode::NOT_FOUND {
+        let request = protobuf("/leases/internal", &body);
+        let Some(answered) = self.about_lease(url, request, LEASE_MAX, timeout).await? else {
             return Ok(None);
-        }
-        let answered = answered.ok()?;
-        let decoded = LeaseInternalResponse::decode(answered.body.clone())
+        };
+        let decoded = LeaseInternalResponse::decode(answered.body().clone())
             .ok()
             .and_then(|response| response.lease_time_to_live_response);
         match decoded {
             Some(response) if response.id == id => Ok(Some(response)),
-            _ => Err(answered.refusal("lease: TTL id mismatch")),
+            _ => Err(refused(&answered, "lease: TTL id mismatch")),
         }
     }
 
@@ -237,22 +184,18 @@ impl PeerClient {
         timeout: Duration,
     ) -> Result<KvHash, AskError> {
         let cluster = HeaderValue::from_str(&id_to_hex(cluster_id)).expect("hex is ASCII");
-        let question = |url| {
-            let mut question = InternalCall::get(url, "/members/hashkv", timeout);
-            question.body = json!({ "revision": revision }).to_string().into();
-            let kind = HeaderValue::from_static("application/json");
-            question.headers.insert(header::CONTENT_TYPE, kind);
-            question.headers.insert(CLUSTER_ID, cluster.clone());
-            question
-        };
-        let answered = self.first(urls, question).await?;
+        let head = Request::get("/members/hashkv")
+            .header(header::CONTENT_TYPE, "application/json")
+            .header(CLUSTER_ID, &cluster);
+        let request = build(head, json!({ "revision": revision }).to_string());
+        let answered = self.first(urls, request, timeout).await?;
         // Members of 3.5.1 don't check the cluster. A new cluster at the same
         // addresses has other data.
-        if answered.headers.get(&CLUSTER_ID) != Some(&cluster) {
-            return Err(answered.refusal("cluster ID mismatch"));
+        if answered.headers().get(&CLUSTER_ID) != Some(&cluster) {
+            return Err(refused(&answered, "cluster ID mismatch"));
         }
-        read_hash(&answered.body, revision)
-            .ok_or_else(|| answered.refusal("the answer contains no hash"))
+        read_hash(answered.body(), revision)
+            .ok_or_else(|| refused(&answered, "the answer contains no hash"))
     }
 
     /// `GET /members/digest/<mark>` of a member: its digest at this entry of the log.
@@ -263,26 +206,25 @@ impl PeerClient {
         mark: u64,
         timeout: Duration,
     ) -> Result<Digest, AskError> {
-        let path = format!("/members/digest/{mark}");
-        let question = |url| InternalCall::get(url, &path, timeout);
-        let answered = self.first(urls, question).await?;
-        let cluster = answered.headers.get(&CLUSTER_ID);
+        let request = build(Request::get(format!("/members/digest/{mark}")), "");
+        let answered = self.first(urls, request, timeout).await?;
+        let cluster = answered.headers().get(&CLUSTER_ID);
         if cluster.is_none_or(|cluster| *cluster != id_to_hex(cluster_id)) {
-            return Err(answered.refusal("cluster ID mismatch"));
+            return Err(refused(&answered, "cluster ID mismatch"));
         }
-        serde_json::from_slice(&answered.body).map_err(|why| answered.refusal(&why.to_string()))
+        serde_json::from_slice(answered.body()).map_err(|why| refused(&answered, &why.to_string()))
     }
 
     /// The first answer with status 200 from one of a member's URLs, or the last URL's error.
-    async fn first<'a>(
+    async fn first(
         &self,
-        urls: &'a [String],
-        question: impl Fn(&'a str) -> InternalCall<'a>,
-    ) -> Result<Answered, AskError> {
+        urls: &[String],
+        request: Request<Bytes>,
+        timeout: Duration,
+    ) -> Result<Response<Bytes>, AskError> {
         let mut last = AskError::Url("the member has no peer URL".to_owned());
         for url in urls {
-            let answered = self.ask(question(url)).await;
-            match answered.and_then(Answered::ok) {
+            match self.send(url, request.clone(), SMALL_MAX, timeout).await {
                 Ok(answered) => return Ok(answered),
                 Err(why) => last = why,
             }
@@ -290,141 +232,60 @@ impl PeerClient {
         Err(last)
     }
 
-    async fn ask(&self, question: InternalCall<'_>) -> Result<Answered, AskError> {
-        let timeout = question.timeout;
-        tokio::time::timeout(timeout, self.ask_on_some_connection(question))
-            .await
-            .unwrap_or(Err(AskError::Late(timeout)))
-    }
-
-    async fn ask_on_some_connection(
+    /// Sends a request once, and expects status 200.
+    async fn send(
         &self,
-        question: InternalCall<'_>,
-    ) -> Result<Answered, AskError> {
-        if question.keep
-            && let Some(mut kept) = self.kept(question.url)
-        {
-            // The member may have closed an idle connection. If it fails, try a new one.
-            if let Ok(answered) = ask_on(&mut kept, &question).await {
-                self.keep(question.url, kept);
-                return Ok(answered);
-            }
-        }
-        let url = Url::parse(question.url).map_err(AskError::Url)?;
-        let stream = TokioIo::new(self.dialer.dial(&url).await?);
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
-        // The task ends when the sender is dropped or the member closes the connection. The
-        // sender returns its errors.
-        tokio::spawn(connection);
-        let answered = ask_on(&mut sender, &question).await?;
-        if question.keep {
-            self.keep(question.url, sender);
-        }
-        Ok(answered)
+        url: &str,
+        request: Request<Bytes>,
+        bytes_max: usize,
+        timeout: Duration,
+    ) -> Result<Response<Bytes>, AskError> {
+        let url = Url::parse(url).map_err(AskError::Url)?;
+        let limits = Limits { timeout, bytes_max };
+        expect_ok(self.http.fetch(&url, request, limits).await?)
     }
 
-    fn kept(&self, url: &str) -> Option<Sender> {
-        let mut idle = self
-            .idle
-            .lock()
-            .expect("no thread panics while it holds connections");
-        let kept = idle.get_mut(url)?;
-        kept.retain(|sender| !sender.is_closed());
-        kept.pop()
-    }
-
-    fn keep(&self, url: &str, sender: Sender) {
-        let mut idle = self
-            .idle
-            .lock()
-            .expect("no thread panics while it holds connections");
-        let kept = idle.entry(url.to_owned()).or_default();
-        if kept.len() < IDLE_MAX && !sender.is_closed() {
-            kept.push(sender);
+    /// The same for a request about a lease, which is frequent and may reach the leader twice.
+    /// `None`: the lease does not exist.
+    async fn about_lease(
+        &self,
+        url: &str,
+        request: Request<Bytes>,
+        bytes_max: usize,
+        timeout: Duration,
+    ) -> Result<Option<Response<Bytes>>, AskError> {
+        let url = Url::parse(url).map_err(AskError::Url)?;
+        let limits = Limits { timeout, bytes_max };
+        let answered = self.http.fetch_idempotent(&url, request, limits).await?;
+        if answered.status() == StatusCode::NOT_FOUND {
+            return Ok(None);
         }
+        expect_ok(answered).map(Some)
     }
 }
 
-async fn ask_on(sender: &mut Sender, question: &InternalCall<'_>) -> Result<Answered, AskError> {
-    sender.ready().await?;
-    let response = sender.send_request(question.request()?).await?;
-    let (head, body) = response.into_parts();
-    if body.size_hint().lower() > question.bytes_max as u64 {
-        return Err(AskError::TooLarge(question.bytes_max));
-    }
-    let body = Limited::new(body, question.bytes_max).collect().await;
-    let body = body.map_err(|why| match why.downcast::<hyper::Error>() {
-        Ok(why) => AskError::Http(*why),
-        Err(_) => AskError::TooLarge(question.bytes_max),
-    })?;
-    Ok(Answered {
-        status: head.status,
-        headers: head.headers,
-        body: body.to_bytes(),
-    })
+fn build(head: request::Builder, body: impl Into<Bytes>) -> Request<Bytes> {
+    head.body(body.into()).expect("a valid path and headers")
 }
 
-impl<'a> InternalCall<'a> {
-    fn get(url: &'a str, path: &'a str, timeout: Duration) -> Self {
-        InternalCall {
-            method: Method::GET,
-            url,
-            path,
-            headers: HeaderMap::new(),
-            body: Bytes::new(),
-            timeout,
-            bytes_max: SMALL_MAX,
-            keep: false,
-        }
-    }
-
-    fn protobuf(url: &'a str, path: &'a str, body: Vec<u8>, timeout: Duration) -> Self {
-        let mut question = InternalCall::get(url, path, timeout);
-        question.method = Method::POST;
-        let kind = HeaderValue::from_static("application/protobuf");
-        question.headers.insert(header::CONTENT_TYPE, kind);
-        question.body = body.into();
-        question.keep = true;
-        question
-    }
-
-    fn request(&self) -> Result<Request<Full<Bytes>>, AskError> {
-        let host = Url::parse(self.url).map_err(AskError::Url)?;
-        let host = if host.is_socket() {
-            "localhost"
-        } else {
-            host.host_port()
-        };
-        let mut request = Request::builder()
-            .method(self.method.clone())
-            .uri(self.path)
-            .header(header::HOST, host)
-            .body(Full::new(self.body.clone()))
-            .map_err(|why| AskError::Url(why.to_string()))?;
-        request.headers_mut().extend(self.headers.clone());
-        Ok(request)
-    }
+fn protobuf(path: &str, message: &impl Message) -> Request<Bytes> {
+    let head = Request::post(path).header(header::CONTENT_TYPE, "application/protobuf");
+    build(head, message.encode_to_vec())
 }
 
-impl Answered {
-    fn ok(self) -> Result<Answered, AskError> {
-        match self.status {
-            StatusCode::OK => Ok(self),
-            _ => Err(self.refusal("")),
-        }
+fn expect_ok(answered: Response<Bytes>) -> Result<Response<Bytes>, AskError> {
+    if answered.status() == StatusCode::OK {
+        return Ok(answered);
     }
+    let text = String::from_utf8_lossy(answered.body());
+    Err(refused(&answered, text.trim_end()))
+}
 
-    /// An error with the status of this answer and the text `why`, or the answer's
-    /// own text if `why` is empty.
-    fn refusal(&self, why: &str) -> AskError {
-        let text = match why {
-            "" => String::from_utf8_lossy(&self.body).trim_end().to_owned(),
-            why => why.to_owned(),
-        };
-        AskError::Refused {
-            status: self.status,
-            text,
-        }
+/// An error with the status of this answer and the text `why`.
+fn refused(answered: &Response<Bytes>, why: &str) -> AskError {
+    AskError::Refused {
+        status: answered.status(),
+        text: why.to_owned(),
     }
 }
 
@@ -570,13 +431,22 @@ mod tests {
             let outcome = peer_client()
                 .version(std::slice::from_ref(&url), TIMEOUT)
                 .await;
-            assert!(matches!(outcome, Err(AskError::TooLarge(_))), "{outcome:?}");
+            assert!(
+                matches!(
+                    outcome,
+                    Err(AskError::Http(http_client::Error::TooLarge(_)))
+                ),
+                "{outcome:?}"
+            );
         }
         let url = member(&[String::new()]).await;
         let outcome = peer_client()
             .version(&[url], Duration::from_millis(50))
             .await;
-        assert!(matches!(outcome, Err(AskError::Late(_))), "{outcome:?}");
+        assert!(
+            matches!(outcome, Err(AskError::Http(http_client::Error::Timeout(_)))),
+            "{outcome:?}"
+        );
     }
 
     #[tokio::test]

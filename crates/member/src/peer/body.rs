@@ -1,4 +1,4 @@
-//! Bodies of requests and answers between members.
+//! Bodies of answers to other members.
 
 use std::io;
 use std::pin::Pin;
@@ -6,7 +6,6 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame, SizeHint};
-use tokio::sync::mpsc;
 
 use super::stream_out::StreamBody;
 
@@ -16,9 +15,6 @@ pub enum Body {
     Full(Option<Bytes>),
     /// Messages for as long as the connection lives.
     Stream(Box<StreamBody>),
-    /// Pieces that another thread makes during the transfer. An error breaks the connection, so
-    /// that the receiver cannot take a part for the whole.
-    Pieces(mpsc::Receiver<io::Result<Bytes>>),
 }
 
 impl Body {
@@ -46,9 +42,6 @@ impl HttpBody for Body {
             Body::Stream(stream) => stream
                 .poll(cx)
                 .map(|piece| piece.map(|p| Ok(Frame::data(p)))),
-            Body::Pieces(pieces) => pieces
-                .poll_recv(cx)
-                .map(|piece| piece.map(|piece| piece.map(Frame::data))),
         }
     }
 
@@ -59,7 +52,7 @@ impl HttpBody for Body {
     fn size_hint(&self) -> SizeHint {
         match self {
             Body::Full(whole) => SizeHint::with_exact(whole.as_ref().map_or(0, Bytes::len) as u64),
-            Body::Stream(_) | Body::Pieces(_) => SizeHint::default(),
+            Body::Stream(_) => SizeHint::default(),
         }
     }
 }

@@ -5,20 +5,15 @@ use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use http::{HeaderMap, Request, Response, StatusCode, header};
-use http_body_util::BodyExt;
-use hyper::body::Incoming;
-use hyper::client::conn::http1::{self, SendRequest};
-use hyper_util::rt::TokioIo;
-use tokio::task::JoinHandle;
+use bytes::Bytes;
+use http::{HeaderMap, Request, Response, StatusCode};
+use http_body_util::Full;
 use tokio::time::timeout;
 use transport::dial::Dialer;
-use transport::go_errors;
+use transport::http_client::{self, Incoming};
 use transport::timed::Timed;
 use transport::url::Url;
 
-use super::body::Body;
 use super::headers::{CLUSTER_ID, Refusal, text_of};
 
 /// Largest answer that is not a stream, in bytes.
@@ -75,10 +70,8 @@ pub struct Timeouts {
 pub enum Failure {
     #[error("the member has no peer URL that can be used")]
     NoUrl,
-    #[error("{}", go_errors::of_io(.0))]
-    Dial(io::Error),
-    #[error("{}", go_errors::of(.0))]
-    Connection(#[from] hyper::Error),
+    #[error(transparent)]
+    Http(#[from] http_client::Error),
     #[error("{0}")]
     Late(&'static str),
     /// The text is etcd's.
@@ -98,24 +91,19 @@ pub enum Failure {
     Content(String),
 }
 
+pub const NO_ANSWER: Failure = Failure::Late("the peer did not answer in time");
+
 impl Failure {
     /// Whether the peer's machine refused the connection, because no process listens on the port.
     pub fn is_refused(&self) -> bool {
-        matches!(self, Failure::Dial(why) if why.kind() == io::ErrorKind::ConnectionRefused)
+        matches!(self, Failure::Http(http_client::Error::Dial(why)) if why.kind() == io::ErrorKind::ConnectionRefused)
     }
 }
 
 /// A connection for one request after the other. Dropping it closes it.
 pub struct Connection {
     pub url: Url,
-    requests: SendRequest<Body>,
-    driver: JoinHandle<()>,
-}
-
-impl Drop for Connection {
-    fn drop(&mut self) {
-        self.driver.abort();
-    }
+    pub http: http_client::Connection,
 }
 
 impl Connection {
@@ -129,43 +117,23 @@ impl Connection {
         timeouts: Timeouts,
         silence: Option<Duration>,
     ) -> Result<Connection, Failure> {
-        let io = dialer.dial(&url).await.map_err(Failure::Dial)?;
-        let io = TokioIo::new(Timed::new(io, silence, timeouts.write));
-        let (requests, connection) = http1::handshake(io).await?;
-        // The request in flight returns the connection's error, so it can be ignored here.
-        let driver = tokio::task::spawn_local(async {
-            let _ = connection.await;
-        });
-        Ok(Connection {
-            url,
-            requests,
-            driver,
-        })
+        let stream = dialer.dial(&url).await.map_err(http_client::Error::Dial)?;
+        let stream = Timed::new(stream, silence, timeouts.write);
+        let http = http_client::Connection::new_local(stream, http_client::host_of(&url)).await?;
+        Ok(Connection { url, http })
     }
 
-    /// Whether the connection is open for another request.
-    pub fn is_usable(&self) -> bool {
-        !self.requests.is_closed()
-    }
-
-    /// Sends a request and waits for the head of its answer.
+    /// Sends a whole request and waits for the head of its answer.
     ///
     /// # Errors
-    /// The connection broke.
+    /// The connection broke, or the head took longer than `within`.
     pub async fn request(
         &mut self,
-        mut request: Request<Body>,
+        request: Request<Bytes>,
+        within: Duration,
     ) -> Result<Response<Incoming>, Failure> {
-        let host = if self.url.is_socket() {
-            "localhost"
-        } else {
-            self.url.host_port()
-        };
-        if let Ok(host) = host.parse() {
-            request.headers_mut().insert(header::HOST, host);
-        }
-        self.requests.ready().await?;
-        Ok(self.requests.send_request(request).await?)
+        let answer = timeout(within, self.http.send(request.map(Full::new))).await;
+        Ok(answer.map_err(|_| NO_ANSWER)??)
     }
 }
 
@@ -174,21 +142,8 @@ impl Connection {
 /// # Errors
 /// The connection broke, the answer took longer than `within`, or it is too long.
 pub async fn read_short(body: Incoming, within: Duration) -> Result<Bytes, Failure> {
-    let reading = async {
-        let (mut body, mut whole) = (body, BytesMut::new());
-        while let Some(frame) = body.frame().await {
-            if let Ok(data) = frame?.into_data() {
-                if whole.len() + data.len() > ANSWER_BYTES_MAX {
-                    return Err(Failure::Content("the answer is too long".to_owned()));
-                }
-                whole.extend_from_slice(&data);
-            }
-        }
-        Ok(whole.freeze())
-    };
-    timeout(within, reading)
-        .await
-        .unwrap_or(Err(Failure::Late("the answer did not end in time")))
+    let body = timeout(within, http_client::read_body(body, ANSWER_BYTES_MAX)).await;
+    Ok(body.map_err(|_| Failure::Late("the answer did not end in time"))??)
 }
 
 /// Translates the text of an answer with status 412.

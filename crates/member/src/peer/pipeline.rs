@@ -9,9 +9,8 @@ use http::{HeaderValue, Method, Request, StatusCode, header};
 use prost::Message as _;
 use proto::raftpb::Message;
 use state::membership::id_to_hex;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
-use super::body::Body;
 use super::client::{Connection, Failure, cluster_of, precondition, read_short};
 use super::headers::Refusal;
 use super::report;
@@ -28,9 +27,9 @@ const IDLE: Duration = Duration::from_secs(4);
 pub async fn post_for_ever(peer: Rc<Peer>) {
     let mut kept: Option<(Connection, Instant)> = None;
     while let Some(message) = peer.links().next_in_pipeline(peer.id).await {
-        let usable = kept.take().filter(|(connection, used)| {
-            connection.is_usable() && used.elapsed() < IDLE && peer.is_current(&connection.url)
-        });
+        let usable = kept
+            .take()
+            .filter(|(connection, used)| used.elapsed() < IDLE && peer.can_reuse(connection));
         let posted = post(&peer, usable.map(|(connection, _)| connection), &message).await;
         match posted {
             Ok(connection) => {
@@ -63,9 +62,7 @@ async fn post(
     let request = request(peer, "/raft", "application/protobuf", body.into());
     let url = connection.url.clone();
     let posted = async {
-        let answer = timeout(ANSWER, connection.request(request))
-            .await
-            .unwrap_or(Err(Failure::Late("the peer did not answer in time")))?;
+        let answer = connection.request(request, ANSWER).await?;
         check(peer, "/raft", answer).await
     };
     match posted.await {
@@ -81,7 +78,7 @@ async fn post(
 }
 
 /// A POST request with the headers that members expect.
-pub fn request(peer: &Peer, path: &'static str, kind: &'static str, body: Body) -> Request<Body> {
+pub fn request<B>(peer: &Peer, path: &'static str, kind: &'static str, body: B) -> Request<B> {
     let mut request = Request::new(body);
     *request.method_mut() = Method::POST;
     *request.uri_mut() = http::Uri::from_static(path);

@@ -9,9 +9,8 @@ use bytes::Bytes;
 use http::{Request, StatusCode};
 use logging::timestamp;
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
-use super::body::Body;
 use super::client::{Connection, Failure, read_short};
 use super::running::Peer;
 
@@ -85,19 +84,15 @@ pub async fn probe_for_ever(peer: Rc<Peer>) {
 
 /// Sends one probe and returns the difference between the peer's clock and ours.
 async fn probe(peer: &Peer, kept: &mut Option<Connection>) -> Result<Duration, Failure> {
-    let usable = kept
-        .take()
-        .filter(|connection| connection.is_usable() && peer.is_current(&connection.url));
+    let usable = kept.take().filter(|connection| peer.can_reuse(connection));
     let mut connection = match usable {
         Some(connection) => connection,
         None => peer.connect().await?,
     };
-    let mut request = Request::new(Body::empty());
+    let mut request = Request::new(Bytes::new());
     *request.uri_mut() = http::Uri::from_static("/raft/probing");
     let within = peer.context.timeouts.read;
-    let answer = timeout(within, connection.request(request))
-        .await
-        .unwrap_or(Err(Failure::Late("the peer did not answer in time")))?;
+    let answer = connection.request(request, within).await?;
     if answer.status() != StatusCode::OK {
         let (status, url) = (answer.status(), &connection.url);
         let why = format!("got unexpected HTTP status code {status} from {url}/raft/probing");

@@ -77,9 +77,9 @@ impl Peer {
         self.links().request_failed(self.id, source, action, why);
     }
 
-    /// Whether `url` is still the one in use.
-    pub fn is_current(&self, url: &Url) -> bool {
-        self.urls.borrow().pick().as_ref() == Some(url)
+    /// Whether a connection is open, and its URL is still the one in use.
+    pub fn can_reuse(&self, connection: &Connection) -> bool {
+        connection.http.is_open() && self.urls.borrow().pick().as_ref() == Some(&connection.url)
     }
 
     /// Connects to the peer, for one request after the other.

@@ -11,6 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use futures_util::{TryStreamExt as _, stream};
+use http_body::Frame;
+use http_body_util::StreamBody;
 use proto::raftpb::Message;
 use replica::snapshots::announcement;
 use state::ReadView;
@@ -18,8 +21,7 @@ use state::membership::id_to_hex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
-use super::body::Body;
-use super::client::Failure;
+use super::client::{Failure, NO_ANSWER};
 use super::running::Peer;
 use super::snapshot_in::index_of;
 use super::{pipeline, report, rows};
@@ -158,8 +160,9 @@ async fn post(
     let mut next = pieces.recv().await;
     let mut connection = peer.connect().await?;
     let url = connection.url.clone();
-    let (outbox, body) = mpsc::channel(1);
-    let request = pipeline::request(peer, PATH, form, Body::Pieces(body));
+    let (outbox, mut body) = mpsc::channel(1);
+    let body = stream::poll_fn(move |cx| body.poll_recv(cx)).map_ok(Frame::data);
+    let request = pipeline::request(peer, PATH, form, StreamBody::new(body));
     let feeding = async move {
         let mut head = BytesMut::new();
         codec::put_message(message, &mut head);
@@ -184,7 +187,7 @@ async fn post(
         }
     };
     let answering = async {
-        let answer = connection.request(request).await?;
+        let answer = connection.http.send(request).await?;
         pipeline::check(peer, PATH, answer).await
     };
     // A rejection may arrive before everything was sent.
@@ -194,7 +197,7 @@ async fn post(
             answered = &mut answering => answered,
             () = &mut feeding => timeout(TIMEOUT, answering)
                 .await
-                .unwrap_or(Err(Failure::Late("the peer did not answer in time"))),
+                .unwrap_or(Err(NO_ANSWER)),
         }
     };
     if answered.is_err() {

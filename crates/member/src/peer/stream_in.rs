@@ -5,14 +5,14 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::BodyExt;
-use hyper::body::Incoming;
 use replica::Input;
 use state::membership::id_to_hex;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
+use transport::http_client::{self, Incoming};
 
-use super::body::Body;
 use super::client::{Connection, Failure, cluster_of, precondition, read_short};
 use super::headers::{RAFT_TO, Refusal, hex};
 use super::report;
@@ -104,14 +104,12 @@ async fn dial_at(
     let mut connection =
         Connection::open(url, &context.dialer, timeouts, Some(timeouts.read)).await?;
     let path = format!("/raft/stream/{}/{}", kind.path(), peer.ids().0);
-    let mut request = Request::new(Body::empty());
+    let mut request = Request::new(Bytes::new());
     *request.method_mut() = Method::GET;
     *request.uri_mut() = path.parse().expect("a path of letters and digits");
     context.introduce(request.headers_mut());
     request.headers_mut().insert(RAFT_TO, hex(peer.id));
-    let answer = timeout(timeouts.read, connection.request(request))
-        .await
-        .unwrap_or(Err(Failure::Late("the peer did not answer in time")))?;
+    let answer = connection.request(request, timeouts.read).await?;
     match answer.status() {
         StatusCode::OK => Ok((connection, answer)),
         StatusCode::GONE => Err(Failure::Removed),
@@ -156,7 +154,7 @@ async fn read(peer: &Peer, kind: Kind, mut body: Incoming) -> Option<Failure> {
     while let Some(frame) = body.frame().await {
         let piece = match frame {
             Ok(frame) => frame.into_data().ok()?,
-            Err(why) => return Some(why.into()),
+            Err(why) => return Some(http_client::Error::from(why).into()),
         };
         let bytes = piece.len();
         peer.metrics.received_bytes.add(bytes as u64);

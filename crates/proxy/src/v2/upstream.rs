@@ -1,4 +1,7 @@
 //! Requests to members, on connections that are kept for the next request.
+//!
+//! This is not `transport::http_client`, because a proxy has thousands of long polls. There each
+//! connection keeps a task and hyper's buffers while it waits; here it keeps neither ([`Wire`]).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
