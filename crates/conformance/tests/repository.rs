@@ -77,8 +77,11 @@ const QUORATE: &[&str] = &[
 ];
 
 /// The modules of `member` from top to bottom. A module names only modules of lower storeys.
+/// Those of `peer` count one by one: the member holds some, and the others use the member.
 const STOREYS: &[&[&str]] = &[
-    &["peer", "testing"],
+    &["peer::thread", "testing"],
+    &["peer::server"],
+    &["peer::handlers", "peer::rafthttp"],
     &["cluster"],
     &["threads"],
     &["backend_file", "defragment", "events", "reads"],
@@ -86,7 +89,8 @@ const STOREYS: &[&[&str]] = &[
     &[
         "audit", "auth", "marks", "memory", "programs", "stages", "traces",
     ],
-    &["links"],
+    &["peer::client", "peer::dial", "peer::queues"],
+    &["peer::codec", "peer::metrics", "peer::response"],
     &["calls", "metrics"],
     &["allocator_trim"],
 ];
@@ -159,15 +163,24 @@ fn crates_depend_only_along_the_allowed_arrows() {
     );
 }
 
+/// The module of `member` that a path begins with, as [`STOREYS`] names it.
+fn module_of(path: &str) -> &str {
+    let rest = path.strip_prefix("peer::").unwrap_or(path);
+    let rest = rest.trim_start_matches(|c: char| c.is_alphanumeric() || c == '_');
+    &path[..path.len() - rest.len()]
+}
+
 #[test]
 fn modules_of_the_member_name_only_lower_storeys() {
     let storey_of = |module: &str| STOREYS.iter().position(|storey| storey.contains(&module));
     let mut wrong = Vec::new();
     for file in rust_files("crates/member/src") {
         let path = file.name.strip_prefix("crates/member/src/");
-        let module = path.and_then(|path| path.split(['/', '.']).next());
-        let module = module.expect("a file of the crate");
-        if module == "lib" || file.is_test() {
+        let path = path.expect("a file of the crate").trim_end_matches(".rs");
+        let path = path.trim_end_matches("/mod").replace('/', "::");
+        let module = module_of(&path);
+        // These two only declare and export.
+        if ["lib", "peer"].contains(&module) || file.is_test() {
             continue;
         }
         let Some(own) = storey_of(module) else {
@@ -175,10 +188,14 @@ fn modules_of_the_member_name_only_lower_storeys() {
             continue;
         };
         for (number, line) in file.code_lines() {
+            let line = if module.starts_with("peer::") {
+                let up_to_peer = "super::".repeat(path.matches("::").count());
+                line.replace(&up_to_peer, "crate::peer::")
+            } else {
+                line
+            };
             for (at, prefix) in line.match_indices("crate::") {
-                let rest = &line[at + prefix.len()..];
-                let end = rest.find(|c: char| !c.is_alphanumeric() && c != '_');
-                let named = &rest[..end.unwrap_or(rest.len())];
+                let named = module_of(&line[at + prefix.len()..]);
                 // `lib.rs` exports the types of `member`.
                 let is_type = named.is_empty() || named.starts_with(char::is_uppercase);
                 let named = if is_type { "member" } else { named };

@@ -27,17 +27,17 @@ const REDIRECTS_MAX: usize = 10;
 
 /// A URL with a path, such as `https://discovery.etcd.io/TOKEN`.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct Endpoint {
     pub server: Url,
     pub path: String,
 }
 
-impl Place {
+impl Endpoint {
     /// Reads a URL. The port may be left out.
     ///
     /// # Errors
     /// The text is no URL of HTTP.
-    pub fn parse(text: &str) -> Result<Place, String> {
+    pub fn parse(text: &str) -> Result<Endpoint, String> {
         let wrong = |why: &str| format!("{}: {why}", go::quote(text));
         let (scheme, rest) = text
             .split_once("://")
@@ -61,7 +61,7 @@ impl Place {
         if server.hostname().is_empty() {
             return Err(wrong("the URL names no host"));
         }
-        Ok(Place {
+        Ok(Endpoint {
             server,
             path: path.to_owned(),
         })
@@ -80,7 +80,7 @@ pub struct Http {
 
 /// An answer of any status.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct Response {
     pub status: StatusCode,
     /// `X-Etcd-Index`; 0 without one.
     pub index: u64,
@@ -99,14 +99,14 @@ impl Http {
         let (scheme, rest) = parts.unwrap_or(("http", proxy));
         // First of all, so that no error has the password.
         let (user, host) = rest.rsplit_once('@').unwrap_or(("", rest));
-        let proxy = (!proxy.is_empty()).then(|| Place::parse(&format!("{scheme}://{host}")));
+        let proxy = (!proxy.is_empty()).then(|| Endpoint::parse(&format!("{scheme}://{host}")));
         let proxy = proxy.transpose();
         let proxy = proxy.map_err(|why| format!("invalid proxy address {why}"))?;
         let connector = Connector::for_tool(&ToolOptions::default())?;
         Ok(Http {
             dialer: Dialer::new(CONNECT_MAX, None, connector.clone()),
             connector,
-            proxy: proxy.map(|place| place.server),
+            proxy: proxy.map(|endpoint| endpoint.server),
             authorization: (!user.is_empty()).then(|| authorization(user)),
         })
     }
@@ -115,13 +115,18 @@ impl Http {
     ///
     /// # Errors
     /// The connection failed or the answer is too large.
-    pub async fn send(&self, method: Method, place: &Place, form: &str) -> Result<Answer, String> {
-        let mut place = place.clone();
+    pub async fn send(
+        &self,
+        method: Method,
+        endpoint: &Endpoint,
+        form: &str,
+    ) -> Result<Response, String> {
+        let mut endpoint = endpoint.clone();
         for _ in 0..=REDIRECTS_MAX {
-            match self.send_once(&method, &place, form).await? {
+            match self.send_once(&method, &endpoint, form).await? {
                 Ok(answer) => return Ok(answer),
-                Err(location) if location.starts_with('/') => place.path = location,
-                Err(location) => place = Place::parse(&location)?,
+                Err(location) if location.starts_with('/') => endpoint.path = location,
+                Err(location) => endpoint = Endpoint::parse(&location)?,
             }
         }
         Err("client: too many redirects".to_owned())
@@ -131,10 +136,10 @@ impl Http {
     async fn send_once(
         &self,
         method: &Method,
-        place: &Place,
+        endpoint: &Endpoint,
         form: &str,
-    ) -> Result<Result<Answer, String>, String> {
-        let Place { server, path } = place;
+    ) -> Result<Result<Response, String>, String> {
+        let Endpoint { server, path } = endpoint;
         let (stream, passes_proxy) = self.connect(server).await?;
         let opened = Connection::new(stream, server.host_port()).await;
         let mut connection = opened.map_err(|why| why.to_string())?;
@@ -164,7 +169,7 @@ impl Http {
         let index = text("x-etcd-index").and_then(|index| index.parse().ok());
         let body = http_client::read_body(body, ANSWER_BYTES_MAX).await;
         let body = body.map_err(|why| why.to_string())?;
-        Ok(Ok(Answer {
+        Ok(Ok(Response {
             status: head.status,
             index: index.unwrap_or(0),
             body,
@@ -238,14 +243,16 @@ mod tests {
 
     #[test]
     fn a_url_needs_no_port() {
-        let parse = |text| Place::parse(text).map(|place| (place.server.to_string(), place.path));
-        let place = parse("https://discovery.etcd.io/3e86").expect("a URL");
+        let parse = |text| {
+            Endpoint::parse(text).map(|endpoint| (endpoint.server.to_string(), endpoint.path))
+        };
+        let endpoint = parse("https://discovery.etcd.io/3e86").expect("a URL");
         assert_eq!(
-            place,
+            endpoint,
             ("https://discovery.etcd.io:443".into(), "/3e86".into())
         );
-        let place = parse("http://[::1]:1/v2/keys/a").expect("a URL");
-        assert_eq!(place, ("http://[::1]:1".into(), "/v2/keys/a".into()));
+        let endpoint = parse("http://[::1]:1/v2/keys/a").expect("a URL");
+        assert_eq!(endpoint, ("http://[::1]:1".into(), "/v2/keys/a".into()));
         assert!(parse("discovery.etcd.io/a").is_err() && parse("unix://a/b").is_err());
         assert!(parse("http:///a").is_err());
     }
@@ -265,7 +272,7 @@ mod tests {
         let address = listener.local_addr().expect("an address").to_string();
         let asked = async |url: &str, answer: &str| {
             let http = Http::new(&format!("al:p%40ss@{address}")).expect("a proxy");
-            let place = Place::parse(url).expect("a URL");
+            let endpoint = Endpoint::parse(url).expect("a URL");
             let serve = async {
                 let (mut stream, _) = listener.accept().await.expect("a connection");
                 let mut request = vec![0; 1024];
@@ -273,7 +280,7 @@ mod tests {
                 stream.write_all(answer.as_bytes()).await.expect("sent");
                 String::from_utf8_lossy(&request[..count]).into_owned()
             };
-            let (answer, request) = tokio::join!(http.send(Method::GET, &place, ""), serve);
+            let (answer, request) = tokio::join!(http.send(Method::GET, &endpoint, ""), serve);
             assert!(
                 request.contains("ation: Basic YWw6cEBzcw==\r\n"),
                 "{request}"

@@ -9,7 +9,7 @@ use go::url::query_escape;
 use http::{Method, StatusCode};
 use serde::Deserialize;
 
-use crate::http::{Answer, Http, Place};
+use crate::http::{Endpoint, Http, Response};
 use crate::registry::{Error, Registered, Registry, RegistryError, Service};
 
 /// Time limit for a request. Source: upstream `client.DefaultRequestTimeout`.
@@ -24,7 +24,7 @@ const NODE_EXISTS: u32 = 105;
 #[derive(Debug)]
 pub struct Url {
     http: Http,
-    place: Place,
+    endpoint: Endpoint,
     text: String,
 }
 
@@ -62,11 +62,13 @@ impl Url {
     /// # Errors
     /// One of them is none.
     pub fn new(url: &str, proxy: &str) -> Result<Self, String> {
-        let mut place = Place::parse(url)?;
-        place.path.truncate(place.path.trim_end_matches('/').len());
+        let mut endpoint = Endpoint::parse(url)?;
+        endpoint
+            .path
+            .truncate(endpoint.path.trim_end_matches('/').len());
         Ok(Url {
             http: Http::new(proxy)?,
-            place,
+            endpoint,
             text: url.to_owned(),
         })
     }
@@ -77,16 +79,16 @@ impl Url {
         path: &str,
         form: &str,
         timeout: Duration,
-    ) -> Result<Answer, RegistryError> {
-        let mut place = self.place.clone();
-        place.path += path;
-        let answer = tokio::time::timeout(timeout, self.http.send(method, &place, form)).await;
+    ) -> Result<Response, RegistryError> {
+        let mut endpoint = self.endpoint.clone();
+        endpoint.path += path;
+        let answer = tokio::time::timeout(timeout, self.http.send(method, &endpoint, form)).await;
         let answer = answer.unwrap_or_else(|_| Err("context deadline exceeded".to_owned()));
         let answer = answer.map_err(RegistryError::Passing)?;
         if answer.status.is_server_error() {
             Err(RegistryError::Passing(format!(
                 "client: etcd member {} returns server error [{}]",
-                self.place.server,
+                self.endpoint.server,
                 answer.status.canonical_reason().unwrap_or_default()
             )))
         } else {
@@ -174,7 +176,7 @@ fn registered(list: Node) -> Vec<Registered> {
     members.collect()
 }
 
-fn read<'a, T: Deserialize<'a>>(answer: &'a Answer) -> Result<T, RegistryError> {
+fn read<'a, T: Deserialize<'a>>(answer: &'a Response) -> Result<T, RegistryError> {
     serde_json::from_slice(&answer.body).map_err(|_| Error::BadEndpoint.into())
 }
 

@@ -1,4 +1,4 @@
-//! What one member does: its threads, its links to the other members, and the state it publishes.
+//! What one member does: its threads, its peers, and the state it publishes.
 //!
 //! It makes no decision that the cluster must agree on, knows no format on disk, and knows no
 //! protocol of clients. It carries out what `replica` decides.
@@ -15,7 +15,6 @@ pub mod cluster;
 pub mod defragment;
 mod error;
 pub mod events;
-pub mod links;
 pub mod marks;
 mod member;
 pub mod memory;

@@ -9,8 +9,8 @@ use storage::disk::{Disk, MemDisk};
 use storage::wal::{self, Identity};
 use transport::tls::{Role, TlsIdentities};
 
-use crate::links::dial;
-use crate::links::requests::PeerClient;
+use crate::peer::client::PeerClient;
+use crate::peer::dial;
 use crate::threads::Inboxes;
 use crate::{Limits, Member, Settings};
 

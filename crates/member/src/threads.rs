@@ -22,7 +22,7 @@
 //! | completed jobs to replica | jobs in flight | (can't be) |
 //! | replica to log, to apply | requests that the replica admits | (can't be) |
 //! | apply to store, to hash | one job | (can't be) |
-//! | to a peer, per stream | 4096 messages, 64 MiB | drop; raft probes ([`crate::links::queues`]) |
+//! | to a peer, per stream | 4096 messages, 64 MiB | drop; raft probes ([`crate::peer::queues`]) |
 //! | apply to a hub | [`HUB_QUEUE_MAX`] | skip; the hub reads the events from a later view |
 //! | watch streams to a hub | the same; credit and ends pass | the request waits in its stream |
 

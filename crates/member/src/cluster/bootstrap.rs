@@ -29,7 +29,7 @@ use transport::url::Url;
 
 use super::discover;
 use crate::Member as Running;
-use crate::links::requests::{PeerClient, RemoteCluster, Versions};
+use crate::peer::client::{PeerClient, RemoteCluster, Versions};
 
 /// Time limit per peer URL when a founder asks the others whether it has started before. Source:
 /// upstream `BootstrapTimeoutEffective`.

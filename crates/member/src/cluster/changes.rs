@@ -151,7 +151,7 @@ pub async fn promote_here(
 
 /// The reason why the leader rejected a promotion; `None` if a retry may help. Source:
 /// upstream `promoteMemberHTTP`.
-fn refusal_in(why: &crate::links::requests::AskError) -> Option<ChangeError> {
+fn refusal_in(why: &crate::peer::client::RequestError) -> Option<ChangeError> {
     if why.refused_with(StatusCode::NOT_FOUND).is_some() {
         return Some(&error::MEMBER_NOT_FOUND);
     }

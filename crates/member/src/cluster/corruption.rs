@@ -27,7 +27,7 @@ use state::membership::id_to_hex;
 use storage::wal::Identity;
 
 use crate::Member;
-use crate::links::requests::PeerClient;
+use crate::peer::client::PeerClient;
 use crate::reads::hash_of;
 
 /// Time before a member first compares its data with the others after its start, and between two

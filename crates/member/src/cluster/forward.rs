@@ -14,7 +14,7 @@ use replica::{Reply, Request};
 use state::membership::Member as ClusterMember;
 
 use crate::Member;
-use crate::links::requests::{AskError, PeerClient};
+use crate::peer::client::{PeerClient, RequestError};
 
 /// Time between two attempts to reach the leader.
 pub const PAUSE: Duration = Duration::from_millis(50);
@@ -128,7 +128,7 @@ trait InternalCall {
         peer_client: &PeerClient,
         url: &str,
         timeout: Duration,
-    ) -> impl Future<Output = Result<Option<Self::Response>, AskError>> + Send;
+    ) -> impl Future<Output = Result<Option<Self::Response>, RequestError>> + Send;
 }
 
 struct Renewal(i64);
@@ -148,7 +148,7 @@ impl InternalCall for Renewal {
         peer_client: &PeerClient,
         url: &str,
         timeout: Duration,
-    ) -> Result<Option<i64>, AskError> {
+    ) -> Result<Option<i64>, RequestError> {
         peer_client.renew(url, self.0, timeout).await
     }
 }
@@ -168,7 +168,7 @@ impl InternalCall for pb::LeaseTimeToLiveRequest {
         peer_client: &PeerClient,
         url: &str,
         timeout: Duration,
-    ) -> Result<Option<pb::LeaseTimeToLiveResponse>, AskError> {
+    ) -> Result<Option<pb::LeaseTimeToLiveResponse>, RequestError> {
         peer_client.time_to_live(url, *self, timeout).await
     }
 }

@@ -1,202 +1,489 @@
-//! Connections and requests to other members, and the choice among their peer URLs.
+//! Requests to other members on their peer port, each with a limit on the answer's size and time.
+//!
+//! The other member answers them in `handlers`.
 
-use std::cell::RefCell;
-use std::io;
-use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderMap, Request, Response, StatusCode};
-use http_body_util::Full;
-use tokio::time::timeout;
+use http::{HeaderName, HeaderValue, Request, Response, StatusCode, header, request};
+use prost::Message;
+use proto::etcdserverpb as pb;
+use proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
+use serde_json::{Value, json};
+use state::KvHash;
+use state::digest::Digest;
+use state::membership::{Member, id_from_hex, id_to_hex};
 use transport::dial::Dialer;
-use transport::http_client::{self, Incoming};
-use transport::timed::Timed;
+use transport::http_client::{self, Client, Limits};
 use transport::url::Url;
 
-use super::headers::{CLUSTER_ID, Refusal, text_of};
+/// Header with the id of the sender's cluster.
+pub const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 
-/// Largest answer that is not a stream, in bytes.
-const ANSWER_BYTES_MAX: usize = 64 << 10;
+/// Largest answer with a few numbers or words, in bytes.
+const SMALL_MAX: usize = 64 << 10;
+/// Largest list of members, in bytes.
+const MEMBERS_MAX: usize = 4 << 20;
+/// Largest answer about a lease with all its keys, in bytes. Source: upstream
+/// `maxLeaseHTTPResponseSize`.
+const LEASE_MAX: usize = 100 << 20;
 
-/// The peer URLs of a member, and the one in use.
-#[derive(Debug)]
-pub struct Urls {
-    urls: Vec<Url>,
-    picked: usize,
-}
-
-/// Shared by all tasks that dial one peer.
-pub type Picker = Rc<RefCell<Urls>>;
-
-impl Urls {
-    pub fn new(urls: Vec<Url>) -> Urls {
-        Urls { urls, picked: 0 }
-    }
-
-    pub fn all(&self) -> &[Url] {
-        &self.urls
-    }
-
-    pub fn update(&mut self, urls: Vec<Url>) {
-        if self.urls != urls {
-            *self = Urls::new(urls);
-        }
-    }
-
-    /// The URL in use; `None` if the member has none, and so cannot be reached.
-    pub fn pick(&self) -> Option<Url> {
-        self.urls.get(self.picked).cloned()
-    }
-
-    /// Switches to the next URL after `url` failed. Does nothing if another
-    /// task has already switched.
-    pub fn failed(&mut self, url: &Url) {
-        if self.urls.get(self.picked) == Some(url) {
-            self.picked = (self.picked + 1) % self.urls.len();
-        }
-    }
-}
-
-/// Time limits of a connection.
-#[derive(Clone, Copy, Debug)]
-pub struct Timeouts {
-    pub read: Duration,
-    pub write: Duration,
-}
-
-/// Reasons why a request failed.
+/// Reasons why a request got no valid answer.
 #[derive(Debug, thiserror::Error)]
-pub enum Failure {
-    #[error("the member has no peer URL that can be used")]
-    NoUrl,
+pub enum RequestError {
+    /// The member's peer URL is not valid.
+    #[error("{0}")]
+    Url(String),
+    /// The connection failed, or the answer is late or too large.
     #[error(transparent)]
     Http(#[from] http_client::Error),
-    #[error("{0}")]
-    Late(&'static str),
-    /// The text is etcd's.
-    #[error("the member has been permanently removed from the cluster")]
-    Removed,
-    #[error("{}", .0.text())]
-    Refused(Refusal),
-    #[error("unhandled error {0:?} when precondition failed")]
-    Precondition(String),
-    #[error("peer {0} failed to find local node {1}")]
-    Unknown(String, String),
-    #[error("unexpected http status {0} while posting to {1:?}")]
-    Status(StatusCode, String),
-    #[error("unhandled http status {0}")]
-    StreamStatus(u16),
-    #[error("{0}")]
-    Content(String),
+    /// The member rejected the request, or its answer makes no sense.
+    #[error("{status}: {text}")]
+    Refused { status: StatusCode, text: String },
 }
 
-pub const NO_ANSWER: Failure = Failure::Late("the peer did not answer in time");
-
-impl Failure {
-    /// Whether the peer's machine refused the connection, because no process listens on the port.
-    pub fn is_refused(&self) -> bool {
-        matches!(self, Failure::Http(http_client::Error::Dial(why)) if why.kind() == io::ErrorKind::ConnectionRefused)
-    }
+/// A cluster as one of its members describes it.
+#[derive(Clone, Debug, PartialEq)]
+pub struct RemoteCluster {
+    pub id: u64,
+    /// By ascending id.
+    pub members: Vec<Member>,
 }
 
-/// A connection for one request after the other. Dropping it closes it.
-pub struct Connection {
-    pub url: Url,
-    pub http: http_client::Connection,
+/// Versions that a member reports.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Versions {
+    pub server: String,
+    /// `not_decided` while the cluster has none.
+    pub cluster: String,
 }
 
-impl Connection {
-    /// Connects. With `silence` set, the connection breaks when nothing arrives for that long.
-    ///
-    /// # Errors
-    /// The peer cannot be reached.
-    pub async fn open(
-        url: Url,
-        dialer: &Dialer,
-        timeouts: Timeouts,
-        silence: Option<Duration>,
-    ) -> Result<Connection, Failure> {
-        let stream = dialer.dial(&url).await.map_err(http_client::Error::Dial)?;
-        let stream = Timed::new(stream, silence, timeouts.write);
-        let http = http_client::Connection::new_local(stream, http_client::host_of(&url)).await?;
-        Ok(Connection { url, http })
+/// Sends requests to other members. Cheap to clone; all clones share the idle connections.
+#[derive(Clone, Debug)]
+pub struct PeerClient {
+    http: Client,
+}
+
+impl PeerClient {
+    pub fn new(dialer: Dialer) -> Self {
+        PeerClient {
+            http: Client::new(dialer),
+        }
     }
 
-    /// Sends a whole request and waits for the head of its answer.
-    ///
-    /// # Errors
-    /// The connection broke, or the head took longer than `within`.
-    pub async fn request(
-        &mut self,
+    /// `GET /members` of one member.
+    pub async fn members(
+        &self,
+        url: &str,
+        timeout: Duration,
+    ) -> Result<RemoteCluster, RequestError> {
+        let request = build(Request::get("/members"), "");
+        let response = self.send(url, request, MEMBERS_MAX, timeout).await?;
+        let nonsense = |why: String| refused(&response, &why);
+        let id = response
+            .headers()
+            .get(&CLUSTER_ID)
+            .and_then(|id| id_from_hex(id.to_str().ok()?))
+            .ok_or_else(|| nonsense("failed to parse cluster ID".to_owned()))?;
+        let mut members = read_members(response.body()).map_err(nonsense)?;
+        members.sort_by_key(|member| member.id);
+        Ok(RemoteCluster { id, members })
+    }
+
+    /// `GET /version` of a member, at the first of its URLs that answers.
+    pub async fn version(
+        &self,
+        urls: &[String],
+        timeout: Duration,
+    ) -> Result<Versions, RequestError> {
+        let request = build(Request::get("/version"), "");
+        let response = self.first(urls, request, timeout).await?;
+        let value: Value = serde_json::from_slice(response.body())
+            .map_err(|why| refused(&response, &why.to_string()))?;
+        let text = |name| {
+            let text = value.get(name).and_then(Value::as_str);
+            text.unwrap_or_default().to_owned()
+        };
+        Ok(Versions {
+            server: text("etcdserver"),
+            cluster: text("etcdcluster"),
+        })
+    }
+
+    /// `GET /downgrade/enabled` of a member.
+    pub async fn downgrade_enabled(
+        &self,
+        urls: &[String],
+        timeout: Duration,
+    ) -> Result<bool, RequestError> {
+        let request = build(Request::get("/downgrade/enabled"), "");
+        let response = self.first(urls, request, timeout).await?;
+        match &response.body()[..] {
+            b"true" => Ok(true),
+            b"false" => Ok(false),
+            _ => Err(refused(&response, "neither true nor false")),
+        }
+    }
+
+    /// `POST /members/promote/<id>` to the leader. `token` is that of the user who wants it.
+    pub async fn promote(
+        &self,
+        url: &str,
+        id: u64,
+        token: Option<&HeaderValue>,
+        timeout: Duration,
+    ) -> Result<Vec<Member>, RequestError> {
+        let mut head = Request::post(format!("/members/promote/{id}"));
+        if let Some(token) = token {
+            head = head.header(header::AUTHORIZATION, token);
+        }
+        let request = build(head, "");
+        let response = self.send(url, request, MEMBERS_MAX, timeout).await?;
+        read_members(response.body()).map_err(|why| refused(&response, &why))
+    }
+
+    /// `POST /leases` to the leader: the granted TTL in seconds, or `None` if
+    /// the lease does not exist.
+    pub async fn renew(
+        &self,
+        url: &str,
+        id: i64,
+        timeout: Duration,
+    ) -> Result<Option<i64>, RequestError> {
+        let request = protobuf("/leases", &pb::LeaseKeepAliveRequest { id });
+        let Some(response) = self.about_lease(url, request, SMALL_MAX, timeout).await? else {
+            return Ok(None);
+        };
+        match pb::LeaseKeepAliveResponse::decode(response.body().clone()) {
+            Ok(lease) if lease.id == id => Ok(Some(lease.ttl)),
+            _ => Err(refused(&response, "lease: renew id mismatch")),
+        }
+    }
+
+    /// `POST /leases/internal` to the leader: TTL and keys of a lease, or
+    /// `None` if it does not exist.
+    pub async fn time_to_live(
+        &self,
+        url: &str,
+        request: pb::LeaseTimeToLiveRequest,
+        timeout: Duration,
+    ) -> Result<Option<pb::LeaseTimeToLiveResponse>, RequestError> {
+        let id = request.id;
+        let body = LeaseInternalRequest {
+            lease_time_to_live_request: Some(request),
+        };
+        let request = protobuf("/leases/internal", &body);
+        let Some(response) = self.about_lease(url, request, LEASE_MAX, timeout).await? else {
+            return Ok(None);
+        };
+        let decoded = LeaseInternalResponse::decode(response.body().clone())
+            .ok()
+            .and_then(|decoded| decoded.lease_time_to_live_response);
+        match decoded {
+            Some(lease) if lease.id == id => Ok(Some(lease)),
+            _ => Err(refused(&response, "lease: TTL id mismatch")),
+        }
+    }
+
+    /// `GET /members/hashkv` of a member: the hash of its data up to a revision. The member rejects
+    /// a revision that it has compacted or not reached yet.
+    pub async fn hash_kv(
+        &self,
+        urls: &[String],
+        cluster_id: u64,
+        revision: i64,
+        timeout: Duration,
+    ) -> Result<KvHash, RequestError> {
+        let cluster = HeaderValue::from_str(&id_to_hex(cluster_id)).expect("hex is ASCII");
+        let head = Request::get("/members/hashkv")
+            .header(header::CONTENT_TYPE, "application/json")
+            .header(CLUSTER_ID, &cluster);
+        let request = build(head, json!({ "revision": revision }).to_string());
+        let response = self.first(urls, request, timeout).await?;
+        // Members of 3.5.1 don't check the cluster. A new cluster at the same
+        // addresses has other data.
+        if response.headers().get(&CLUSTER_ID) != Some(&cluster) {
+            return Err(refused(&response, "cluster ID mismatch"));
+        }
+        read_hash(response.body(), revision)
+            .ok_or_else(|| refused(&response, "the answer contains no hash"))
+    }
+
+    /// `GET /members/digest/<mark>` of a member: its digest at this entry of the log.
+    pub async fn digest(
+        &self,
+        urls: &[String],
+        cluster_id: u64,
+        mark: u64,
+        timeout: Duration,
+    ) -> Result<Digest, RequestError> {
+        let request = build(Request::get(format!("/members/digest/{mark}")), "");
+        let response = self.first(urls, request, timeout).await?;
+        let cluster = response.headers().get(&CLUSTER_ID);
+        if cluster.is_none_or(|cluster| *cluster != id_to_hex(cluster_id)) {
+            return Err(refused(&response, "cluster ID mismatch"));
+        }
+        serde_json::from_slice(response.body()).map_err(|why| refused(&response, &why.to_string()))
+    }
+
+    /// The first answer with status 200 from one of a member's URLs, or the last URL's error.
+    async fn first(
+        &self,
+        urls: &[String],
         request: Request<Bytes>,
-        within: Duration,
-    ) -> Result<Response<Incoming>, Failure> {
-        let answer = timeout(within, self.http.send(request.map(Full::new))).await;
-        Ok(answer.map_err(|_| NO_ANSWER)??)
+        timeout: Duration,
+    ) -> Result<Response<Bytes>, RequestError> {
+        let mut last = RequestError::Url("the member has no peer URL".to_owned());
+        for url in urls {
+            match self.send(url, request.clone(), SMALL_MAX, timeout).await {
+                Ok(response) => return Ok(response),
+                Err(why) => last = why,
+            }
+        }
+        Err(last)
+    }
+
+    /// Sends a request once, and expects status 200.
+    async fn send(
+        &self,
+        url: &str,
+        request: Request<Bytes>,
+        bytes_max: usize,
+        timeout: Duration,
+    ) -> Result<Response<Bytes>, RequestError> {
+        let url = Url::parse(url).map_err(RequestError::Url)?;
+        let limits = Limits { timeout, bytes_max };
+        expect_ok(self.http.fetch(&url, request, limits).await?)
+    }
+
+    /// The same for a request about a lease, which is frequent and may reach the leader twice.
+    /// `None`: the lease does not exist.
+    async fn about_lease(
+        &self,
+        url: &str,
+        request: Request<Bytes>,
+        bytes_max: usize,
+        timeout: Duration,
+    ) -> Result<Option<Response<Bytes>>, RequestError> {
+        let url = Url::parse(url).map_err(RequestError::Url)?;
+        let limits = Limits { timeout, bytes_max };
+        let response = self.http.fetch_idempotent(&url, request, limits).await?;
+        if response.status() == StatusCode::NOT_FOUND {
+            return Ok(None);
+        }
+        expect_ok(response).map(Some)
     }
 }
 
-/// Reads an answer of at most 64 KiB.
-///
-/// # Errors
-/// The connection broke, the answer took longer than `within`, or it is too long.
-pub async fn read_short(body: Incoming, within: Duration) -> Result<Bytes, Failure> {
-    let body = timeout(within, http_client::read_body(body, ANSWER_BYTES_MAX)).await;
-    Ok(body.map_err(|_| Failure::Late("the answer did not end in time"))??)
+fn build(head: request::Builder, body: impl Into<Bytes>) -> Request<Bytes> {
+    head.body(body.into()).expect("a valid path and headers")
 }
 
-/// Translates the text of an answer with status 412.
-pub fn precondition(body: &[u8]) -> Failure {
-    let text = String::from_utf8_lossy(body);
-    let text = text.strip_suffix('\n').unwrap_or(&text);
-    let refusal = Refusal::ALL
-        .into_iter()
-        .find(|refusal| refusal.text() == text);
-    refusal.map_or_else(|| Failure::Precondition(text.to_owned()), Failure::Refused)
+fn protobuf(path: &str, message: &impl Message) -> Request<Bytes> {
+    let head = Request::post(path).header(header::CONTENT_TYPE, "application/protobuf");
+    build(head, message.encode_to_vec())
 }
 
-/// Id of the sender's cluster, from the headers of an answer.
-pub fn cluster_of(headers: &HeaderMap) -> String {
-    text_of(headers, &CLUSTER_ID).to_owned()
+fn expect_ok(response: Response<Bytes>) -> Result<Response<Bytes>, RequestError> {
+    if response.status() == StatusCode::OK {
+        return Ok(response);
+    }
+    let text = String::from_utf8_lossy(response.body());
+    Err(refused(&response, text.trim_end()))
+}
+
+/// An error with the status of this answer and the text `why`.
+fn refused(response: &Response<Bytes>, why: &str) -> RequestError {
+    RequestError::Refused {
+        status: response.status(),
+        text: why.to_owned(),
+    }
+}
+
+impl RequestError {
+    /// The text of the answer, if the member rejected the request with status `wanted`.
+    pub fn refused_with(&self, wanted: StatusCode) -> Option<&str> {
+        match self {
+            RequestError::Refused { status, text } if *status == wanted => Some(text),
+            _ => None,
+        }
+    }
+}
+
+fn read_members(body: &[u8]) -> Result<Vec<Member>, String> {
+    let values: Option<Vec<Value>> = serde_json::from_slice(body).map_err(|why| why.to_string())?;
+    let member = |value: &Value| Member::from_json(value.to_string().as_bytes());
+    values.unwrap_or_default().iter().map(member).collect()
+}
+
+/// Parses the answer of `/members/hashkv`. Go omits fields that are zero. Members before 3.6 omit
+/// the hash's revision, so it is taken from the request.
+fn read_hash(body: &[u8], revision: i64) -> Option<KvHash> {
+    let value: Value = serde_json::from_slice(body).ok()?;
+    let number = |name| match value.get(name) {
+        None => Some(0),
+        Some(number) => number.as_i64(),
+    };
+    Some(KvHash {
+        hash: u32::try_from(number("hash")?).ok()?,
+        compact_revision: number("compact_revision")?,
+        hash_revision: revision,
+        current_revision: value.get("header")?.get("revision")?.as_i64()?,
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use transport::tls::{Role, TlsIdentities};
 
-    fn url(text: &str) -> Url {
-        Url::parse(text).expect("a URL")
+    /// Starts a member that sends one of these answers on each connection, whatever the request.
+    async fn member(answers: &[String]) -> String {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await;
+        let listener = listener.expect("a port");
+        let url = format!("http://{}", listener.local_addr().expect("an address"));
+        let answers = answers.to_vec();
+        tokio::spawn(async move {
+            for answer in answers {
+                let (mut stream, _) = listener.accept().await.expect("a connection");
+                let mut request = [0; 4096];
+                let _ = stream.read(&mut request).await;
+                let _ = stream.write_all(answer.as_bytes()).await;
+                if answer.is_empty() {
+                    std::future::pending::<()>().await;
+                }
+            }
+        });
+        url
     }
 
-    #[test]
-    fn the_next_url_is_picked_once_whoever_says_that_one_failed() {
-        let (one, two) = (url("http://a:1"), url("http://b:2"));
-        let mut urls = Urls::new(vec![one.clone(), two.clone()]);
-        assert_eq!(urls.pick(), Some(one.clone()));
-        urls.failed(&one);
-        urls.failed(&one);
-        assert_eq!(urls.pick(), Some(two.clone()));
-        urls.update(vec![one.clone(), two.clone()]);
-        assert_eq!(urls.pick(), Some(two.clone()), "nothing has changed");
-        urls.failed(&two);
-        assert_eq!(urls.pick(), Some(one.clone()));
-        urls.update(vec![two.clone()]);
-        assert_eq!(urls.pick(), Some(two));
-        assert_eq!(Urls::new(vec![]).pick(), None);
+    fn ok(header: &str, body: &str) -> String {
+        let length = body.len();
+        format!("HTTP/1.1 200 OK\r\n{header}Content-Length: {length}\r\n\r\n{body}")
     }
 
-    #[test]
-    fn the_texts_of_refusals_are_understood() {
-        let known = precondition(b"cluster ID mismatch\n");
-        assert!(matches!(
-            known,
-            Failure::Refused(Refusal::ClusterIdMismatch)
-        ));
-        let other = precondition(b"to field mismatch\n");
-        assert_eq!(
-            other.to_string(),
-            "unhandled error \"to field mismatch\" when precondition failed"
+    fn peer_client() -> PeerClient {
+        let config = config::Config::default();
+        let (clients, members) = (config.tls(Role::Clients), config.tls(Role::Members));
+        let (tls, _) = TlsIdentities::load(&clients, &members).expect("no files");
+        PeerClient::new(crate::peer::dial::to_members(&config, tls.members.clone()))
+    }
+
+    const TIMEOUT: Duration = Duration::from_secs(5);
+
+    #[tokio::test]
+    async fn members_come_with_the_id_of_their_cluster() {
+        let list =
+            r#"[{"id":9,"peerURLs":["http://a:1"],"name":"a"},{"id":2,"peerURLs":["http://b:1"]}]"#;
+        let url = member(&[ok("X-Etcd-Cluster-Id: ebb44d8d1f09e651\r\n", list)]).await;
+        let cluster = peer_client()
+            .members(&url, TIMEOUT)
+            .await
+            .expect("an answer");
+        assert_eq!(cluster.id, 0xebb4_4d8d_1f09_e651);
+        let ids: Vec<u64> = cluster.members.iter().map(|member| member.id).collect();
+        assert_eq!(ids, [2, 9]);
+    }
+
+    #[tokio::test]
+    async fn a_member_that_knows_nobody_yet_says_null() {
+        let url = member(&[ok("X-Etcd-Cluster-Id: 1\r\n", "null\n")]).await;
+        let cluster = peer_client()
+            .members(&url, TIMEOUT)
+            .await
+            .expect("an answer");
+        assert_eq!(cluster.members, []);
+    }
+
+    #[tokio::test]
+    async fn a_hash_counts_only_if_it_is_one_of_this_cluster() {
+        let own = "X-Etcd-Cluster-Id: a\r\n";
+        let hash = r#"{"header":{"revision":9},"hash":4294967295,"compact_revision":-1}"#;
+        let refused = "HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n".to_owned();
+        let url = member(&[
+            ok(own, hash),
+            ok(own, r#"{"header":{"revision":9}}"#),
+            ok("X-Etcd-Cluster-Id: b\r\n", hash),
+            ok(own, r#"{"header":{"revision":9},"hash":-1}"#),
+            ok(own, "{}"),
+            refused,
+        ])
+        .await;
+        let (peer_client, urls) = (peer_client(), [url]);
+        let ask = async || peer_client.hash_kv(&urls, 10, 7, TIMEOUT).await;
+        let known = KvHash {
+            hash: u32::MAX,
+            compact_revision: -1,
+            hash_revision: 7,
+            current_revision: 9,
+        };
+        assert_eq!(ask().await.expect("a hash"), known);
+        assert_eq!(ask().await.expect("a hash of zero").hash, 0);
+        for _ in 0..4 {
+            let outcome = ask().await;
+            assert!(
+                matches!(outcome, Err(RequestError::Refused { .. })),
+                "{outcome:?}"
+            );
+        }
+    }
+
+    #[tokio::test]
+    async fn an_answer_without_end_is_cut_and_one_that_never_comes_is_given_up() {
+        let endless = "HTTP/1.1 200 OK\r\nContent-Length: 99999999\r\n\r\n".to_owned();
+        let chunk = format!("ffff\r\n{}\r\n", "x".repeat(0xffff));
+        let chunked = format!(
+            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n{}",
+            chunk.repeat(3)
         );
+        let url = member(&[endless, chunked]).await;
+        for _ in 0..2 {
+            let outcome = peer_client()
+                .version(std::slice::from_ref(&url), TIMEOUT)
+                .await;
+            assert!(
+                matches!(
+                    outcome,
+                    Err(RequestError::Http(http_client::Error::TooLarge(_)))
+                ),
+                "{outcome:?}"
+            );
+        }
+        let url = member(&[String::new()]).await;
+        let outcome = peer_client()
+            .version(&[url], Duration::from_millis(50))
+            .await;
+        assert!(
+            matches!(
+                outcome,
+                Err(RequestError::Http(http_client::Error::Timeout(_)))
+            ),
+            "{outcome:?}"
+        );
+    }
+
+    #[tokio::test]
+    async fn a_kept_connection_that_was_closed_is_replaced() {
+        let gone = "HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n".to_owned();
+        let url = member(&[ok("", "\x10\x07\x18\x3c"), gone]).await;
+        let peer_client = peer_client();
+        let first = peer_client
+            .renew(&url, 7, TIMEOUT)
+            .await
+            .expect("an answer");
+        assert_eq!(first, Some(60));
+        let second = peer_client.renew(&url, 7, TIMEOUT).await;
+        assert_eq!(second.expect("another connection"), None);
+    }
+
+    #[test]
+    fn changed_answers_of_members_never_panic() {
+        let members =
+            br#"[{"id":1,"peerURLs":["http://a:1"],"name":"a","clientURLs":["http://b:2"]}]"#;
+        let hash = br#"{"header":{"revision":7},"hash":5,"compact_revision":3,"hash_revision":7}"#;
+        fuzz::target("peer-answers", &[members, hash], |body| {
+            let _ = (read_members(body), read_hash(body, 7));
+        });
     }
 }

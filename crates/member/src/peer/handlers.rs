@@ -1,5 +1,5 @@
-//! Answers requests of other members on the peer port, except raft's. Paths,
-//! codes and texts are etcd's.
+//! Answers the requests that other members make with [`client`](super::client). Paths, codes and
+//! texts are etcd's.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,8 +16,8 @@ use replica::{Reply, Request as InternalCall};
 use serde_json::Value;
 use state::membership::{Member as ClusterMember, id_to_hex};
 
-use super::Body as OurBody;
-use super::headers::CLUSTER_ID;
+use super::client::CLUSTER_ID;
+use super::response::{Rejection, allow, not_found, refuse, with_type};
 use crate::Member;
 use crate::cluster::changes;
 use crate::cluster::forward;
@@ -35,61 +35,53 @@ const DIGEST_TIMEOUT: Duration = Duration::from_secs(5);
 const LEASE_TIMED_OUT: &str = "waiting for node to catch up its applied index has timed out";
 const LEASE_NOT_FOUND: &str = "lease not found";
 
-type PeerResponse = Response<OurBody>;
-/// A rejection is an answer, too.
-type Outcome = Result<PeerResponse, Box<PeerResponse>>;
+type PeerResponse = Response<Bytes>;
+type Outcome = Result<PeerResponse, Rejection>;
 
 /// Answers every path of the peer port outside of `/raft`.
-pub async fn answer<B>(member: &Arc<Member>, request: Request<B>) -> PeerResponse
+pub async fn answer<B>(member: &Arc<Member>, request: Request<B>) -> Outcome
 where
     B: Body<Data = Bytes> + Send,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
     let (head, body) = request.into_parts();
-    let path = head.uri.path();
-    let need = |method: Method| {
-        if head.method == method {
-            Ok(())
-        } else {
-            Err(not_allowed(&method))
+    let allow = |method| allow(&head.method, method);
+    match head.uri.path() {
+        "/members" => allow(Method::GET).map(|()| members(member)),
+        "/version" => {
+            allow(Method::GET)?;
+            Ok(json(member.versions(member.version_for_peers())))
         }
-    };
-    let outcome = match path {
-        "/members" => need(Method::GET).map(|()| members(member)),
-        "/version" => need(Method::GET).map(|()| json(member.versions(member.version_for_peers()))),
-        "/downgrade/enabled" => match need(Method::GET) {
-            Ok(()) => downgrade_enabled(member).await,
-            Err(refusal) => Err(refusal),
-        },
-        "/members/hashkv" => match need(Method::GET) {
-            Ok(()) => hash_kv(member, head.headers.get(&CLUSTER_ID), body).await,
-            Err(refusal) => Err(refusal),
-        },
+        "/downgrade/enabled" => {
+            allow(Method::GET)?;
+            downgrade_enabled(member).await
+        }
+        "/members/hashkv" => {
+            allow(Method::GET)?;
+            hash_kv(member, head.headers.get(&CLUSTER_ID), body).await
+        }
         // Here etcd sends no `Allow` header.
         "/leases" | "/leases/internal" if head.method != Method::POST => {
             Err(refuse(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed"))
         }
         "/leases" => renew(member, body).await,
         "/leases/internal" => time_to_live(member, body).await,
-        _ => match path
+        path => match path
             .strip_prefix("/members/")
             .and_then(|rest| rest.split_once('/'))
         {
-            Some(("promote", id)) => match need(Method::POST) {
-                Ok(()) => match whole(body).await {
-                    Ok(_) => promote(member, id, head.headers.get(header::AUTHORIZATION)).await,
-                    Err(refusal) => Err(refusal),
-                },
-                Err(refusal) => Err(refusal),
-            },
-            Some(("digest", mark)) => match need(Method::GET) {
-                Ok(()) => digest(member, mark).await,
-                Err(refusal) => Err(refusal),
-            },
-            _ => Err(refuse(StatusCode::NOT_FOUND, "404 page not found")),
+            Some(("promote", id)) => {
+                allow(Method::POST)?;
+                whole(body).await?;
+                promote(member, id, head.headers.get(header::AUTHORIZATION)).await
+            }
+            Some(("digest", mark)) => {
+                allow(Method::GET)?;
+                digest(member, mark).await
+            }
+            _ => Err(not_found()),
         },
-    };
-    outcome.unwrap_or_else(|refusal| *refusal)
+    }
 }
 
 fn members(member: &Member) -> PeerResponse {
@@ -157,7 +149,7 @@ fn may_promote(member: &Member, token: Option<&HeaderValue>) -> Result<(), &'sta
 
 /// The texts are those of etcd's internal errors, because its members compare them. Source:
 /// upstream `api/etcdhttp/peer.go`, `utils.go`.
-fn promotion_refusal(why: &'static RpcError) -> Box<PeerResponse> {
+fn promotion_refusal(why: &'static RpcError) -> Rejection {
     match *why {
         error::MEMBER_NOT_FOUND => refuse(StatusCode::NOT_FOUND, "membership: ID not found"),
         error::MEMBER_NOT_LEARNER => refuse(
@@ -280,7 +272,7 @@ where
 /// Waits for an answer about a lease, at most [`LEASE_TIMEOUT`].
 async fn up_to_date<T>(
     question: impl Future<Output = Result<T, &'static RpcError>>,
-) -> Result<Result<T, &'static RpcError>, Box<PeerResponse>> {
+) -> Result<Result<T, &'static RpcError>, Rejection> {
     let late = |_| refuse(StatusCode::REQUEST_TIMEOUT, LEASE_TIMED_OUT);
     tokio::time::timeout(LEASE_TIMEOUT, question)
         .await
@@ -295,7 +287,7 @@ fn lease_refusal(why: &'static RpcError) -> &'static str {
     }
 }
 
-async fn whole<B>(body: B) -> Result<Bytes, Box<PeerResponse>>
+async fn whole<B>(body: B) -> Result<Bytes, Rejection>
 where
     B: Body<Data = Bytes> + Send,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -320,34 +312,9 @@ fn protobuf(body: Vec<u8>) -> PeerResponse {
     with_type("application/protobuf", body)
 }
 
-fn with_type(kind: &'static str, body: impl Into<Bytes>) -> PeerResponse {
-    let mut answer = Response::new(OurBody::from(body.into()));
-    let kind = HeaderValue::from_static(kind);
-    answer.headers_mut().insert(header::CONTENT_TYPE, kind);
-    answer
-}
-
 fn with_cluster(member: &Member, mut answer: PeerResponse) -> PeerResponse {
     let id = HeaderValue::from_str(&id_to_hex(member.cluster_id)).expect("hex is ASCII");
     answer.headers_mut().insert(CLUSTER_ID, id);
-    answer
-}
-
-/// The same answer as Go's `http.Error`: the text and a newline.
-fn refuse(status: StatusCode, text: &str) -> Box<PeerResponse> {
-    let mut answer = with_type("text/plain; charset=utf-8", format!("{text}\n"));
-    let nosniff = HeaderValue::from_static("nosniff");
-    answer
-        .headers_mut()
-        .insert(header::X_CONTENT_TYPE_OPTIONS, nosniff);
-    *answer.status_mut() = status;
-    Box::new(answer)
-}
-
-fn not_allowed(method: &Method) -> Box<PeerResponse> {
-    let mut answer = refuse(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
-    let allow = HeaderValue::from_str(method.as_str()).expect("a method is a token");
-    answer.headers_mut().insert(header::ALLOW, allow);
     answer
 }
 
@@ -379,18 +346,12 @@ mod tests {
         assert!(whole(Full::new(Bytes::from_static(b"x"))).await.is_ok());
     }
 
-    #[tokio::test]
-    async fn a_member_of_etcd_finds_the_words_it_looks_for() {
+    #[test]
+    fn a_member_of_etcd_finds_the_words_it_looks_for() {
         let not_ready = promotion_refusal(&error::LEARNER_NOT_READY);
         assert_eq!(not_ready.status(), StatusCode::PRECONDITION_FAILED);
-        let body = not_ready
-            .into_body()
-            .collect()
-            .await
-            .expect("a text")
-            .to_bytes();
         assert_eq!(
-            body,
+            not_ready.body(),
             "etcdserver: can only promote a learner member which is in sync with leader\n"
         );
         let unknown = promotion_refusal(&error::MEMBER_NOT_FOUND);

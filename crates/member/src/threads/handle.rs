@@ -29,8 +29,8 @@ use crate::calls::inbox::{Inbox, Refused};
 use crate::calls::internal_calls::{self, InternalCalls};
 use crate::calls::{self, Mailbox, shard_of};
 use crate::events;
-use crate::links::codec;
 use crate::metrics::Heartbeats;
+use crate::peer::codec;
 use crate::stages::Stage;
 
 /// Most bytes of peers' messages that may wait. More are dropped, and raft sends them again.

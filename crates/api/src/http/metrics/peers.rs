@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use member::Member;
-use member::links::metrics::{PeerMetrics, Transfers};
+use member::peer::metrics::{PeerMetrics, Transfers};
 use state::membership::id_to_hex;
 
 use super::{Lines, Now, Row, row};

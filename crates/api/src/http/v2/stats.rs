@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use http::{Method, Response, StatusCode};
 use member::Member;
-use member::links::metrics::Appends;
+use member::peer::metrics::Appends;
 use state::membership::id_to_hex;
 use state::v2;
 use transport::grpc::body::Body;

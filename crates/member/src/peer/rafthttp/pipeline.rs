@@ -11,8 +11,9 @@ use proto::raftpb::Message;
 use state::membership::id_to_hex;
 use tokio::time::Instant;
 
-use super::client::{Connection, Failure, cluster_of, precondition, read_short};
-use super::headers::Refusal;
+use super::connection::{Connection, read_short};
+use super::error::{PeerError, precondition};
+use super::headers::{PreconditionError, cluster_of};
 use super::report;
 use super::running::Peer;
 
@@ -37,7 +38,7 @@ pub async fn post_for_ever(peer: Rc<Peer>) {
                 kept = Some((connection, Instant::now()));
             }
             Err(why) => {
-                if matches!(why, Failure::Removed) {
+                if matches!(why, PeerError::Removed) {
                     peer.context.report_removed();
                 }
                 peer.request_failed("pipeline", "write", &why.to_string());
@@ -52,7 +53,7 @@ async fn post(
     peer: &Peer,
     kept: Option<Connection>,
     message: &Message,
-) -> Result<Connection, Failure> {
+) -> Result<Connection, PeerError> {
     let body = message.encode_to_vec();
     let bytes = body.len() as u64;
     let mut connection = match kept {
@@ -99,25 +100,25 @@ fn is_for_another(refusal: &[u8]) -> bool {
 pub async fn check(
     peer: &Peer,
     path: &str,
-    answer: http::Response<hyper::body::Incoming>,
-) -> Result<(), Failure> {
+    answer: http::Response<transport::http_client::Incoming>,
+) -> Result<(), PeerError> {
     let (status, theirs) = (answer.status(), cluster_of(answer.headers()));
     let body = read_short(answer.into_body(), peer.context.timeouts.read).await?;
     match status {
         StatusCode::NO_CONTENT => Ok(()),
         // Quorate answered 403 to messages for another member, too, when it was new.
-        StatusCode::FORBIDDEN if !is_for_another(&body) => Err(Failure::Removed),
+        StatusCode::FORBIDDEN if !is_for_another(&body) => Err(PeerError::Removed),
         StatusCode::PRECONDITION_FAILED => {
             let why = precondition(&body);
             let (_, remote) = peer.ids();
             match &why {
-                Failure::Refused(Refusal::ClusterIdMismatch) => tracing::error!(
+                PeerError::Refused(PreconditionError::ClusterIdMismatch) => tracing::error!(
                     "remote-peer-id" = remote,
                     "remote-peer-cluster-id" = theirs,
                     "local-member-cluster-id" = id_to_hex(peer.context.own.cluster_id),
                     "request sent was ignored due to cluster ID mismatch"
                 ),
-                Failure::Refused(Refusal::IncompatibleVersion) => tracing::error!(
+                PeerError::Refused(PreconditionError::IncompatibleVersion) => tracing::error!(
                     "remote-peer-id" = remote,
                     "request sent was ignored by peer"
                 ),
@@ -125,6 +126,6 @@ pub async fn check(
             }
             Err(why)
         }
-        other => Err(Failure::Status(other, path.to_owned())),
+        other => Err(PeerError::Status(other, path.to_owned())),
     }
 }

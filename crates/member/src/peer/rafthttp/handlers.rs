@@ -1,13 +1,11 @@
-//! Serves the peer port: checks the sender of a request, and routes the request by its path.
+//! Answers the requests below `/raft`, after checking their sender.
 //!
-//! Status codes and texts are etcd's. There are limits that etcd lacks: on connections, the time
-//! for a header or a piece of a body, the size of a message, and the memory of all messages being
-//! received. Source: upstream `server/etcdserver/api/rafthttp/http.go`,
-//! `server/etcdserver/api/etcdhttp/peer.go`.
+//! Status codes and texts are etcd's. There are limits that etcd lacks: on the time for a piece of a
+//! body, the size of a message, and the memory of all messages being received. Source: upstream
+//! `server/etcdserver/api/rafthttp/http.go`.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,34 +14,24 @@ use bytes::{Bytes, BytesMut};
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
 use prost::Message as _;
 use proto::raftpb::{Message, MessageType};
 use replica::Input;
 use state::membership::{id_from_hex, id_to_hex};
 use tokio::time::{Instant, timeout, timeout_at};
-use transport::dial;
-use transport::listen::{Accepted, Listener};
-use transport::origins::{self, Access, Lists};
-use transport::timed::Timed;
 use transport::url::Url;
 
 use super::body::Body;
 use super::headers::{self, CLUSTER_ID, RAFT_TO, SERVER_VERSION, text_of, version_value};
+use super::membership::STRANGERS_MAX;
 use super::running::{Context, Running};
 use super::stream_out::StreamBody;
-use super::{handlers, probe, report, rows, snapshot_in};
+use super::{probe, report, rows, snapshot_in};
 use crate::Member;
-use crate::links::codec::{self, Kind};
+use crate::peer::codec::{self, Kind};
+use crate::peer::response::{Rejection, TEXT, allow, not_found, refuse, with_type};
 use crate::programs::Program;
 
-/// Open connections per listener: two streams, four posts and a probe for each of some dozens of
-/// members. Further connections are closed at once.
-const CONNECTIONS_MAX: usize = 512;
-/// Time limit for the header of a request, and for the pause between two requests.
-const HEADER: Duration = Duration::from_secs(10);
 /// Time limit for the body of a message.
 const BODY: Duration = Duration::from_secs(60);
 /// Largest body of a message, in bytes.
@@ -54,10 +42,9 @@ const ARRIVING_MAX: usize = 256 << 20;
 const UNPROCESSED: &str = "error processing raft message";
 
 /// State shared by the connections of one listener.
-struct Port {
+pub struct Handlers {
     context: Rc<Context>,
     peers: Rc<RefCell<BTreeMap<u64, Running>>>,
-    connections: Cell<usize>,
     /// Bytes of messages being received.
     arriving: Cell<usize>,
     /// Snapshots being received: 0 or 1.
@@ -107,116 +94,31 @@ fn held(of: &Cell<usize>) -> Held<'_> {
     Held { of, count: 0 }
 }
 
-/// Accepts connections for ever.
-pub async fn accept_for_ever(
-    listener: Listener,
-    url: Url,
-    context: Rc<Context>,
-    peers: Rc<RefCell<BTreeMap<u64, Running>>>,
-) {
-    tracing::info!(address = listener.address(), url = %url, "serving peer traffic");
-    let port = Rc::new(Port {
-        context,
-        peers,
-        connections: Cell::new(0),
-        arriving: Cell::new(0),
-        snapshots: Cell::new(0),
-    });
-    loop {
-        match listener.accept().await {
-            Ok(accepted) => {
-                let port = port.clone();
-                tokio::task::spawn_local(async move { port.serve(accepted).await });
-            }
-            Err(why) => {
-                tracing::warn!(error = %why, "a connection of a peer was not accepted");
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
+impl Handlers {
+    pub(super) fn new(context: Rc<Context>, peers: Rc<RefCell<BTreeMap<u64, Running>>>) -> Self {
+        Handlers {
+            context,
+            peers,
+            arriving: Cell::new(0),
+            snapshots: Cell::new(0),
         }
     }
-}
 
-impl Port {
-    async fn serve(&self, accepted: Accepted) {
-        // Count established connections only: the TLS listener itself limits pending handshakes.
-        // Errors are already logged.
-        let Ok(Some((stream, _))) = Box::pin(accepted.open()).await else {
-            return;
-        };
-        let mut open = held(&self.connections);
-        if !open.add(1, CONNECTIONS_MAX) {
-            return;
-        }
-        if let Some(stream) = stream.tcp()
-            && dial::prepare(stream).is_err()
-        {
-            return;
-        }
-        let io = TokioIo::new(Timed::new(stream, None, self.context.timeouts.write));
-        let service = service_fn(|request| async {
-            let answer = self.answer_unless_refused(request).await;
-            Ok::<_, Infallible>(answer)
-        });
-        // Errors are logged elsewhere: by the stream on this connection, or
-        // by the peer that dialled.
-        let _ = http1::Builder::new()
-            .timer(TokioTimer::new())
-            .header_read_timeout(HEADER)
-            .serve_connection(io, service)
-            .await;
-    }
-
-    /// Web pages can reach this port, too. Members use any host name, so only pages are checked.
-    async fn answer_unless_refused(&self, request: Request<Incoming>) -> Response<Body> {
-        let settings = self.context.member.settings();
-        let lists = Lists {
-            hosts: &settings.host_whitelist,
-            origins: &settings.cors,
-        };
-        let access = {
-            let sender = origins::sender(&request, false);
-            sender.may_be_page().then(|| lists.check(&sender))
-        };
-        let mut answer = match access.as_ref().and_then(|access| access.refusal(false)) {
-            Some(refusal) => error(refusal.status, refusal.body.trim_end()),
-            None => self.answer(request).await,
-        };
-        let headers = answer.headers_mut();
-        let nosniff = HeaderValue::from_static("nosniff");
-        headers.insert(header::X_CONTENT_TYPE_OPTIONS, nosniff);
-        if let Some(access) = access.filter(Access::is_restricted) {
-            access.add_headers(headers);
-        }
-        answer
-    }
-
-    async fn answer(&self, request: Request<Incoming>) -> Response<Body> {
+    /// Answers `/raft` and every path below it.
+    pub async fn answer(&self, request: Request<Incoming>) -> Result<Response<Body>, Rejection> {
         match request.uri().path() {
-            "/raft" => self
-                .message(request)
-                .await
-                .unwrap_or_else(|refusal| *refusal),
-            "/raft/probing" => {
-                let mut answer = Response::new(Body::from(probe::answer()));
-                put_type(&mut answer, "text/plain; charset=utf-8");
-                answer
-            }
-            "/raft/snapshot" => self
-                .snapshot(request)
-                .await
-                .unwrap_or_else(|refusal| *refusal),
-            path if path.starts_with("/raft/stream/") => {
-                self.stream(&request).unwrap_or_else(|refusal| *refusal)
-            }
-            path if path.starts_with("/raft/") => error(StatusCode::NOT_FOUND, NOT_FOUND),
-            _ => handlers::answer(&self.context.member, request).await,
+            "/raft" => self.message(request).await,
+            "/raft/probing" => Ok(with_type(TEXT, probe::answer()).map(Body::from)),
+            "/raft/snapshot" => self.snapshot(request).await,
+            path if path.starts_with("/raft/stream/") => self.stream(&request),
+            _ => Err(not_found()),
         }
     }
 
     /// Handles `POST /raft`: one message.
     async fn message(&self, request: Request<Incoming>) -> Result<Response<Body>, Rejection> {
         let context = &self.context;
-        allow(&request, Method::POST)?;
+        allow(request.method(), Method::POST)?;
         let cluster = |refused: Rejection| with(refused, CLUSTER_ID, context.own.cluster());
         self.check(&request).map_err(cluster)?;
         let from = self.sender(&request);
@@ -229,7 +131,7 @@ impl Port {
             if let Some(from) = from {
                 context.member.links.metrics(from).received_failures.inc();
             }
-            cluster(Box::new(error(StatusCode::BAD_REQUEST, text)))
+            cluster(refuse(StatusCode::BAD_REQUEST, text))
         };
         let body = self.read(request.into_body(), MESSAGE_MAX).await;
         let body = body.ok_or_else(|| unreadable("error reading raft message"))?;
@@ -246,10 +148,10 @@ impl Port {
             && report::received(&context.member, vec![Input::Peer(Box::new(message))]) > 0
         {
             metrics.received_failures.inc();
-            return Err(cluster(Box::new(error(
+            return Err(cluster(refuse(
                 StatusCode::INTERNAL_SERVER_ERROR,
                 UNPROCESSED,
-            ))));
+            )));
         }
         Ok(self.done())
     }
@@ -257,7 +159,7 @@ impl Port {
     /// Handles `POST /raft/snapshot`.
     async fn snapshot(&self, request: Request<Incoming>) -> Result<Response<Body>, Rejection> {
         let context = &self.context;
-        allow(&request, Method::POST)?;
+        allow(request.method(), Method::POST)?;
         let cluster = |refused: Rejection| with(refused, CLUSTER_ID, context.own.cluster());
         self.check(&request).map_err(cluster)?;
         self.sender(&request);
@@ -278,7 +180,7 @@ impl Port {
         let mut arriving = held(&self.arriving);
         let room = |bytes: usize| arriving.add(bytes, ARRIVING_MAX);
         if let Err((code, text)) = snapshot_in::receive(context, request, room, admit).await {
-            let refused = forbidden.unwrap_or_else(|| Box::new(error(code, &text)));
+            let refused = forbidden.unwrap_or_else(|| refuse(code, &text));
             return Err(cluster(refused));
         }
         Ok(self.done())
@@ -297,12 +199,12 @@ impl Port {
     fn stream(&self, request: &Request<Incoming>) -> Result<Response<Body>, Rejection> {
         let (context, own) = (&self.context, &self.context.own);
         let version = context.member.version_for_peers();
-        allow(request, Method::GET)?;
+        allow(request.method(), Method::GET)?;
         let refused = |refused: Rejection| {
             let refused = with(refused, CLUSTER_ID, own.cluster());
             with(refused, SERVER_VERSION, version_value(version))
         };
-        let refuse = |code, text| refused(Box::new(error(code, text)));
+        let refuse = |code, text| refused(refuse(code, text));
         self.check(request).map_err(refused)?;
         let (kind, from) = request.uri().path()["/raft/stream/".len()..]
             .split_once('/')
@@ -370,7 +272,7 @@ impl Port {
                 "request {}",
                 refusal.text()
             );
-            Box::new(error(StatusCode::PRECONDITION_FAILED, refusal.text()))
+            refuse(StatusCode::PRECONDITION_FAILED, refusal.text())
         })?;
         if let Some(from) = id_from_hex(text_of(request.headers(), &headers::SERVER_FROM))
             && let Some(running) = self.peers.borrow().get(&from)
@@ -401,10 +303,7 @@ impl Port {
                 "rejected Raft message to mismatch member"
             );
             // Not 403: for the sender, that would mean that it was removed for good.
-            return Err(Box::new(error(
-                StatusCode::INTERNAL_SERVER_ERROR,
-                UNPROCESSED,
-            )));
+            return Err(refuse(StatusCode::INTERNAL_SERVER_ERROR, UNPROCESSED));
         }
         Ok(())
     }
@@ -434,7 +333,7 @@ impl Port {
             return;
         }
         let mut strangers = context.strangers.borrow_mut();
-        if strangers.len() < super::STRANGERS_MAX {
+        if strangers.len() < STRANGERS_MAX {
             strangers.push((from, urls));
             context.member.links.members_changed();
         }
@@ -468,23 +367,8 @@ impl Port {
     }
 }
 
-/// Boxed, because a response is large and rejections are rare.
-type Rejection = Box<Response<Body>>;
-
-const NOT_FOUND: &str = "404 page not found";
-
 fn kind_named(name: &str) -> Option<Kind> {
     Kind::ALL.into_iter().find(|kind| kind.path() == name)
-}
-
-fn allow(request: &Request<Incoming>, method: Method) -> Result<(), Rejection> {
-    if *request.method() == method {
-        return Ok(());
-    }
-    let mut refusal = error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
-    let allowed = HeaderValue::from_str(method.as_str()).expect("a method's name");
-    refusal.headers_mut().insert(header::ALLOW, allowed);
-    Err(Box::new(refusal))
 }
 
 fn with(mut refused: Rejection, name: header::HeaderName, value: HeaderValue) -> Rejection {
@@ -492,27 +376,9 @@ fn with(mut refused: Rejection, name: header::HeaderName, value: HeaderValue) ->
     refused
 }
 
-/// The same answer as Go's `http.Error`: the text and a newline.
-pub fn error(code: StatusCode, text: &str) -> Response<Body> {
-    let mut answer = Response::new(Body::from(format!("{text}\n")));
-    *answer.status_mut() = code;
-    put_type(&mut answer, "text/plain; charset=utf-8");
-    let nosniff = HeaderValue::from_static("nosniff");
-    answer
-        .headers_mut()
-        .insert(header::X_CONTENT_TYPE_OPTIONS, nosniff);
-    answer
-}
-
 /// The same answer as etcd's `httptypes.HTTPError`, with status 403.
 fn forbid(text: &str) -> Rejection {
-    let mut answer = Response::new(Body::from(format!("{{\"message\":\"{text}\"}}")));
+    let mut answer = with_type("application/json", format!("{{\"message\":\"{text}\"}}"));
     *answer.status_mut() = StatusCode::FORBIDDEN;
-    put_type(&mut answer, "application/json");
     Box::new(answer)
-}
-
-fn put_type(answer: &mut Response<Body>, kind: &'static str) {
-    let kind = HeaderValue::from_static(kind);
-    answer.headers_mut().insert(header::CONTENT_TYPE, kind);
 }

@@ -11,7 +11,8 @@ use logging::timestamp;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use super::client::{Connection, Failure, read_short};
+use super::connection::{Connection, read_short};
+use super::error::PeerError;
 use super::running::Peer;
 
 /// Shorter than the read timeout, so that the peer keeps the connection open.
@@ -83,7 +84,7 @@ pub async fn probe_for_ever(peer: Rc<Peer>) {
 }
 
 /// Sends one probe and returns the difference between the peer's clock and ours.
-async fn probe(peer: &Peer, kept: &mut Option<Connection>) -> Result<Duration, Failure> {
+async fn probe(peer: &Peer, kept: &mut Option<Connection>) -> Result<Duration, PeerError> {
     let usable = kept.take().filter(|connection| peer.can_reuse(connection));
     let mut connection = match usable {
         Some(connection) => connection,
@@ -96,13 +97,13 @@ async fn probe(peer: &Peer, kept: &mut Option<Connection>) -> Result<Duration, F
     if answer.status() != StatusCode::OK {
         let (status, url) = (answer.status(), &connection.url);
         let why = format!("got unexpected HTTP status code {status} from {url}/raft/probing");
-        return Err(Failure::Content(why));
+        return Err(PeerError::Content(why));
     }
     let body = read_short(answer.into_body(), within).await?;
     let health: Health =
-        serde_json::from_slice(&body).map_err(|why| Failure::Content(why.to_string()))?;
+        serde_json::from_slice(&body).map_err(|why| PeerError::Content(why.to_string()))?;
     if !health.ok {
-        return Err(Failure::Content(
+        return Err(PeerError::Content(
             "the peer reports that it is unhealthy".into(),
         ));
     }

@@ -26,7 +26,7 @@ use tokio::time::{Instant, timeout};
 use super::headers::{program, text_of};
 use super::rows::{self, Rows};
 use super::running::Context;
-use crate::links::codec::{self, Malformed};
+use crate::peer::codec::{self, Malformed};
 use crate::programs::Program;
 use crate::threads::snapshots::SnapshotReceiver;
 
@@ -34,7 +34,7 @@ use crate::threads::snapshots::SnapshotReceiver;
 const PIECES_AHEAD: usize = 16;
 
 /// Status and text that reject a snapshot.
-pub type Refusal = (StatusCode, String);
+pub type SnapshotError = (StatusCode, String);
 
 /// Receives the snapshot in a request. The caller has checked the sender. `room` reserves memory for
 /// the message at its beginning, if there is some.
@@ -45,8 +45,8 @@ pub async fn receive(
     context: &Context,
     request: Request<Incoming>,
     room: impl FnMut(usize) -> bool,
-    admit: impl FnOnce(&Message) -> Result<(), Refusal>,
-) -> Result<(), Refusal> {
+    admit: impl FnOnce(&Message) -> Result<(), SnapshotError>,
+) -> Result<(), SnapshotError> {
     let began = Instant::now();
     let is_rows = text_of(request.headers(), &header::CONTENT_TYPE) == rows::ROWS;
     let has_v2 = program(request.headers()) != Program::EtcdWithoutV2;

@@ -11,13 +11,15 @@ use tokio::task::{JoinHandle, spawn_local};
 use transport::dial::Dialer;
 use transport::url::Url;
 
-use super::client::{Connection, Failure, Picker, Timeouts, Urls};
+use super::connection::{Connection, Timeouts};
+use super::error::PeerError;
 use super::headers::Own;
+use super::urls::{Picker, Urls};
 use super::{pipeline, probe, report, snapshot_out, stream_in};
 use crate::Member;
-use crate::links::codec::Kind;
-use crate::links::metrics::PeerMetrics;
-use crate::links::queues::PeerQueues;
+use crate::peer::codec::Kind;
+use crate::peer::metrics::PeerMetrics;
+use crate::peer::queues::PeerQueues;
 use crate::threads::snapshots::SnapshotReceiver;
 
 /// State shared by all peers.
@@ -86,8 +88,8 @@ impl Peer {
     ///
     /// # Errors
     /// The peer cannot be reached. The next call tries its next URL.
-    pub async fn connect(&self) -> Result<Connection, Failure> {
-        let url = self.urls.borrow().pick().ok_or(Failure::NoUrl)?;
+    pub async fn connect(&self) -> Result<Connection, PeerError> {
+        let url = self.urls.borrow().pick().ok_or(PeerError::NoUrl)?;
         let opened = Connection::open(
             url.clone(),
             &self.context.dialer,

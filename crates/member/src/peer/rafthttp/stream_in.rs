@@ -13,11 +13,12 @@ use state::membership::id_to_hex;
 use tokio::time::{Instant, sleep};
 use transport::http_client::{self, Incoming};
 
-use super::client::{Connection, Failure, cluster_of, precondition, read_short};
-use super::headers::{RAFT_TO, Refusal, hex};
+use super::connection::{Connection, read_short};
+use super::error::{PeerError, precondition};
+use super::headers::{PreconditionError, RAFT_TO, cluster_of, hex};
 use super::report;
 use super::running::Peer;
-use crate::links::codec::{Decoder, Frame, Kind};
+use crate::peer::codec::{Decoder, Frame, Kind};
 
 /// Least time between two attempts to connect. Source: upstream `DialRetryFrequency`.
 const RETRY: Duration = Duration::from_millis(100);
@@ -40,7 +41,7 @@ pub async fn read_for_ever(peer: Rc<Peer>, kind: Kind) {
         let began = Instant::now();
         match dial(&peer, kind).await {
             Err(why) => {
-                if matches!(why, Failure::Removed) {
+                if matches!(why, PeerError::Removed) {
                     peer.context.report_removed();
                 }
                 // The port refuses connections, so the process has ended; a partition would be
@@ -64,7 +65,7 @@ pub async fn read_for_ever(peer: Rc<Peer>, kind: Kind) {
                 );
                 let why = read(&peer, kind, answer.into_body()).await;
                 drop(connection);
-                let error = why.as_ref().map_or("EOF".to_owned(), Failure::to_string);
+                let error = why.as_ref().map_or("EOF".to_owned(), PeerError::to_string);
                 tracing::warn!(
                     "stream-reader-type" = kind.name(),
                     "local-member-id" = local,
@@ -85,8 +86,8 @@ pub async fn read_for_ever(peer: Rc<Peer>, kind: Kind) {
     }
 }
 
-async fn dial(peer: &Peer, kind: Kind) -> Result<(Connection, Response<Incoming>), Failure> {
-    let url = peer.urls.borrow().pick().ok_or(Failure::NoUrl)?;
+async fn dial(peer: &Peer, kind: Kind) -> Result<(Connection, Response<Incoming>), PeerError> {
+    let url = peer.urls.borrow().pick().ok_or(PeerError::NoUrl)?;
     let dialed = dial_at(peer, kind, url.clone()).await;
     if dialed.is_err() {
         peer.urls.borrow_mut().failed(&url);
@@ -98,7 +99,7 @@ async fn dial_at(
     peer: &Peer,
     kind: Kind,
     url: transport::url::Url,
-) -> Result<(Connection, Response<Incoming>), Failure> {
+) -> Result<(Connection, Response<Incoming>), PeerError> {
     let context = &peer.context;
     let timeouts = context.timeouts;
     let mut connection =
@@ -112,10 +113,10 @@ async fn dial_at(
     let answer = connection.request(request, timeouts.read).await?;
     match answer.status() {
         StatusCode::OK => Ok((connection, answer)),
-        StatusCode::GONE => Err(Failure::Removed),
+        StatusCode::GONE => Err(PeerError::Removed),
         StatusCode::NOT_FOUND => {
             let (local, remote) = peer.ids();
-            Err(Failure::Unknown(remote, local))
+            Err(PeerError::Unknown(remote, local))
         }
         StatusCode::PRECONDITION_FAILED => {
             let theirs = cluster_of(answer.headers());
@@ -123,20 +124,20 @@ async fn dial_at(
             log_refused(peer, &why, &theirs);
             Err(why)
         }
-        other => Err(Failure::StreamStatus(other.as_u16())),
+        other => Err(PeerError::StreamStatus(other.as_u16())),
     }
 }
 
-fn log_refused(peer: &Peer, why: &Failure, theirs: &str) {
+fn log_refused(peer: &Peer, why: &PeerError, theirs: &str) {
     let (local, remote) = peer.ids();
     match why {
-        Failure::Refused(Refusal::IncompatibleVersion) => tracing::warn!(
+        PeerError::Refused(PreconditionError::IncompatibleVersion) => tracing::warn!(
             "local-member-id" = local,
             "remote-peer-id" = remote,
             error = %why,
             "request sent was ignored by remote peer due to server version incompatibility"
         ),
-        Failure::Refused(Refusal::ClusterIdMismatch) => tracing::warn!(
+        PeerError::Refused(PreconditionError::ClusterIdMismatch) => tracing::warn!(
             "remote-peer-id" = remote,
             "remote-peer-cluster-id" = theirs,
             "local-member-id" = local,
@@ -149,7 +150,7 @@ fn log_refused(peer: &Peer, why: &Failure, theirs: &str) {
 }
 
 /// Reads until the stream ends. Returns the error, or `None` if the peer ended it.
-async fn read(peer: &Peer, kind: Kind, mut body: Incoming) -> Option<Failure> {
+async fn read(peer: &Peer, kind: Kind, mut body: Incoming) -> Option<PeerError> {
     let mut decoder = Decoder::new(kind, peer.context.own.member_id, peer.id);
     while let Some(frame) = body.frame().await {
         let piece = match frame {
@@ -178,7 +179,7 @@ async fn read(peer: &Peer, kind: Kind, mut body: Incoming) -> Option<Failure> {
             hand_over(peer, messages);
         }
         if let Some(why) = malformed {
-            return Some(Failure::Content(why.to_string()));
+            return Some(PeerError::Content(why.to_string()));
         }
     }
     None

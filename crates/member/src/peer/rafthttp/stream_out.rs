@@ -14,9 +14,9 @@ use tokio::time::{Interval, MissedTickBehavior};
 
 use super::report;
 use crate::Member;
-use crate::links::codec::{Encoder, Kind};
-use crate::links::metrics::PeerMetrics;
-use crate::links::queues::{PeerQueues, Taken};
+use crate::peer::codec::{Encoder, Kind};
+use crate::peer::metrics::PeerMetrics;
+use crate::peer::queues::{PeerQueues, Taken};
 
 /// One connection on which a peer reads.
 pub struct StreamBody {

@@ -21,12 +21,12 @@ use state::membership::id_to_hex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
-use super::client::{Failure, NO_ANSWER};
+use super::error::{NO_ANSWER, PeerError};
 use super::running::Peer;
 use super::snapshot_in::index_of;
 use super::{pipeline, report, rows};
 use crate::backend_file::{Blob, file_of, no_thread, spawn};
-use crate::links::codec;
+use crate::peer::codec;
 
 /// Time limit for the peer to install a snapshot that was sent completely. Each write
 /// has its own, shorter limit.
@@ -59,7 +59,7 @@ pub async fn send_for_ever(peer: Rc<Peer>) {
             Err(why) => {
                 sent.failed.inc();
                 peer.metrics.sent_failures.inc();
-                if matches!(why, Failure::Removed) {
+                if matches!(why, PeerError::Removed) {
                     peer.context.report_removed();
                 }
                 peer.request_failed("sendMsgSnap", "post", &why.to_string());
@@ -80,7 +80,7 @@ impl Drop for Reported {
     }
 }
 
-async fn send(peer: &Peer, message: Message) -> Result<(), Failure> {
+async fn send(peer: &Peer, message: Message) -> Result<(), PeerError> {
     let view = peer.context.member.view.load_full();
     let takes_rows = peer.takes_rows.get();
     let message = if takes_rows {
@@ -93,7 +93,7 @@ async fn send(peer: &Peer, message: Message) -> Result<(), Failure> {
     } else {
         (FILE, file_of(view, ()))
     };
-    let pieces = pieces.map_err(|status| Failure::Content(status.to_string()))?;
+    let pieces = pieces.map_err(|status| PeerError::Content(status.to_string()))?;
     let index = index_of(&message);
     let log = |text: &'static str| {
         let peer = id_to_hex(peer.id);
@@ -115,16 +115,16 @@ async fn send(peer: &Peer, message: Message) -> Result<(), Failure> {
 
 /// Completes the message for a member of etcd. Runs on its own thread: keys of the v2 API can make
 /// many megabytes of JSON, and the calling thread also sends heartbeats.
-async fn with_document(view: Arc<ReadView>, message: Message) -> Result<Message, Failure> {
+async fn with_document(view: Arc<ReadView>, message: Message) -> Result<Message, PeerError> {
     let (done, complete) = oneshot::channel();
     let body = move || {
         // The peer may be gone by now.
         let _ = done.send(announcement(&view, message, false));
     };
     spawn("snapshot-v2", Box::new(body))
-        .map_err(|why| Failure::Content(no_thread(&why).to_string()))?;
+        .map_err(|why| PeerError::Content(no_thread(&why).to_string()))?;
     let complete = complete.await;
-    complete.map_err(|_| Failure::Content("the document of the snapshot was not written".into()))
+    complete.map_err(|_| PeerError::Content("the document of the snapshot was not written".into()))
 }
 
 /// The rows of a view in pieces. The number beside each piece is 0 only for the last.
@@ -154,7 +154,7 @@ async fn post(
     message: &Message,
     form: &'static str,
     mut pieces: mpsc::Receiver<Blob>,
-) -> Result<(), Failure> {
+) -> Result<(), PeerError> {
     // Wait for the first piece before connecting. To compute the size of a file, all rows are read
     // first, and the peer would time out.
     let mut next = pieces.recv().await;

@@ -9,7 +9,7 @@ use state::membership::{id_from_hex, id_to_hex};
 use state::version::Version;
 
 use super::rows;
-pub use crate::links::CLUSTER_ID;
+pub use crate::peer::client::CLUSTER_ID;
 use crate::programs::Program;
 use transport::url::Url;
 
@@ -32,18 +32,21 @@ const VERSION_BEFORE_HEADERS: &str = "2.0.0";
 
 /// Reasons to reject a request of another member. The texts are etcd's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum PreconditionError {
     IncompatibleVersion,
     ClusterIdMismatch,
 }
 
-impl Refusal {
-    pub const ALL: [Refusal; 2] = [Refusal::IncompatibleVersion, Refusal::ClusterIdMismatch];
+impl PreconditionError {
+    pub const ALL: [PreconditionError; 2] = [
+        PreconditionError::IncompatibleVersion,
+        PreconditionError::ClusterIdMismatch,
+    ];
 
     pub fn text(self) -> &'static str {
         match self {
-            Refusal::IncompatibleVersion => "incompatible version",
-            Refusal::ClusterIdMismatch => "cluster ID mismatch",
+            PreconditionError::IncompatibleVersion => "incompatible version",
+            PreconditionError::ClusterIdMismatch => "cluster ID mismatch",
         }
     }
 }
@@ -93,22 +96,22 @@ impl Own {
     ///
     /// # Errors
     /// The reason for the rejection.
-    pub fn check(&self, headers: &HeaderMap, local: Version) -> Result<(), Refusal> {
+    pub fn check(&self, headers: &HeaderMap, local: Version) -> Result<(), PreconditionError> {
         let version = |name: &HeaderName| {
             let text = match text_of(headers, name) {
                 "" => VERSION_BEFORE_HEADERS,
                 text => text,
             };
-            minor_of(text).ok_or(Refusal::IncompatibleVersion)
+            minor_of(text).ok_or(PreconditionError::IncompatibleVersion)
         };
         let (remote, wanted) = (version(&SERVER_VERSION)?, version(&MIN_CLUSTER_VERSION)?);
         let local = (u64::from(local.major), u64::from(local.minor));
         let oldest = minor_of(MIN_CLUSTER).expect("our own version can be read");
         if remote < oldest || wanted > local {
-            return Err(Refusal::IncompatibleVersion);
+            return Err(PreconditionError::IncompatibleVersion);
         }
         if text_of(headers, &CLUSTER_ID) != id_to_hex(self.cluster_id) {
-            return Err(Refusal::ClusterIdMismatch);
+            return Err(PreconditionError::ClusterIdMismatch);
         }
         Ok(())
     }
@@ -146,6 +149,11 @@ pub fn text_of<'a>(headers: &'a HeaderMap, name: &HeaderName) -> &'a str {
         .get(name)
         .and_then(|value| value.to_str().ok())
         .unwrap_or("")
+}
+
+/// Id of the sender's cluster, from the headers of an answer.
+pub fn cluster_of(headers: &HeaderMap) -> String {
+    text_of(headers, &CLUSTER_ID).to_owned()
 }
 
 /// Id and peer URLs of the sender; `None` if one of them is missing or invalid.
@@ -192,7 +200,7 @@ mod tests {
     }
 
     /// The refusal of a request whose header `name` is changed to `value`, or left out.
-    fn check(name: HeaderName, value: Option<&'static str>) -> Option<Refusal> {
+    fn check(name: HeaderName, value: Option<&'static str>) -> Option<PreconditionError> {
         let mut headers = HeaderMap::new();
         own().introduce(&mut headers, local());
         match value {
@@ -235,7 +243,7 @@ mod tests {
 
     #[test]
     fn others_are_told_why_not() {
-        let incompatible = Some(Refusal::IncompatibleVersion);
+        let incompatible = Some(PreconditionError::IncompatibleVersion);
         for version in ["2.3.8", "", "3", "3.5", "3.5.x", "v3.5.1", "3.5.1.1", "+"] {
             assert_eq!(
                 check(SERVER_VERSION, Some(version)),
@@ -245,7 +253,7 @@ mod tests {
         }
         assert_eq!(check(SERVER_VERSION, None), incompatible);
         assert_eq!(check(MIN_CLUSTER_VERSION, Some("3.8.0")), incompatible);
-        let mismatch = Some(Refusal::ClusterIdMismatch);
+        let mismatch = Some(PreconditionError::ClusterIdMismatch);
         for id in ["ac", "AB", "0ab", ""] {
             assert_eq!(check(CLUSTER_ID, Some(id)), mismatch, "{id}");
         }
