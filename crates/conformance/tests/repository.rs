@@ -92,7 +92,7 @@ const STOREYS: &[&[&str]] = &[
     &["peer::client", "peer::dial", "peer::queues"],
     &["peer::codec", "peer::metrics", "peer::response"],
     &["calls", "metrics"],
-    &["allocator_trim"],
+    &["allocator_trim", "error"],
 ];
 
 /// Crates whose results depend only on their inputs.

@@ -19,10 +19,10 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header};
 use member::Member;
 use serde_json::json;
+use transport::Caller;
 use transport::Incoming;
 use transport::grpc::body::Body;
 use transport::origins::{self, Access};
-use transport::Caller;
 
 use crate::admission::Anonymous;
 use crate::shard::Shard;

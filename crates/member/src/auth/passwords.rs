@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use transport::client_id::{ClientId, Network};
 
 use crate::calls::fair_budget::FairBudget;
-use crate::{Error, Overload};
+use crate::error::{Error, Overload};
 
 /// Hashes computed at the same time.
 const AT_ONCE: usize = 2;
@@ -206,7 +206,7 @@ mod tests {
         assert_eq!(passwords.check(ann, Some(&hash), "secret").await, Ok(true));
         assert_eq!(passwords.right().len(), 1);
         // Without a place nothing can be computed, so this answer comes from memory.
-        let take = || passwords.places.take(&client, "ann", 1);
+        let take = || passwords.places.take(user(&client, "ann"), 1);
         let _all: Vec<_> = std::iter::from_fn(take).collect();
         assert_eq!(passwords.check(ann, Some(&hash), "secret").await, Ok(true));
         let refused = passwords.check(ann, Some(&hash), "Secret").await;
@@ -280,7 +280,7 @@ mod tests {
                 drop(permit);
             };
             let (all, ()) = tokio::join!(futures_util::future::join_all(all), begin);
-            let before = all[20].expect("a place");
+            let before = all[20].clone().expect("a place");
             assert!(before <= 2 * AT_ONCE, "{before} guesses came first");
         }
     }

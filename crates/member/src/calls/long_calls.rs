@@ -9,7 +9,7 @@ use std::sync::Arc;
 use proto::error;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::{Error, Overload};
+use crate::error::{Error, Overload};
 
 /// Snapshots at once. Each needs two threads and about 1 MB.
 pub const SNAPSHOTS_MAX: usize = 16;

@@ -19,7 +19,7 @@ use replica::watch::Stats;
 use state::Operations;
 use transport::counters::{Counter, Gauge, Histogram};
 
-use crate::Overload;
+use crate::error::Overload;
 
 pub use calls::{CallMetrics, MethodMetrics};
 pub use heartbeats::Heartbeats;

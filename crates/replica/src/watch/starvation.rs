@@ -1,7 +1,8 @@
 //! Keeps the messages of all streams below [`Limits::hard_bytes`](super::Limits::hard_bytes).
 //!
-//! At this limit, small messages still pass, one at a time for each stream. A stream whose next
-//! revision is larger waits in a queue. While one does, clients that read nothing lose their streams.
+//! From half of it on, revisions share only small messages. At the limit, small messages still pass,
+//! one at a time for each stream. A stream whose next revision is larger waits in a queue. While one
+//! does, clients that read nothing lose their streams.
 
 use super::api::{Effect, SHARED_BYTES_MAX};
 use super::registry::Registry;
@@ -15,6 +16,10 @@ impl Registry {
         self.outstanding_bytes >= self.limits.hard_bytes
     }
 
+    fn is_half_full(&self) -> bool {
+        self.outstanding_bytes >= self.limits.hard_bytes / 2
+    }
+
     /// Whether a message with this many bytes of events fits.
     pub fn fits(&self, bytes: usize) -> bool {
         bytes <= self.limits.small_bytes || !self.is_full()
@@ -23,7 +28,7 @@ impl Registry {
     /// Size up to which several revisions share a message.
     pub fn shared_bytes(&self) -> usize {
         let usual = self.limits.message_bytes.min(SHARED_BYTES_MAX);
-        match self.is_full() {
+        match self.is_half_full() {
             true => usual.min(self.limits.small_bytes),
             false => usual,
         }
@@ -31,7 +36,7 @@ impl Registry {
 
     /// Bytes of history to read at once. With small messages, most of a usual slice would be wasted.
     pub fn slice_bytes(&self) -> usize {
-        match self.is_full() {
+        match self.is_half_full() {
             true => self.limits.slice_bytes.min(4 * self.limits.small_bytes),
             false => self.limits.slice_bytes,
         }

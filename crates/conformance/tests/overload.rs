@@ -1,0 +1,224 @@
+//! Clients that ask for more than fits into 256 MiB wait or are refused. Others are served meanwhile,
+//! and the member starts again with all that it has accepted.
+//!
+//! The member runs in a real control group where the test may make one. Elsewhere it gets
+//! `--memory-limit`. In both cases its peak is checked.
+
+#[path = "overload/capped.rs"]
+mod capped;
+#[path = "overload/loads.rs"]
+mod loads;
+
+use std::net::TcpStream;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use conformance::cluster::admin;
+use conformance::grpc::{self, Grpc};
+use conformance::server::{Launch, http_get};
+use conformance::suite::{self, Dice};
+use conformance::{need, programs, wait};
+use proto::etcdserverpb as pb;
+use rustix::process::Signal;
+
+use capped::Capped;
+use loads::{Watcher, put, v2_set};
+
+const SUITE: &str = "overload";
+const TOO_MANY: &str = "etcdserver: too many requests";
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+fn status(member: std::net::SocketAddr) -> pb::StatusResponse {
+    let path = "/etcdserverpb.Maintenance/Status";
+    admin::call(member, path, &pb::StatusRequest::default()).expect("a status")
+}
+
+fn metric(member: std::net::SocketAddr, name: &str) -> u64 {
+    let page = http_get(member, "/metrics").expect("metrics").body;
+    let value = page
+        .lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    value.and_then(|value| value.parse().ok()).expect(name)
+}
+
+#[test]
+fn v2_sets_end_in_a_refusal_and_the_member_starts_with_those_it_accepted() {
+    let mut capped = Capped::start(&need!(SUITE, programs::quorate()));
+    let (member, value) = (capped.server.socket(), "v".repeat(50_000));
+    let set_until_refused = |client: usize| {
+        let refused = (0..1_000).find_map(|number| {
+            let reply = v2_set(member, &format!("{client}/{number}"), &value).expect("an answer");
+            (reply.status != 201).then_some((number, reply.body))
+        });
+        let (accepted, why) = refused.expect("1.6 GB do not fit");
+        assert!(why.contains(TOO_MANY), "{why}");
+        accepted
+    };
+    let accepted: usize = thread::scope(|scope| {
+        let clients: Vec<_> = (0..32)
+            .map(|client| scope.spawn(move || set_until_refused(client)))
+            .collect();
+        clients
+            .into_iter()
+            .map(|client| client.join().expect("a client"))
+            .sum()
+    });
+    assert!(accepted > 400, "only {accepted} of 50 KB");
+    assert!(status(member).db_size as usize > accepted * value.len());
+    assert!(metric(member, "quorate_refused_requests_total{reason=\"v2_keys\"}") > 0);
+    put(member, "other", 10).expect("v3 is served");
+    assert_eq!(v2_set(member, "small", "1").expect("an answer").status, 201);
+    for signal in [Signal::KILL, Signal::TERM] {
+        capped.restart(signal);
+        let all = http_get(member, "/v2/keys/?recursive=true").expect("a listing");
+        assert_eq!(all.body.matches("\"value\"").count(), accepted + 1);
+    }
+}
+
+#[test]
+fn v2_sets_keep_to_the_quota_until_keys_are_deleted() {
+    let program = need!(SUITE, programs::quorate());
+    let server = Launch::new(&program)
+        .flags(["--quota-backend-bytes=2000000"])
+        .start();
+    let (member, value) = (server.socket(), "v".repeat(50_000));
+    let set = |number: usize| v2_set(member, &format!("dir/{number}"), &value).expect("an answer");
+    let refused = (0..50)
+        .map(set)
+        .position(|reply| reply.body.contains("database space exceeded"));
+    assert_eq!(refused, Some(39));
+    assert!(status(member).errors.concat().contains("NOSPACE"));
+    let deleted = conformance::server::http(member, "DELETE", "/v2/keys/dir?recursive=true", "");
+    assert_eq!(deleted.expect("an answer").status, 200);
+    assert_eq!(set(0).status, 201);
+    wait::until(TIMEOUT, "the alarm ends", || {
+        status(member).errors.is_empty()
+    });
+}
+
+#[test]
+fn many_clients_list_20_mb_of_v2_keys_at_once_beside_others_that_do_not_read() {
+    let mut capped = Capped::start(&need!(SUITE, programs::quorate()));
+    let (member, value) = (capped.server.socket(), "v".repeat(50_000));
+    for number in 0..400 {
+        let reply = v2_set(member, &format!("{}/{number}", number % 7), &value);
+        assert_eq!(reply.expect("an answer").status, 201);
+    }
+    let path = "/v2/keys/?recursive=true";
+    let _stalled: Vec<TcpStream> = (0..100).map(|_| loads::unread_get(member, path)).collect();
+    thread::scope(|scope| {
+        for _ in 0..20 {
+            scope.spawn(|| {
+                let all = http_get(member, path).expect("a listing").body;
+                assert_eq!(all.matches("\"value\"").count(), 400);
+                assert!(all.len() > 20_000_000 && all.ends_with("}]}}\n"));
+            });
+        }
+        put(member, "other", 10).expect("others are served");
+    });
+    capped.restart(Signal::TERM);
+}
+
+#[test]
+fn watchers_that_arrive_one_by_one_and_never_read_keep_no_reader_from_its_events() {
+    let mut capped = Capped::start(&need!(SUITE, programs::quorate()));
+    let member = capped.server.socket();
+    for number in 0..100 {
+        put(member, &format!("key{number}"), 200_000).expect("a put");
+    }
+    let mut stalled = Vec::new();
+    for kind in Watcher::ALL {
+        for _ in 0..110 {
+            stalled.push(kind.open(member));
+            // The next one comes when this one has begun to catch up, so that they share no read.
+            put(member, "other", 10).expect("others are served");
+            thread::sleep(Duration::from_millis(10));
+        }
+    }
+    let revision = admin::revision(member).expect("a revision");
+    let reading = async {
+        let connection = Grpc::connect(member).await.expect("a connection");
+        let mut watch = connection.open(grpc::WATCH).await.expect("a stream");
+        watch.send(&loads::watch_all()).await.expect("sent");
+        let mut next = 2;
+        while next <= revision {
+            let response: pb::WatchResponse = watch.next().await.expect("events").expect("no end");
+            for event in response.events {
+                assert_eq!(event.kv.expect("a pair").mod_revision, next);
+                next += 1;
+            }
+        }
+    };
+    grpc::block_on(reading);
+    capped.restart(Signal::TERM);
+}
+
+#[test]
+fn a_limit_that_changes_counts_and_a_member_that_is_short_says_so() {
+    let program = need!(SUITE, programs::quorate());
+    let (server, high) = need!(SUITE, capped::with_memory_high(&program, 32 << 20));
+    let member = server.socket();
+    let long_key = |number: usize| format!("{number:06}{}", "k".repeat(100_000));
+    let refused = (0..1_000).find_map(|number| put(member, &long_key(number), 0).err());
+    assert_eq!(refused.expect("100 MB do not fit").message(), TOO_MANY);
+
+    high.set(4 << 20);
+    wait::until(TIMEOUT, "the lower limit", || {
+        metric(member, "quorate_memory_limit_bytes") == 4 << 20
+    });
+    wait::until(TIMEOUT, "the metric", || {
+        metric(member, "quorate_memory_short") == 1
+    });
+    assert!(status(member).errors.concat().contains("memory is short"));
+
+    high.set(1 << 30);
+    wait::until(TIMEOUT, "room for puts", || put(member, "key", 10).is_ok());
+    assert_eq!(metric(member, "quorate_memory_short"), 0);
+    assert_eq!(status(member).errors, [""; 0]);
+}
+
+/// `QUORATE_SEED` chooses another mix, `QUORATE_ROUNDS` more of them.
+#[test]
+fn random_mixes_of_all_loads_never_kill_a_member() {
+    const CLIENTS: u64 = 24;
+    const ROUND: Duration = Duration::from_secs(4);
+    let mut capped = Capped::start(&need!(SUITE, programs::quorate()));
+    let (member, seed) = (capped.server.socket(), suite::number("QUORATE_SEED", 1));
+    let mut dice = Dice(seed);
+    put(member, "witness", 10).expect("a put");
+    for round in 0..suite::number("QUORATE_ROUNDS", 4) {
+        let mix: Vec<_> = (0..1 + dice.below(5))
+            .map(|_| loads::pick(&mut dice))
+            .collect();
+        let names: Vec<_> = mix.iter().map(|(name, _)| name).collect();
+        suite::note(&format!(
+            "{SUITE}: QUORATE_SEED={seed}, round {round}: {names:?}"
+        ));
+        let (is_over, until) = (AtomicBool::new(false), Instant::now() + ROUND);
+        thread::scope(|scope| {
+            for client in 0..CLIENTS as usize {
+                let (load, mut dice, is_over) =
+                    (mix[client % mix.len()].1, Dice(dice.roll()), &is_over);
+                scope.spawn(move || {
+                    let mut stalled = Vec::new();
+                    while !is_over.load(Ordering::Relaxed)
+                        && Instant::now() < until
+                        && stalled.len() < 25
+                    {
+                        stalled.extend(load(member, &mut dice));
+                    }
+                    thread::sleep(until.saturating_duration_since(Instant::now()));
+                });
+            }
+            while Instant::now() < until {
+                let value = http_get(member, "/v3/text/witness").map(|reply| reply.body.len());
+                is_over.store(value != Ok(10), Ordering::Relaxed);
+                assert_eq!(value, Ok(10), "{}", capped.server.log());
+                thread::sleep(Duration::from_millis(100));
+            }
+        });
+        capped.check();
+    }
+    capped.restart(Signal::KILL);
+}

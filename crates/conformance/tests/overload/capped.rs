@@ -1,0 +1,130 @@
+//! A member under a memory limit.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use conformance::programs::Program;
+use conformance::server::{Launch, Server};
+use rustix::process::Signal;
+
+const LIMIT_BYTES: u64 = 256 << 20;
+
+pub struct Capped {
+    pub server: Server,
+    /// Dropped after the server.
+    _group: Option<Group>,
+}
+
+impl Capped {
+    pub fn start(program: &Program) -> Capped {
+        let group = Group::new();
+        let launch = match &group {
+            Some(Group(folder)) => {
+                let enter = format!("echo $$ >{}/cgroup.procs", folder.display());
+                behind(&["/bin/sh"], &enter, program)
+            }
+            None => Launch::new(program).flags([format!("--memory-limit={LIMIT_BYTES}")]),
+        };
+        Capped {
+            server: launch.start(),
+            _group: group,
+        }
+    }
+
+    /// Checks that it runs, and has always kept to the limit.
+    pub fn check(&mut self) {
+        assert!(self.server.is_running(), "{}", self.server.log());
+        let peak = self.server.peak_kib() << 10;
+        assert!(peak < LIMIT_BYTES, "{} MiB", peak >> 20);
+    }
+
+    pub fn restart(&mut self, signal: Signal) {
+        self.check();
+        self.server.stop(signal).expect("it stops");
+        self.server.start_again().expect("it starts again");
+        self.check();
+    }
+}
+
+/// Starts the program from a shell, after a command.
+fn behind(shell: &[&str], command: &str, program: &Program) -> Launch {
+    let first = Program {
+        name: program.name.clone(),
+        path: shell[0].into(),
+    };
+    let script = format!("{command} && exec \"$0\" \"$@\"");
+    let rest = ["-c", &script, program.path.to_str().expect("a path")];
+    Launch::new(&first).before(shell[1..].iter().chain(&rest).map(ToString::to_string))
+}
+
+/// The folder of this process in the hierarchy with the memory controller, and whether that is of
+/// version 1.
+fn own_group() -> Option<(PathBuf, bool)> {
+    let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
+    let path = |mark| {
+        groups
+            .lines()
+            .find_map(|line| Some(line.split_once(mark)?.1))
+    };
+    Some(match path(":memory:") {
+        Some(path) => (format!("/sys/fs/cgroup/memory{path}").into(), true),
+        None => (format!("/sys/fs/cgroup{}", path("0::")?).into(), false),
+    })
+}
+
+/// A control group below that of this process.
+struct Group(PathBuf);
+
+impl Group {
+    fn new() -> Option<Group> {
+        let (own, is_old) = own_group()?;
+        let name = format!(
+            "quorate-{}-{:?}",
+            std::process::id(),
+            std::thread::current().id()
+        );
+        let folder = own.join(name.replace(['(', ')'], ""));
+        fs::create_dir(&folder).ok()?;
+        let group = Group(folder);
+        let file = if is_old {
+            "memory.limit_in_bytes"
+        } else {
+            "memory.max"
+        };
+        let file = Some(group.0.join(file)).filter(|file| file.exists())?;
+        fs::write(file, LIMIT_BYTES.to_string()).ok()?;
+        Some(group)
+    }
+}
+
+impl Drop for Group {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir(&self.0);
+    }
+}
+
+/// A file that the member takes for `memory.high` of its control group.
+pub struct MemoryHigh(tempfile::TempDir);
+
+impl MemoryHigh {
+    pub fn set(&self, bytes: u64) {
+        let new = self.0.path().join("new");
+        fs::write(&new, format!("{bytes}\n")).expect("written");
+        fs::rename(new, self.0.path().join("memory.high")).expect("renamed");
+    }
+}
+
+/// Starts a member that sees a folder of the test as its control groups. So the limit can be set far
+/// below its use, and on a machine with the older version too.
+pub fn with_memory_high(program: &Program, bytes: u64) -> Result<(Server, MemoryHigh), String> {
+    let probe = Command::new("unshare").args(["--mount", "true"]).status();
+    if !probe.is_ok_and(|status| status.success()) {
+        return Err("this user may not make a mount namespace".to_owned());
+    }
+    let high = MemoryHigh(tempfile::tempdir().expect("a folder"));
+    high.set(bytes);
+    let mount = format!("mount --bind {} /sys/fs/cgroup", high.0.path().display());
+    let server = behind(&["unshare", "--mount", "/bin/sh"], &mount, program).start();
+    Ok((server, high))
+}

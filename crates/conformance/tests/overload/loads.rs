@@ -1,0 +1,174 @@
+//! The kinds of load: requests of each API, and clients that stop halfway.
+
+use std::io::Write as _;
+use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
+
+use conformance::cluster::admin;
+use conformance::grpc::{self, Failure};
+use conformance::server::{HttpReply, http, http_get, http_with};
+use conformance::suite::Dice;
+use prost::Message;
+use proto::etcdserverpb as pb;
+use proto::etcdserverpb::watch_request::RequestUnion;
+
+/// Makes a request, which may be refused. Returns its connection if it leaves that open.
+type Load = fn(SocketAddr, &mut Dice) -> Option<TcpStream>;
+
+#[rustfmt::skip]
+const LOADS: &[(&str, Load)] = &[
+    ("puts", |member, dice| done(put(member, &key(dice), size(dice)))),
+    ("JSON puts", |member, dice| done(http(member, "POST", "/v3/kv/put", &format!(r#"{{"key":"a2V5","value":"{}"}}"#, "AAAA".repeat(size(dice) / 3))))),
+    ("text puts", |member, dice| done(http(member, "PUT", &format!("/v3/text/{}", key(dice)), &"v".repeat(size(dice))))),
+    ("leases", |member, _| done(http(member, "POST", "/v3/lease/grant", r#"{"TTL":5}"#))),
+    ("ranges", |member, dice| done(admin::call::<_, ()>(member, grpc::RANGE, &range(dice)))),
+    ("unread ranges", |member, dice| Some(unread_call(member, grpc::RANGE, &range(dice).encode_to_vec(), 0))),
+    ("unread text lists", |member, _| Some(unread_get(member, "/v3/text/?prefix"))),
+    ("unread watches", |member, dice| Some(Watcher::ALL[dice.below(3) as usize].open(member))),
+    ("unread events", |member, _| Some(unread_get(member, "/v3/text/?prefix&watch&rev=1"))),
+    ("unfinished calls", |member, _| Some(unread_call(member, grpc::PUT, &vec![0; 1_000_000], 1))),
+    ("unfinished bodies", |member, _| Some(send(member, &[&b"PUT /v2/keys/a HTTP/1.1\r\nHost: h\r\nContent-Length: 1000001\r\n\r\n"[..], &vec![b'v'; 1_000_000]].concat()))),
+    ("v2 sets", |member, dice| done(v2_set(member, &key(dice), &"v".repeat(size(dice))))),
+    ("v2 deletions", |member, dice| done(http(member, "DELETE", &format!("/v2/keys/{}", key(dice)), ""))),
+    ("v2 lists", |member, _| done(http_get(member, "/v2/keys/?recursive=true"))),
+    ("unread v2 lists", |member, _| Some(unread_get(member, "/v2/keys/?recursive=true"))),
+    ("unread v2 watches", |member, _| Some(unread_get(member, "/v2/keys/?wait=true&recursive=true&stream=true"))),
+];
+
+pub fn pick(dice: &mut Dice) -> (&'static str, Load) {
+    LOADS[dice.below(LOADS.len() as u64) as usize]
+}
+
+fn done<T>(_: T) -> Option<TcpStream> {
+    None
+}
+
+fn key(dice: &mut Dice) -> String {
+    format!("key{}", dice.below(200))
+}
+
+fn size(dice: &mut Dice) -> usize {
+    [100, 5_000, 50_000, 1_000_000][dice.below(4) as usize]
+}
+
+fn range(dice: &mut Dice) -> pb::RangeRequest {
+    pb::RangeRequest {
+        key: key(dice).into(),
+        range_end: "\0".into(),
+        ..Default::default()
+    }
+}
+
+pub fn put(member: SocketAddr, key: &str, bytes: usize) -> Result<pb::PutResponse, Failure> {
+    let request = pb::PutRequest {
+        key: key.to_owned().into(),
+        value: vec![b'v'; bytes].into(),
+        ..Default::default()
+    };
+    admin::call(member, grpc::PUT, &request)
+}
+
+pub fn v2_set(member: SocketAddr, key: &str, value: &str) -> Result<HttpReply, String> {
+    let form = "Content-Type: application/x-www-form-urlencoded\r\n";
+    http_with(
+        member,
+        "PUT",
+        &format!("/v2/keys/{key}"),
+        form,
+        &format!("value={value}"),
+    )
+}
+
+/// All keys, from the first revision on.
+pub fn watch_all() -> pb::WatchRequest {
+    pb::WatchRequest {
+        request_union: Some(RequestUnion::CreateRequest(pb::WatchCreateRequest {
+            key: "\0".into(),
+            range_end: "\0".into(),
+            start_revision: 1,
+            ..Default::default()
+        })),
+    }
+}
+
+#[derive(Clone, Copy)]
+pub enum Watcher {
+    Grpc,
+    Json,
+    Websocket,
+}
+
+impl Watcher {
+    pub const ALL: [Watcher; 3] = [Watcher::Grpc, Watcher::Json, Watcher::Websocket];
+
+    /// Asks for [`watch_all`], and reads nothing.
+    pub fn open(self, member: SocketAddr) -> TcpStream {
+        let json = r#"{"create_request":{"key":"AA==","range_end":"AA==","start_revision":1}}"#;
+        match self {
+            Watcher::Grpc => unread_call(member, grpc::WATCH, &watch_all().encode_to_vec(), 0),
+            Watcher::Json => {
+                let head = format!(
+                    "POST /v3/watch HTTP/1.1\r\nHost: h\r\nContent-Length: {}",
+                    json.len()
+                );
+                send(member, format!("{head}\r\n\r\n{json}").as_bytes())
+            }
+            Watcher::Websocket => {
+                let head = "GET /v3/watch HTTP/1.1\r\nHost: h\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
+                    Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n";
+                let mut stream = send(member, head.as_bytes());
+                // The frame follows the answer. Its mask has only zeros.
+                let _ = stream.peek(&mut [0]);
+                let frame = [
+                    &[0x81, 0x80 | json.len() as u8, 0, 0, 0, 0],
+                    json.as_bytes(),
+                ]
+                .concat();
+                let _ = stream.write_all(&frame);
+                stream
+            }
+        }
+    }
+}
+
+pub fn unread_get(member: SocketAddr, path: &str) -> TcpStream {
+    send(
+        member,
+        format!("GET {path} HTTP/1.1\r\nHost: h\r\n\r\n").as_bytes(),
+    )
+}
+
+/// Begins a gRPC call with wide windows, and sends all but the last `lacking` bytes of its message.
+fn unread_call(member: SocketAddr, path: &str, message: &[u8], lacking: u32) -> TcpStream {
+    let frame = |kind: u8, flags: u8, stream: u8, payload: &[u8]| {
+        let length = (payload.len() as u32).to_be_bytes();
+        [&length[1..], &[kind, flags, 0, 0, 0, stream], payload].concat()
+    };
+    // POST, http, and literal values for :path and content-type.
+    let head = [
+        &[0x83, 0x86, 0x04, path.len() as u8],
+        path.as_bytes(),
+        b"\x0f\x10\x10application/grpc",
+    ];
+    let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
+    bytes.extend(frame(4, 0, 0, b"\0\x04\x40\0\0\0"));
+    bytes.extend(frame(8, 0, 0, b"\x40\0\0\0"));
+    bytes.extend(frame(1, 4, 1, &head.concat()));
+    let length = (message.len() as u32 + lacking).to_be_bytes();
+    for part in [&[0][..], &length, message].concat().chunks(16 << 10) {
+        bytes.extend(frame(0, 0, 1, part));
+    }
+    send(member, &bytes)
+}
+
+/// The member may refuse the request before it has read all of it.
+fn send(member: SocketAddr, bytes: &[u8]) -> TcpStream {
+    let mut stream = TcpStream::connect(member).expect("a connection");
+    let timeout = Some(Duration::from_secs(10));
+    stream
+        .set_write_timeout(timeout)
+        .and(stream.set_read_timeout(timeout))
+        .expect("time limits");
+    let _ = stream.write_all(bytes);
+    stream
+}
