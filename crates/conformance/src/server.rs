@@ -226,7 +226,8 @@ impl Server {
         self.memory_kib("VmHWM:").expect("it runs")
     }
 
-    fn memory_kib(&self, name: &str) -> Option<u64> {
+    /// A line of `/proc/PID/status`, in KiB.
+    pub fn memory_kib(&self, name: &str) -> Option<u64> {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid()?)).ok()?;
         let line = status.lines().find(|line| line.starts_with(name))?;
         line.split_whitespace().nth(1)?.parse().ok()

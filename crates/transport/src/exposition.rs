@@ -17,25 +17,36 @@ const VARY: Header = ("Vary", "Accept-Encoding");
 
 /// A page of metrics that is being written.
 #[derive(Debug, Default)]
-pub struct Page(String);
+pub struct Page {
+    text: String,
+    names_all: bool,
+}
 
 impl Page {
+    /// A page that also names the metrics that have no line yet.
+    pub fn naming_all() -> Page {
+        Page {
+            names_all: true,
+            ..Page::default()
+        }
+    }
+
     /// Adds a metric of a `kind` such as `counter`. If `write` adds no line, the metric does not
     /// appear, as in etcd.
     pub fn metric(&mut self, name: &str, kind: &str, help: &str, write: impl FnOnce(&mut Lines)) {
-        let page = &mut self.0;
+        let page = &mut self.text;
         let before = page.len();
         let _ = writeln!(page, "# HELP {name} {help}\n# TYPE {name} {kind}");
         let head_end = page.len();
         write(&mut Lines { name, page });
-        if page.len() == head_end {
+        if page.len() == head_end && !self.names_all {
             page.truncate(before);
         }
     }
 
     /// The page so far.
     pub fn text(&self) -> &str {
-        &self.0
+        &self.text
     }
 
     /// The headers and the body of the response to a request with these values of `Accept-Encoding`.
@@ -46,10 +57,10 @@ impl Page {
         if prefers_gzip(accept_encoding) {
             (
                 &[CONTENT_TYPE, GZIP, VARY],
-                gzip::compress(self.0.as_bytes()),
+                gzip::compress(self.text.as_bytes()),
             )
         } else {
-            (&[CONTENT_TYPE, VARY], self.0.into_bytes())
+            (&[CONTENT_TYPE, VARY], self.text.into_bytes())
         }
     }
 }

@@ -26,6 +26,7 @@ const EXCEPTIONS: &[&str] = &[
     // The process and its runtime.
     "go_",
     "process_",
+    "quorate_memory_used_",
     "os_fd_",
     "promhttp_",
     // Other files, written at other times.

@@ -35,7 +35,9 @@ impl Capped {
     /// Checks that it runs, and has always kept to the limit.
     pub fn check(&mut self) {
         assert!(self.server.is_running(), "{}", self.server.log());
-        let peak = self.server.peak_kib() << 10;
+        // The kernel can take back the pages of the program's file.
+        let of_files = self.server.memory_kib("RssFile:").expect("it runs");
+        let peak = (self.server.peak_kib() - of_files) << 10;
         assert!(peak < LIMIT_BYTES, "{} MiB", peak >> 20);
     }
 

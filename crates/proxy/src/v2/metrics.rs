@@ -48,7 +48,7 @@ impl Metrics {
 
     /// All metrics with their current values.
     pub fn page(&self) -> Page {
-        let (counts, mut page) = (self.lock(), Page::default());
+        let (counts, mut page) = (self.lock(), Page::naming_all());
         let help = "Counter of requests dropped on the proxy.";
         page.metric("etcd_proxy_dropped_total", "counter", help, |lines| {
             for ((method, why), count) in &counts.dropped {

@@ -335,7 +335,7 @@ impl Registry {
         stream.out_messages == 0
             || (stream.out_messages < self.limits.stream_messages
                 && stream.out_bytes < self.limits.stream_bytes
-                && self.outstanding_bytes < self.limits.total_bytes)
+                && self.outstanding_bytes < self.limits.total_bytes.min(self.limits.hard_bytes))
     }
 
     /// Takes back credit. When half of it is free, lets blocked watchers read on. Not earlier, so
