@@ -9,7 +9,9 @@ use bytes::Bytes;
 use common::{Member, put};
 use prost::Message;
 use proto::etcdserverpb as pb;
+use proto::etcdserverpb::request_op::Request;
 use proto::membershippb::ClusterVersionSetRequest;
+use proto::mvccpb::KeyValue;
 use proto::raftpb::{ConfChange, ConfChangeType, EntryType, Snapshot};
 use state::{Importer, Params, State, membership};
 use storage::catalog::Catalog;
@@ -225,4 +227,79 @@ fn users_that_make_no_sense_are_refused() {
             "{bucket}"
         );
     }
+}
+
+/// A member that imported a file with one record of the key `a`, at revision 2.
+fn imported(record: KeyValue, is_tombstone: bool, leases: &[i64]) -> Member {
+    let mut importer = importer(&Arc::new(MemDisk::new()));
+    let row = b"\0\0\0\0\0\0\0\x02_\0\0\0\0\0\0\0\0t";
+    let record = KeyValue {
+        key: common::bytes("a"),
+        ..record
+    };
+    let row = &row[..17 + usize::from(is_tombstone)];
+    importer
+        .row("key", row, record.encode_to_vec().into())
+        .expect("a row");
+    for &id in leases {
+        let lease = proto::leasepb::Lease {
+            id,
+            ttl: 60,
+            remaining_ttl: 0,
+        };
+        importer
+            .row("lease", &id.to_be_bytes(), lease.encode_to_vec().into())
+            .expect("a row");
+    }
+    let mut member = Member::new();
+    (member.state, _) = importer.finish().expect("sound rows");
+    member
+}
+
+fn newest(member: &Member) -> KeyValue {
+    let view = member.state.view();
+    let pair = view.get(b"a", view.revision()).expect("sound data");
+    KeyValue::decode(pair.expect("the key exists")).expect("a pair")
+}
+
+#[test]
+fn a_put_does_not_keep_a_lease_that_the_file_lacks() {
+    for (leases, kept) in [(&[5][..], 5), (&[], 0)] {
+        let record = KeyValue {
+            version: 1,
+            lease: 5,
+            ..KeyValue::default()
+        };
+        let mut member = imported(record, false, leases);
+        let applied = member.op(Request::RequestPut(pb::PutRequest {
+            key: common::bytes("a"),
+            ignore_lease: true,
+            ..Default::default()
+        }));
+        applied.outcome.expect("the key exists");
+        assert_eq!((newest(&member).version, newest(&member).lease), (2, kept));
+    }
+}
+
+#[test]
+fn a_deleted_key_belongs_to_no_lease() {
+    let record = KeyValue {
+        lease: 5,
+        ..KeyValue::default()
+    };
+    let mut member = imported(record, true, &[5]);
+    assert!(member.state.view().leases().keys(5).is_empty());
+    member.revoke(5).outcome.expect("the lease exists");
+}
+
+#[test]
+fn a_key_at_the_largest_version_can_be_put() {
+    let version = (1 << 48) - 1;
+    let record = KeyValue {
+        version,
+        ..KeyValue::default()
+    };
+    let mut member = imported(record, false, &[]);
+    member.put("a", "new").outcome.expect("a put");
+    assert_eq!(newest(&member).version, version);
 }

@@ -70,6 +70,11 @@ impl Stamp {
         self.marks & TOMBSTONE != 0
     }
 
+    /// `version` of the next put of the key. It stops at [`VERSION_MAX`], which a snapshot may have.
+    pub(crate) fn next_version(&self) -> i64 {
+        (self.version + 1).min(VERSION_MAX)
+    }
+
     /// Whether this version was written with a lease. The lease table knows with which one.
     pub(crate) fn is_leased(&self) -> bool {
         self.marks & LEASED != 0

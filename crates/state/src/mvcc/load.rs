@@ -154,7 +154,7 @@ impl Loader {
             tree.push(self.key(item), History::restore(item.stamp, older));
             // Attach the key only if the lease exists: a revoked lease has deleted its keys, and an
             // unknown one keeps nothing.
-            if item.lease != 0 && leases.get(item.lease).is_some() {
+            if item.stamp.is_leased() && leases.get(item.lease).is_some() {
                 leases.move_key(self.key(item), item.lease);
             }
         }

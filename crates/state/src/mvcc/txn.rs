@@ -248,11 +248,12 @@ pub(crate) fn put(
         } else {
             value
         };
-        lease = if request.ignore_lease {
-            old.lease
-        } else {
-            lease
-        };
+        if request.ignore_lease {
+            // A key of a snapshot may name a lease that the snapshot lacks. etcd panics here.
+            lease = Some(old.lease)
+                .filter(|id| writer.has_lease(*id))
+                .unwrap_or(0);
+        }
     }
     writer.put(&request.key, value, lease);
     Ok(pb::PutResponse {

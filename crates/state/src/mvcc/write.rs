@@ -48,6 +48,10 @@ impl<'a> Writer<'a> {
         self.store.revision + i64::from(self.changes > 0)
     }
 
+    pub(crate) fn has_lease(&self, id: i64) -> bool {
+        self.leases.get(id).is_some()
+    }
+
     /// Stores a value. `lease` must exist; 0 detaches the key from its lease.
     pub(crate) fn put(&mut self, key: &[u8], value: &[u8], lease: i64) {
         self.tally.puts += 1;
@@ -62,7 +66,7 @@ impl<'a> Writer<'a> {
         index.alter(key, |found| {
             if let Some(stamp) = found.as_ref().and_then(|history| history.live()) {
                 (created, version, was_leased) =
-                    (stamp.created, stamp.version + 1, stamp.is_leased());
+                    (stamp.created, stamp.next_version(), stamp.is_leased());
             }
             let stamp = Stamp::put(revision, created, version, lease != 0);
             match found {
