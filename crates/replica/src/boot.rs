@@ -131,6 +131,16 @@ pub fn start(disk: Arc<dyn Disk>, params: Params) -> Result<Booted, Fault> {
     if replaces_log && !holds(&log, state.applied()) {
         finish_install(&mut wal, &mut log, &state)?;
     }
+    let applied = state.applied().0;
+    if log.last_index < applied {
+        return Err(Fault::gap(
+            format_args!("write-ahead log {}", params.layout.wal_dir().display()),
+            format_args!(
+                "it ends at entry {}, but the store has applied entry {applied}",
+                log.last_index
+            ),
+        ));
+    }
     if params.force_new_cluster {
         go_on_alone(params.config.member.0, &mut wal, &mut log, &state)?;
     }
@@ -144,7 +154,7 @@ pub fn start(disk: Arc<dyn Disk>, params: Params) -> Result<Booted, Fault> {
         core,
         duties,
         ids.clone(),
-        state.applied().0,
+        applied,
         view.revision(),
         params.past,
     );
@@ -228,9 +238,8 @@ fn go_on_alone(
     log: &mut wal::Recovered,
     state: &State,
 ) -> Result<(), Fault> {
-    let (applied, applied_term) = state.applied();
-    let mut term = log.hard_state.term().max(applied_term);
-    let mut index = log.last_index.max(applied);
+    let mut term = log.hard_state.term().max(state.applied().1);
+    let mut index = log.last_index;
     term = log
         .entries
         .last()
@@ -376,15 +385,6 @@ fn finish_install(wal: &mut Wal, log: &mut wal::Recovered, state: &State) -> Res
 /// would not do: a restore puts data into the store that no entry has.
 fn start_raft(params: &Params, state: &State, log: wal::Recovered) -> Result<RaftCore, Fault> {
     let (applied, applied_term) = state.applied();
-    if log.last_index < applied {
-        return Err(Fault::gap(
-            format_args!("write-ahead log {}", params.layout.wal_dir().display()),
-            format_args!(
-                "it ends at entry {}, but the store has applied entry {applied}",
-                log.last_index
-            ),
-        ));
-    }
     let mut entries: Vec<_> = log.entries.iter().map(entry_in).collect();
     let base = match entries.first() {
         None => (applied, applied_term),

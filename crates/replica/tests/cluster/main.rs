@@ -63,6 +63,31 @@ fn what_was_acknowledged_is_there_after_a_restart_without_warning() {
 }
 
 #[test]
+fn a_log_that_ends_before_the_store_is_a_fault_also_for_a_new_cluster() {
+    let disk = MemDisk::new();
+    let mut cluster = Cluster::new(std::slice::from_ref(&disk), 1);
+    cluster.settle();
+    cluster.put(1, "a", "1", 0);
+    cluster.tick(11);
+    drop(cluster);
+    let old = params(1, 1, 2);
+    let dir = old.layout.wal_dir();
+    for name in disk.list(&dir).expect("a directory") {
+        disk.remove(&dir.join(name)).expect("a file");
+    }
+    storage::wal::Wal::create(Arc::new(disk.clone()), &dir, old.wal, old.identity).expect("a log");
+    for force_new_cluster in [false, true] {
+        let params = Params {
+            force_new_cluster,
+            ..params(1, 1, 2)
+        };
+        let fault = boot::start(Arc::new(disk.clone()), params).err();
+        let fault = fault.expect("no start").to_string();
+        assert!(fault.contains("but the store has applied"), "{fault}");
+    }
+}
+
+#[test]
 fn three_members_agree_and_any_of_them_takes_writes() {
     let disks = [MemDisk::new(), MemDisk::new(), MemDisk::new()];
     let mut cluster = Cluster::new(&disks, 1);
