@@ -94,6 +94,10 @@ impl CheckpointJob {
     /// ([`crate::catalog::Recovered::replaces_log`]); without the record, the log has lost entries.
     #[must_use]
     pub fn replacing_log(mut self) -> CheckpointJob {
+        assert!(
+            self.commit.clear,
+            "only a store that replaces another replaces the log"
+        );
         let position = position_bytes(self.commit.applied);
         self.commit
             .ops
@@ -133,6 +137,11 @@ impl CheckpointJob {
             catalog.commit(&self.commit)?;
             self.is_committed = true;
         }
+        assert_eq!(
+            catalog.applied(),
+            self.commit.applied,
+            "files go only after their commit"
+        );
         self.flush.remove_obsolete()?;
         Ok(CheckpointDone {
             flushed: self.flushed.take().expect("step 1 is done"),

@@ -133,6 +133,13 @@ impl<P: Piece> Layout<P> {
     fn close_leaf(&mut self, out: &mut impl FnMut(Page<P>)) {
         let elements = std::mem::take(&mut self.leaf);
         let bytes = std::mem::replace(&mut self.leaf_bytes, HEADER_BYTES);
+        assert_eq!(
+            bytes,
+            elements.iter().fold(HEADER_BYTES, |sum, row| sum
+                + ELEMENT_BYTES
+                + row.key.size()
+                + row.value.size())
+        );
         let key = elements
             .first()
             .map(|element| element.key.clone())
@@ -145,6 +152,10 @@ impl<P: Piece> Layout<P> {
     fn close_branch(&mut self, level: usize, count: usize, out: &mut impl FnMut(Page<P>)) {
         assert!(count >= 2, "a branch with {count} children");
         let elements: Vec<_> = self.branches[level].drain(..count).collect();
+        assert!(
+            elements.is_sorted_by(|a, b| a.page < b.page),
+            "children are in the order of the file"
+        );
         let key = elements[0].key.clone();
         let bytes = HEADER_BYTES + elements.iter().map(branch_bytes).sum::<usize>();
         let id = self.close(bytes, Content::Branch(elements), out);

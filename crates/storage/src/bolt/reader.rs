@@ -235,6 +235,7 @@ impl<'a> Walk<'a> {
 
     /// Ids of the pages below a branch, in reverse order.
     fn children(&self, node: &Node) -> Result<Vec<u64>, Fault> {
+        assert!(!node.is_leaf);
         if node.count == 0 {
             return Err(self
                 .reader
@@ -252,6 +253,7 @@ impl<'a> Walk<'a> {
         node: &Node,
         each: &mut impl FnMut(u64, u32, &[u8], &[u8]) -> Result<ControlFlow<()>, Fault>,
     ) -> Result<ControlFlow<()>, Fault> {
+        assert!(node.is_leaf);
         for at in 0..node.count {
             let element = HEADER_BYTES + at * ELEMENT_BYTES;
             let number = |offset| u32_at(&node.bytes, element + offset) as usize;
@@ -337,6 +339,10 @@ impl<'a> Walk<'a> {
 
     /// Checks the kind of page and the table of elements. `bytes` must contain a page header.
     fn checked(&self, id: u64, bytes: Bytes) -> Result<Node, Fault> {
+        assert!(
+            bytes.len() >= HEADER_BYTES,
+            "the size of page {id} is not checked"
+        );
         let is_leaf = match u16_at(&bytes, 8) {
             FLAG_LEAF => true,
             FLAG_BRANCH => false,
@@ -363,6 +369,10 @@ impl<'a> Walk<'a> {
 
     /// Marks the pages `id..id + span` as read. They must lie within the file.
     fn mark_seen(&mut self, id: u64, span: u64) -> Result<(), Fault> {
+        assert!(
+            id + span <= self.reader.meta.pages,
+            "page {id} is not checked"
+        );
         for page in id..id + span {
             let word = &mut self.seen[(page / 64) as usize];
             let bit = 1 << (page % 64);
@@ -377,6 +387,10 @@ impl<'a> Walk<'a> {
     }
 
     fn read(&self, offset: u64, buffer: &mut [u8]) -> Result<(), Fault> {
+        assert!(
+            offset + buffer.len() as u64 <= self.reader.bytes(),
+            "a read at {offset} is not checked"
+        );
         disk::read_exact_at(&*self.reader.file, offset, buffer)
             .map_err(|error| read_failed(&self.reader.name, offset, &error))
     }

@@ -155,6 +155,7 @@ impl<R: Iterator<Item = Result<Row, Fault>>> Writer<R> {
             }
         }
         if self.out.is_empty() {
+            assert_eq!(self.left, 0, "the file is shorter than planned");
             return Ok(None);
         }
         let chunk = self.out.split_to(bytes_max.min(self.out.len())).freeze();
@@ -176,6 +177,11 @@ impl<R: Iterator<Item = Result<Row, Fault>>> Writer<R> {
         let out = &mut self.out;
         self.assembly
             .row(bucket, key, value, &mut |page| encode(&page, out));
+        assert_eq!(
+            self.plan.bytes() - self.left + self.out.len() as u64,
+            self.assembly.layout.next_page() * PAGE_BYTES as u64,
+            "pages lie where their ids say"
+        );
     }
 
     fn finish(&mut self) {
@@ -240,6 +246,7 @@ impl<P: Piece> Assembly<P> {
         while self.roots.len() < self.names.len() {
             self.close_bucket(out);
         }
+        assert!(self.layout.is_empty(), "rows would go into the root bucket");
         for (name, root) in self.names.iter().zip(&self.roots) {
             let element = LeafElement {
                 key: P::of(name),

@@ -89,12 +89,14 @@ fn encode_op((table, key, value): OpRef<'_>, out: &mut Vec<u8>) {
     let table = table as u32;
     encode_key(3, WireType::LengthDelimited, out);
     encode_varint((uint32::encoded_len(1, &table) + sizes) as u64, out);
+    let end = out.len() + uint32::encoded_len(1, &table) + sizes;
     uint32::encode(1, &table, out);
     for (tag, bytes) in fields.into_iter().flatten() {
         encode_key(tag, WireType::LengthDelimited, out);
         encode_varint(bytes.len() as u64, out);
         out.extend_from_slice(bytes);
     }
+    assert_eq!(out.len(), end, "an op has the length that stands before it");
 }
 
 impl Mark {
@@ -233,6 +235,10 @@ impl FrameWriter {
         ops.for_each(|op| encode_op(op, &mut bytes));
         let payload_bytes = bytes.len() - HEAD_BYTES;
         assert!(
+            payload_bytes <= without_ops.encoded_len() + sizes,
+            "ops exceed their estimate"
+        );
+        assert!(
             payload_bytes as u64 <= PAYLOAD_BYTES_MAX,
             "a commit of {payload_bytes} bytes"
         );
@@ -275,6 +281,7 @@ impl FrameWriter {
 
     /// Checks a payload against its head. Returns the writer for the frame after it.
     pub(super) fn accept(&self, head: &Head, payload: &[u8]) -> Option<FrameWriter> {
+        assert_eq!(payload.len() as u64, head.payload_bytes);
         let chain = crc32c::crc32c_append(self.chain, payload);
         (head.number == self.number && chain == head.crc).then_some(FrameWriter {
             chain,

@@ -347,6 +347,11 @@ impl Catalog {
             "applied index goes back from {before} to {}",
             commit.applied.0
         );
+        assert!(
+            commit.clear || commit.applied.1 >= self.applied().1,
+            "term goes back to {}",
+            commit.applied.1
+        );
         let result = self
             .remove_replaced()
             .and_then(|()| self.write_commit(commit));
@@ -406,6 +411,10 @@ impl Catalog {
     }
 
     fn write_commit(&mut self, commit: &Commit) -> Result<(), Fault> {
+        assert!(
+            self.replaced.is_none(),
+            "a crash could bring back the old generation"
+        );
         let path = log_path(&self.dir, self.generation);
         let mark = Mark::of(commit);
         let ops = commit.ops.iter();
@@ -429,11 +438,16 @@ impl Catalog {
         for (table, key, value) in ops {
             self.tables.apply(table, key, value);
         }
+        assert_eq!(self.tables.bytes == 0, self.tables.is_empty());
         self.mark = Some(mark);
         Ok(())
     }
 
     fn next_generation(&mut self) -> Result<(), Fault> {
+        assert!(
+            self.mark.is_some(),
+            "only the first generation begins without a commit"
+        );
         let old = log_path(&self.dir, self.generation);
         let made = write_generation(
             &*self.disk,
@@ -547,7 +561,7 @@ fn fill_generation(
         end += bytes.len() as u64;
         Ok(())
     };
-    let (mut ops, mut frame_bytes) = (Vec::new(), 0);
+    let (mut ops, mut frame_bytes, mut earlier_bytes) = (Vec::new(), 0, 0);
     for table in Table::ALL {
         for (key, value) in tables.iter(table) {
             ops.push((table, key, Some(value)));
@@ -555,10 +569,19 @@ fn fill_generation(
             if frame_bytes >= BASE_FRAME_BYTES {
                 put(None, &ops)?;
                 ops.clear();
-                frame_bytes = 0;
+                earlier_bytes += std::mem::take(&mut frame_bytes);
             }
         }
     }
+    assert_eq!(
+        earlier_bytes + frame_bytes,
+        tables.bytes,
+        "a generation has all pairs"
+    );
+    assert!(
+        mark.is_some() || tables.is_empty(),
+        "pairs without a commit"
+    );
     if mark.is_some() {
         put(mark, &ops)?;
     }

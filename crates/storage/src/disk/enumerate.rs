@@ -116,6 +116,7 @@ struct Script<'a> {
 
 impl Chooser for Script<'_> {
     fn choose(&mut self, options: usize) -> usize {
+        assert!(options >= 2, "a choice among {options}");
         let choice = self
             .choices
             .get(self.asked.len())

@@ -133,7 +133,10 @@ pub fn read_full_at(file: &dyn File, offset: u64, buffer: &mut [u8]) -> io::Resu
     while let Some(rest) = buffer.get_mut(done..).filter(|rest| !rest.is_empty()) {
         match file.read_at(offset + done as u64, rest) {
             Ok(0) => break,
-            Ok(n) => done += n,
+            Ok(n) => {
+                assert!(n <= rest.len(), "a file returns more than was asked for");
+                done += n;
+            }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(error),
         }

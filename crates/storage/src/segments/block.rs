@@ -126,7 +126,9 @@ impl Block {
         } else {
             self.bytes
         };
-        (self.entries.get(at).start as usize, end as usize)
+        let (start, end) = (self.entries.get(at).start as usize, end as usize);
+        assert!(start + RECORD_HEADER_BYTES <= end, "a record has a header");
+        (start, end)
     }
 
     /// Position of the record of this revision if it is found without a search. In most blocks it is:
@@ -165,6 +167,7 @@ impl Block {
 
     /// The same block, cold.
     pub(super) fn cooled(&self) -> Block {
+        assert!(self.data.is_some(), "a block cools once");
         Block {
             data: None,
             entries: self.entries.clone(),
@@ -217,11 +220,18 @@ impl BlockBuilder {
 
     /// Adds the next record.
     pub(super) fn push(&mut self, revision: Revision, tombstone: bool, record_bytes: usize) {
+        assert!(self.takes(revision, record_bytes), "the block is full");
         if self.entries.is_empty() {
             self.first = revision;
         }
         let main = u32::try_from(revision.main - self.first.main)
             .expect("`takes` was asked, which bounds the difference");
+        assert!(
+            self.entries.last().is_none_or(
+                |last| (last.main, format::unpack_sub(last.sub).0) < (main, revision.sub)
+            ),
+            "revision {revision} is out of order"
+        );
         self.entries.push(Entry {
             main,
             sub: format::pack_sub(revision.sub, tombstone),
@@ -357,6 +367,7 @@ impl Segment {
     /// `revision`.
     pub(super) fn locate(&self, revision: Revision) -> Option<(usize, usize)> {
         let block = self.blocks_until(revision).checked_sub(1)?;
+        assert!(self.blocks[block].first() <= revision);
         Some((block, self.blocks[block].lower_bound(revision)))
     }
 
@@ -390,6 +401,7 @@ impl Segment {
     pub(super) fn piece(&self, block: &Block, records: Range<usize>) -> Result<Piece, Fault> {
         assert!(!records.is_empty(), "a piece has records");
         if let Some(bytes) = block.in_memory() {
+            assert_eq!(bytes.len(), block.bytes as usize, "memory has whole blocks");
             return Ok(Piece::held(bytes));
         }
         let (start, end) = (block.span(records.start).0, block.span(records.end - 1).1);
@@ -436,6 +448,7 @@ impl Segment {
     /// the cache if that happens often. A block with a damaged record stays out, and the reader who
     /// needs this record gets the fault.
     pub(super) fn taken(&self, block: &Block, bytes: usize) {
+        assert!(block.data.is_none(), "a hot block is read from its file");
         if !self.cache.wants(&block.cached, bytes, block.bytes) {
             return;
         }

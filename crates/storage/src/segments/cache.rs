@@ -78,6 +78,7 @@ impl Cache {
     /// Adds a block, whose records are checked, and removes others if there are too many.
     pub(super) fn insert(&self, place: &Arc<BlockKey>, data: Bytes) {
         let bytes = data.len() as u64;
+        assert!(bytes <= self.bytes_max, "a block would empty the cache");
         let mut line = self.line.lock().unwrap_or_else(PoisonError::into_inner);
         place.taken.store(0, Ordering::Relaxed);
         if place.get().is_some() {
@@ -104,6 +105,7 @@ impl Cache {
             }
             line.bytes -= bytes;
         }
+        assert_eq!(line.bytes == 0, line.places.is_empty());
     }
 }
 

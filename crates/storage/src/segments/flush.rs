@@ -72,6 +72,11 @@ impl Segments {
             if segment.records() == 0 {
                 continue;
             }
+            assert!(
+                !self.obsolete.contains(&segment.path),
+                "{} is in use and would be removed",
+                segment.path.display()
+            );
             ends.push(SegmentEnd {
                 sequence: segment.id.sequence,
                 generation: segment.id.generation,
@@ -88,6 +93,10 @@ impl Segments {
                 });
             }
         }
+        assert!(
+            ends.is_sorted_by(|a, b| a.sequence < b.sequence && a.sealed),
+            "a restart would refuse these segments"
+        );
         FlushJob {
             disk: self.disk.clone(),
             dir: self.dir.clone(),
@@ -113,6 +122,10 @@ impl Segments {
             assert!(
                 ledger.flushed <= done.end && done.end <= frozen[at].end(),
                 "a flush only goes forward"
+            );
+            assert!(
+                done.footer.is_none() || done.end == frozen[at].end(),
+                "records would overwrite the footer"
             );
             ledger.flushed = done.end;
             ledger.footer = ledger.footer.or(done.footer);
@@ -146,6 +159,7 @@ impl Segments {
             if cools.is_empty() {
                 continue;
             }
+            assert!(segment.file.is_some(), "cold blocks need a file");
             let segment = Arc::make_mut(segment);
             for at in cools {
                 segment.blocks[at] = Arc::new(segment.blocks[at].cooled());
@@ -244,6 +258,11 @@ impl FlushJob {
 impl Write {
     fn run(&self, disk: &dyn Disk) -> Result<Done, Fault> {
         let segment = &self.segment;
+        assert_eq!(
+            segment.file.is_none(),
+            self.from == 0,
+            "only the first flush creates the file"
+        );
         let file = match &segment.file {
             Some(file) => file.clone(),
             None => create(disk, &segment.path)?,
@@ -254,6 +273,7 @@ impl Write {
             file.write_at(0, &header)?;
         }
         let from = self.from.max(HEADER_BYTES);
+        let mut written = from;
         for block in segment
             .blocks
             .iter()
@@ -264,8 +284,11 @@ impl Write {
                 .as_ref()
                 .expect("what is not flushed stays in memory");
             let skip = from.saturating_sub(block.offset);
-            file.write_at(block.offset + skip, &data[skip as usize..])?;
+            assert_eq!(block.offset + skip, written, "a flush leaves no hole");
+            file.write_at(written, &data[skip as usize..])?;
+            written += data.len() as u64 - skip;
         }
+        assert_eq!(written, segment.end(), "the commit names this end");
         let footer = if self.seal {
             let footer = build_footer(segment)?;
             file.write_at(segment.end(), &footer)?;

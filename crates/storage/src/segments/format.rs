@@ -129,7 +129,8 @@ pub(super) fn encode_record(
     tombstone: bool,
     payload: &[u8],
 ) {
-    debug_assert!(
+    assert!(offset >= HEADER_BYTES, "a record lies behind the header");
+    assert!(
         payload.len() <= PAYLOAD_BYTES_MAX
             && (0..=SUB_MAX).contains(&revision.sub)
             && revision.main >= 0
@@ -258,6 +259,7 @@ impl FooterWriter {
     /// without the prefix it shares with the previous key, and the fields that the index needs.
     pub(super) fn push(&mut self, meta: &RecordMeta, payload_bytes: usize) {
         let Revision { main, sub } = meta.revision;
+        assert!(main >= self.main, "revision {main} follows {}", self.main);
         let first = meta.create_revision == main && meta.version == 1;
         let flag = |on: bool, bit: u8| if on { bit } else { 0 };
         self.body.push(

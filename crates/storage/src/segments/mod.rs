@@ -442,7 +442,12 @@ impl Segments {
             sequence_first: self.next_sequence + SUCCESSOR_GAP,
             ..self.options
         };
-        Segments::open(self.disk.clone(), self.dir.clone(), &[], options)
+        let successor = Segments::open(self.disk.clone(), self.dir.clone(), &[], options)?;
+        assert!(
+            successor.unsealed().id.sequence > self.next_sequence,
+            "two stores would write one file"
+        );
+        Ok(successor)
     }
 
     /// The options that this store was opened with.
@@ -473,12 +478,9 @@ impl Segments {
 
     /// [`Segments::total_bytes`] without the dead records.
     pub fn live_bytes(&self) -> u64 {
-        self.total_bytes()
-            - self
-                .ledgers
-                .iter()
-                .map(|ledger| ledger.dead_bytes)
-                .sum::<u64>()
+        let dead: u64 = self.ledgers.iter().map(|ledger| ledger.dead_bytes).sum();
+        assert!(dead <= self.total_bytes(), "more is dead than there is");
+        self.total_bytes() - dead
     }
 
     /// Bytes appended since the last finished flush. They stay in memory, so the caller must flush
@@ -535,7 +537,7 @@ impl Segments {
                 .last_mut()
                 .expect("there is always an unsealed segment"),
         );
-        let first = self.open.get(0);
+
         let last = self.open.get(self.open_len - 1);
         let merge = segment.blocks.last().is_some_and(|block| {
             let builder_takes = block.bytes as usize + self.open_bytes <= block::BLOCK_BYTES;
@@ -554,7 +556,7 @@ impl Segments {
                 Vec::with_capacity(self.open_bytes),
             )
         };
-        debug_assert!(builder.is_empty() || builder.takes(first.revision, 0));
+        let end = data.len() + self.open_bytes;
         for at in 0..self.open_len {
             let Record {
                 revision,
@@ -565,6 +567,11 @@ impl Segments {
             format::encode_record(&mut data, segment.seed, offset, *revision, *tombstone, kv);
             builder.push(*revision, *tombstone, RECORD_HEADER_BYTES + kv.len());
         }
+        assert_eq!(
+            data.len(),
+            end,
+            "the open block has the size that the quota counts"
+        );
         segment.blocks.push(builder.finish(Some(data.into())));
         self.open = OpenBlock::new();
         (self.open_len, self.open_bytes) = (0, 0);
@@ -586,6 +593,16 @@ impl Segments {
     }
 
     fn begin(&mut self) {
+        assert!(
+            self.ledgers.last().is_none_or(|last| last.sealed),
+            "only the last segment is unsealed"
+        );
+        assert!(
+            self.frozen
+                .last()
+                .is_none_or(|last| last.id.sequence < self.next_sequence),
+            "sequences grow"
+        );
         let id = SegmentId {
             sequence: self.next_sequence,
             generation: 0,

@@ -92,6 +92,11 @@ pub(super) fn open(
     }
     segments.file_bytes = segments.count_files();
     segments.cool();
+    assert_eq!(
+        segments.unflushed_bytes(),
+        0,
+        "the catalog names all that was read"
+    );
     Ok(segments)
 }
 
@@ -384,6 +389,11 @@ impl Reader {
             each(&decode_meta(segment, offset, &record)?.as_meta(head.revision, head.tombstone));
             at += head.record_bytes();
         }
+        assert_eq!(
+            builder.offset() + builder.bytes() as u64,
+            self.end.end,
+            "the blocks cover the file"
+        );
         let records = builder.next_ordinal();
         if !builder.is_empty() {
             let data = slice(&builder);

@@ -70,6 +70,13 @@ impl Segments {
         self.drop_dead();
         self.file_bytes = self.count_files();
         let picked = self.pick(live_share_max)?;
+        assert!((1..=CROWD).contains(&picked.len()), "a job of {picked:?}");
+        assert!(
+            self.ledgers[picked.clone()]
+                .iter()
+                .all(|ledger| ledger.footer.is_some()),
+            "only complete files are rewritten"
+        );
         let older_dead = self.ledgers[..picked.start]
             .iter()
             .any(|ledger| ledger.dead_bytes > 0);
@@ -106,6 +113,10 @@ impl Segments {
             segment,
             footer,
         } = rewritten;
+        assert!(
+            record_bytes(&segment) <= job.bytes(),
+            "a rewrite adds nothing"
+        );
         let first = job.sources[0].segment.id;
         let start = self
             .frozen
@@ -153,6 +164,7 @@ impl Segments {
 
     /// Ends a rewrite that failed, for example because the disk is full. The store has not changed.
     pub fn rewrite_abandoned(&mut self) {
+        assert!(self.rewrite_in_flight, "a rewrite comes back once");
         self.rewrite_in_flight = false;
     }
 
@@ -210,7 +222,9 @@ impl Segments {
     }
 
     fn kept_bytes(&self, at: usize) -> u64 {
-        record_bytes(&self.frozen[at]) - self.ledgers[at].dead_bytes
+        let (bytes, dead) = (record_bytes(&self.frozen[at]), self.ledgers[at].dead_bytes);
+        assert!(dead <= bytes, "more is dead than there is");
+        bytes - dead
     }
 
     fn with_small_neighbours(&self, at: usize) -> std::ops::Range<usize> {
@@ -303,6 +317,12 @@ impl RewriteJob {
     }
 
     fn write(&self, path: &std::path::Path) -> Result<(Segment, u64), Fault> {
+        assert!(
+            self.sources
+                .iter()
+                .all(|source| source.segment.path != path),
+            "a rewrite would empty its source"
+        );
         let file = create(&*self.disk, path)?;
         let (header, seed) = format::encode_header(self.id, self.salt);
         let mut file = PacedFile::new(file, path);
@@ -348,6 +368,11 @@ impl RewriteJob {
             file: Some(file),
             cache: self.sources[0].segment.cache.clone(),
         };
+        assert_eq!(
+            segment.end(),
+            builder.offset(),
+            "the footer follows the last record"
+        );
         self.disk
             .sync_dir(&self.dir)
             .map_err(|error| Fault::sync_failed(self.dir.display(), &error))?;
@@ -393,6 +418,7 @@ impl Output<'_> {
         if self.builder.is_empty() {
             return Ok(());
         }
+        assert_eq!(self.data.len(), self.builder.bytes());
         self.file.write_at(self.builder.offset(), &self.data)?;
         let next = BlockBuilder::new(
             self.builder.next_ordinal(),

@@ -352,6 +352,10 @@ fn read_run(
 ) -> Result<ControlFlow<()>, Fault> {
     let (first, start) = (&run[0], run[0].start());
     let length = (run[run.len() - 1].end() - start) as usize;
+    assert!(
+        run.len() == 1 || length as u64 <= RUN_BYTES,
+        "one read of {length} bytes"
+    );
     let bytes = first
         .segment
         .read_range(start, length, first.block.revision(first.at).0)?;
@@ -379,6 +383,10 @@ fn scan_block(
     if begin >= end {
         return Ok(ControlFlow::Continue(()));
     }
+    assert!(
+        from <= block.revision(begin).0 && block.revision(end - 1).0 < to,
+        "a scan leaves {from}..{to}"
+    );
     let piece = segment.piece(block, begin..end)?;
     for at in begin..end {
         if each(segment.record(block, at, &piece)?).is_break() {

@@ -131,6 +131,7 @@ pub(super) struct Encoder<'a> {
 
 impl Encoder<'_> {
     pub(super) fn opening(&mut self, opening: &Opening) {
+        assert_eq!(self.chain.tag, opening.tag());
         self.record(Kind::Opening, |buffer| {
             buffer.extend_from_slice(MAGIC);
             buffer.extend_from_slice(&FORMAT_VERSION.to_le_bytes());
@@ -149,6 +150,11 @@ impl Encoder<'_> {
                 buffer.extend_from_slice(&word.to_le_bytes());
             }
         });
+        assert_eq!(
+            self.buffer.len(),
+            HEADER_BYTES + OPENING_BYTES,
+            "a segment begins with its header"
+        );
     }
 
     pub(super) fn hard_state(&mut self, state: &HardState) {
@@ -172,6 +178,7 @@ impl Encoder<'_> {
 
     /// `entries` must not be empty and must have consecutive indexes.
     pub(super) fn entries(&mut self, entries: &[Entry]) {
+        assert!(!entries.is_empty(), "a restart would refuse the record");
         let first = entries.first().map_or(0, Entry::index);
         self.record(Kind::Entries, |buffer| {
             buffer.extend_from_slice(&first.to_le_bytes());
@@ -195,6 +202,7 @@ impl Encoder<'_> {
     }
 
     fn record(&mut self, kind: Kind, payload: impl FnOnce(&mut Vec<u8>)) {
+        assert_ne!(self.chain.tag, 0, "zeros would pass for records");
         let start = self.buffer.len();
         assert!(
             start.is_multiple_of(8),
@@ -203,6 +211,10 @@ impl Encoder<'_> {
         self.buffer.extend_from_slice(&[0; HEADER_BYTES]);
         payload(self.buffer);
         let end = self.buffer.len();
+        assert!(
+            end > start + HEADER_BYTES,
+            "a record without a payload ends the log"
+        );
         let header = Header {
             payload_bytes: u32::try_from(end - start - HEADER_BYTES)
                 .expect("append bounds a batch below 1 GiB"),

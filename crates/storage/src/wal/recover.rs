@@ -709,7 +709,9 @@ impl Log {
 
     fn entry(&self, index: u64) -> Option<&Entry> {
         let offset = index.checked_sub(self.entries.first()?.index())?;
-        self.entries.get(usize::try_from(offset).ok()?)
+        let entry = self.entries.get(usize::try_from(offset).ok()?)?;
+        assert_eq!(entry.index(), index, "entries are consecutive");
+        Some(entry)
     }
 
     fn finish(
@@ -719,6 +721,11 @@ impl Log {
         tail: Tail,
         ignored: Vec<String>,
     ) -> Result<Recovered, Fault> {
+        assert!(
+            self.entries
+                .last()
+                .is_none_or(|last| last.index() == self.last_index)
+        );
         let covered = self.marker.as_ref().map_or(0, |marker| marker.index);
         let first = self
             .entries

@@ -187,6 +187,11 @@ pub(super) fn open_segment(
     start: &Start,
 ) -> Result<(u64, Chain), Fault> {
     let opening = &start.opening;
+    assert_eq!(
+        (opening.file_bytes, opening.zeroed),
+        (spare.bytes, spare.zeroed),
+        "a restart judges the file by its header"
+    );
     let name = segment_name(opening.sequence, opening.first_index);
     let buffer = &mut Vec::new();
     let chain = Chain {

@@ -352,6 +352,11 @@ impl Wal {
 
     /// Writes the unsynced records, without their first `skip` bytes.
     fn write_unsynced(&mut self, skip: usize) -> Result<(), Fault> {
+        assert_eq!(
+            self.active.synced_end + self.unsynced.len() as u64,
+            self.active.end,
+            "memory has all unsynced records"
+        );
         let offset = self.active.synced_end + skip as u64;
         let written = self.active.file.write_at(offset, &self.unsynced[skip..]);
         written.map_err(|error| {
@@ -415,6 +420,7 @@ impl Wal {
     /// to log, and the log stays usable. The next [`Wal::spare_job`] tries again, so the caller
     /// should wait a while before it calls that. Any other fault poisons the log.
     pub fn install_spare(&mut self, result: Result<Spare, Fault>) -> Result<(), Fault> {
+        assert!(self.spare_job_out, "a spare comes back once");
         self.spare_job_out = false;
         match result {
             Ok(spare) if self.spares.len() < self.options.spares_max.max(1) => {
@@ -457,6 +463,11 @@ impl Wal {
     }
 
     fn write(&mut self, batch: &Batch, early: Option<&HardState>, bytes: u64) -> Result<(), Fault> {
+        assert!(
+            !self.is_tail_unwritten && !self.are_names_unsynced,
+            "not caught up"
+        );
+        assert!(self.active.end + bytes <= self.active.file_bytes, "no room");
         let active = &mut self.active;
         let synced = u32::try_from(active.synced_end).expect("a segment is smaller than 4 GiB");
         let before = self.unsynced.len();
@@ -607,6 +618,7 @@ impl Wal {
     fn grow(&mut self, end: u64) -> Result<(), Fault> {
         let active = &mut self.active;
         let end = end.next_multiple_of(GROWTH_BYTES);
+        assert!(end > active.file_bytes, "a segment only grows");
         match segment::write_zeros(&*active.file, active.file_bytes, end) {
             Ok(()) => {
                 active.file_bytes = end;
@@ -651,6 +663,7 @@ impl Wal {
             Ok((end, chain)) => {
                 let active = Active::new(spare, &start.opening, end, chain);
                 let old = std::mem::replace(&mut self.active, active);
+                assert_eq!(old.synced_end, old.end, "a closed segment is durable");
                 let last_index = self.last_index;
                 self.older.push_back(Older {
                     name: old.name,
@@ -687,6 +700,12 @@ impl Wal {
     /// Turns the oldest segment into a spare or removes it, durably.
     fn retire_oldest(&mut self) -> Result<(), Fault> {
         let old = self.older.pop_front().expect("a segment to release");
+        assert!(
+            old.last_index <= self.marker.as_ref().map_or(0, |marker| marker.index)
+                && self.unsynced.is_empty(),
+            "no durable marker covers {}",
+            old.name
+        );
         let path = self.dir.join(&old.name);
         let keep = self.spares.len() < self.options.spares_max
             && old.file_bytes == self.options.segment_bytes;

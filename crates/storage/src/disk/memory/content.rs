@@ -93,6 +93,7 @@ impl Content {
     }
 
     pub(super) fn flip_bit(&mut self, offset: u64, bit: u8) {
+        assert!(offset < self.len, "everything beyond the end is zero");
         let mask = 1u8 << (bit % 8);
         let start = (offset % SECTOR_BYTES as u64) as usize;
         let sector = offset / SECTOR_BYTES as u64;
@@ -202,6 +203,10 @@ impl Content {
     }
 
     fn write_sector(&mut self, sector: u64, start: usize, bytes: &[u8]) {
+        assert!(
+            start + bytes.len() <= SECTOR_BYTES,
+            "a crash would not undo the rest"
+        );
         let (chunk, at) = place(sector * SECTOR_BYTES as u64 + start as u64);
         let old = self.chunks.get(chunk).and_then(Option::as_ref);
         let unchanged = match old {

@@ -211,7 +211,8 @@ impl Tree {
 
     pub(super) fn release(&mut self, ino: usize) {
         if let Ok(node) = self.node_mut(ino) {
-            node.handles = node.handles.saturating_sub(1);
+            assert!(node.handles > 0, "a file is closed twice");
+            node.handles -= 1;
         }
     }
 
@@ -245,7 +246,8 @@ impl Tree {
                 self.nodes.len() - 1
             }
         };
-        self.dir_mut(name.0)?.live.insert(name.1.clone(), ino);
+        let old = self.dir_mut(name.0)?.live.insert(name.1.clone(), ino);
+        assert!(old.is_none(), "{} exists", name.1);
         self.nodes[ino] = Some(node);
         self.pending.push(Change::Link { name, ino });
         Ok(ino)
