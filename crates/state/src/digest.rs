@@ -70,6 +70,11 @@ pub struct Digest {
 
 impl Mark {
     pub(crate) fn of(state: &State, index: u64) -> Mark {
+        assert_eq!(
+            index,
+            state.applied.0 + 1,
+            "a mark is of the entry being applied"
+        );
         Mark {
             index,
             v2: state.v2.view(),

@@ -81,6 +81,7 @@ impl View {
         while let Some((key, lease)) = cursor.next() {
             leases.push((id_of(key), *lease));
         }
+        assert_eq!(leases.len() as u64, self.count());
         leases
     }
 
@@ -110,6 +111,11 @@ pub(crate) struct Table {
 
 impl Table {
     pub(crate) fn view(&self) -> View {
+        assert_eq!(
+            self.view.attached.len(),
+            self.owners.len() as u64,
+            "each attached key has one owner"
+        );
         self.view.clone()
     }
 
@@ -142,6 +148,7 @@ impl Table {
             ttl_s: ttl_s.max(TTL_MIN_S),
             remaining_s: 0,
         };
+        assert!(self.keys(id).is_empty(), "new lease {id:016x} has keys");
         self.view.leases.insert(&row_key(id), lease);
         Ok(lease)
     }
@@ -177,7 +184,11 @@ impl Table {
             return;
         }
         if before != 0 {
-            self.view.attached.remove(&attached_key(before, key));
+            let detached = self.view.attached.remove(&attached_key(before, key));
+            assert!(
+                detached.is_some(),
+                "lease {before:016x} lacks a key that it owns"
+            );
         }
         if id == 0 {
             self.owners.remove(key);
@@ -186,14 +197,19 @@ impl Table {
                 self.get(id).is_some(),
                 "a key is attached to lease {id:016x}, which does not exist"
             );
-            self.view.attached.insert(&attached_key(id, key), Attached);
+            let old = self.view.attached.insert(&attached_key(id, key), Attached);
+            assert!(
+                old.is_none(),
+                "lease {id:016x} has a key that it does not own"
+            );
             self.owners.insert(key.into(), id);
         }
     }
 
     /// Adds a lease read from disk.
     pub(crate) fn restore(&mut self, id: i64, lease: Lease) {
-        self.view.leases.insert(&row_key(id), lease);
+        let old = self.view.leases.insert(&row_key(id), lease);
+        assert!(old.is_none(), "lease {id:016x} is restored twice");
     }
 }
 

@@ -127,6 +127,11 @@ impl ReadView {
     /// The sizes that decide when this member's alarm ends.
     #[must_use]
     pub fn usage(&self) -> Usage {
+        assert!(
+            self.small.alarm_level.alarm_bytes.is_none()
+                || self.small.alarms.is_on(pb::AlarmType::Nospace),
+            "the level ends with the last alarm"
+        );
         Usage {
             file_bytes: self.file_bytes,
             alarm_bytes: self.small.alarm_level.alarm_bytes,
@@ -144,6 +149,7 @@ impl ReadView {
 pub(crate) fn alarms_changed(state: &mut State, is_raised: bool) {
     let level = &state.small.alarm_level;
     let alarm_bytes = if is_raised {
+        assert!(state.small.alarms.is_on(pb::AlarmType::Nospace));
         let rejected_bytes = level.rejected_bytes.load(Ordering::Relaxed);
         let file_bytes = file_bytes(state);
         level.alarm_bytes.max(Some(rejected_bytes.max(file_bytes)))

@@ -155,6 +155,7 @@ impl Importer {
     }
 
     fn into(params: Params, segments: Segments) -> Importer {
+        assert_eq!(segments.last(), None, "an import begins without records");
         Importer {
             flush_bytes: segments.options().segment_bytes,
             params,
@@ -318,6 +319,7 @@ impl Importer {
     pub fn flush(&mut self) -> Result<(), Fault> {
         let flushed = self.begin_flush().run()?;
         self.flushed(flushed);
+        assert_eq!(self.segments.unflushed_bytes(), 0);
         Ok(())
     }
 
@@ -512,7 +514,10 @@ fn members_of(rows: &Rows) -> Result<Membership, Fault> {
             "a joint configuration is not supported",
         ));
     }
-    Ok(Membership::restore(members, removed, &conf_state))
+    let count = members.len();
+    let membership = Membership::restore(members, removed, &conf_state);
+    assert_eq!(membership.members.len(), count, "two rows have one id");
+    Ok(membership)
 }
 
 fn version_of(rows: &Rows) -> Result<ClusterVersion, Fault> {

@@ -178,6 +178,10 @@ impl State {
     /// The current state, as an immutable view. O(1).
     #[must_use]
     pub fn view(&self) -> ReadView {
+        assert!(
+            self.store.compacted <= self.store.revision,
+            "the newest revision is compacted"
+        );
         ReadView {
             index: self.store.index.clone(),
             old_versions: self.store.old_versions.clone(),
@@ -255,6 +259,10 @@ impl State {
 
     /// Ends a checkpoint, which is durable now. The raft log may then be cut up to its index.
     pub fn checkpointed(&mut self, done: CheckpointDone) {
+        assert!(
+            done.applied <= self.applied,
+            "a checkpoint of another state"
+        );
         self.store.segments.flushed(done.flushed);
     }
 

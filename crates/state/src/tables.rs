@@ -25,6 +25,7 @@ pub(crate) struct Tables {
 impl Tables {
     /// Rebuilds the tables from rows read from disk.
     pub(crate) fn restore(rows: Rows) -> Tables {
+        assert!(rows.keys().all(|(table, _)| !is_kept_elsewhere(*table)));
         Tables {
             rows: Arc::new(rows),
             changed: BTreeMap::new(),
@@ -35,15 +36,25 @@ impl Tables {
         Arc::clone(&self.rows)
     }
 
+    pub(crate) fn contains(&self, table: Table, key: &[u8]) -> bool {
+        self.rows.contains_key(&(table, key.to_vec()))
+    }
+
     /// Stores a row.
     pub(crate) fn set(&mut self, table: Table, key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) {
         let (key, value) = (key.into(), value.into());
+        assert!(!is_kept_elsewhere(table), "a row of {table:?}");
+        assert!(
+            table != Table::Meta || ![meta::CONSISTENT_INDEX, meta::TERM].contains(&&key[..]),
+            "a snapshot would have this row twice"
+        );
         Arc::make_mut(&mut self.rows).insert((table, key.clone()), value.clone());
         self.changed.insert((table, key), Some(value));
     }
 
     /// Removes a row.
     pub(crate) fn remove(&mut self, table: Table, key: impl Into<Vec<u8>>) {
+        assert!(!is_kept_elsewhere(table), "a row of {table:?}");
         let key = key.into();
         Arc::make_mut(&mut self.rows).remove(&(table, key.clone()));
         self.changed.insert((table, key), None);
@@ -51,6 +62,10 @@ impl Tables {
 
     /// Adds the change of a row that is stored elsewhere (a lease, or local data).
     pub(crate) fn note(&mut self, table: Table, key: impl Into<Vec<u8>>, value: Option<Vec<u8>>) {
+        assert!(
+            is_kept_elsewhere(table),
+            "views would lack a row of {table:?}"
+        );
         self.changed.insert((table, key.into()), value);
     }
 
@@ -63,6 +78,11 @@ impl Tables {
             .map(|((table, key), value)| (table, key, value))
             .collect()
     }
+}
+
+/// Whether only the changes of this table pass through here, and not its rows.
+fn is_kept_elsewhere(table: Table) -> bool {
+    matches!(table, Table::Lease | Table::V2 | Table::Local)
 }
 
 /// Keys of the meta table.

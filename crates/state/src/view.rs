@@ -277,6 +277,10 @@ impl ReadView {
         match self.hashes.get(revision).filter(|_| revision > 0) {
             Some(kept) => {
                 let (hash, compact_revision) = kept?;
+                assert!(
+                    compact_revision < revision && revision <= self.compacted,
+                    "the hash of a compaction that this view does not have"
+                );
                 Ok(KvHash {
                     hash,
                     compact_revision,
@@ -454,6 +458,12 @@ impl ReadView {
                 }
                 ControlFlow::Continue(())
             })?;
+        assert!(
+            page.events
+                .last()
+                .is_none_or(|last| last.revision.main < page.next_revision),
+            "the next page repeats events"
+        );
         match fault {
             Some(fault) => Err(fault.into()),
             None => Ok(page),
@@ -551,6 +561,7 @@ fn names_up_to(before: &mut Option<usize>, bucket: &str) -> &'static [&'static s
         .iter()
         .position(|name| *name == bucket)
         .expect("a row lies in one of the buckets");
+    assert!(at + 1 >= start, "bucket {bucket} comes too late");
     if at < start {
         return &[];
     }

@@ -86,6 +86,7 @@ impl RowWalk {
             if is_full {
                 return Ok(true);
             }
+            assert!(self.small.is_empty(), "rows of bucket {name} are left out");
             self.bucket += 1;
             if self.bucket < BUCKETS.len() {
                 self.small = self.view.small_rows(self.bucket).into();
@@ -121,6 +122,10 @@ impl RowWalk {
                     ControlFlow::Continue(())
                 }
             })?;
+        assert!(
+            !is_full || next > self.next,
+            "the next slice repeats this one"
+        );
         self.next = next;
         Ok(is_full)
     }

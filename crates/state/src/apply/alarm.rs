@@ -35,9 +35,12 @@ pub(super) fn apply(
         }
         Ok(AlarmAction::Activate) => {
             if state.small_mut().alarms.raise(member, kind) {
-                state
-                    .tables
-                    .set(Table::Alarm, row_key(member, kind), Vec::new());
+                let row = row_key(member, kind);
+                assert!(
+                    !state.tables.contains(Table::Alarm, &row),
+                    "a cleared alarm has left its row"
+                );
+                state.tables.set(Table::Alarm, row, Vec::new());
                 outputs.facts.push(Fact::AlarmRaised { member, kind });
                 if is_nospace {
                     quota::alarms_changed(state, true);
@@ -84,6 +87,10 @@ pub(super) fn quarantine(
     let (alarms, row) = (&mut state.small_mut().alarms, row_key(member, QUARANTINE));
     if is_on {
         alarms.raise(member, QUARANTINE);
+        assert!(
+            !state.tables.contains(Table::Alarm, &row),
+            "an ended quarantine has left its row"
+        );
         state.tables.set(Table::Alarm, row, Vec::new());
     } else {
         alarms.clear(member, QUARANTINE);

@@ -150,13 +150,31 @@ fn change(
     // roles.
     let mut auth = state.small.auth.clone();
     let changes = make(&mut auth)?;
+    let before = &state.small.auth;
+    let is_same = (auth.revision(), auth.is_enabled()) == (before.revision(), before.is_enabled());
+    assert_eq!(
+        is_same,
+        changes.rows.is_empty(),
+        "rows are written for a change, and only then"
+    );
+    assert!(
+        !auth.is_enabled() || has_root(&auth) || !has_root(before),
+        "root is locked out"
+    );
     if changes.rows.is_empty() {
+        assert!(logged_out.is_none(), "tokens stay valid");
         return Ok(());
     }
     for (table, key, value) in changes.rows {
         match value {
             Some(value) => state.tables.set(table, key, value),
-            None => state.tables.remove(table, key),
+            None => {
+                assert!(
+                    state.tables.contains(table, &key),
+                    "a user or role has no row"
+                );
+                state.tables.remove(table, key);
+            }
         }
     }
     outputs.facts.push(Fact::AuthChanged {
@@ -170,6 +188,12 @@ fn change(
     }
     state.small_mut().auth = auth;
     Ok(())
+}
+
+/// Whether the user root exists and has the role root.
+fn has_root(auth: &crate::auth::Store) -> bool {
+    auth.user(ROOT)
+        .is_some_and(|root| root.roles().iter().any(|role| role == ROOT))
 }
 
 /// Disables authentication and revokes all tokens.

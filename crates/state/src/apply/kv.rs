@@ -51,8 +51,10 @@ pub(super) fn put(
     let mut writer = Writer::new(&mut state.store, &mut state.leases, outputs);
     let mut reads = Reads::new(state.params.response_bytes);
     let response = txn::put(&mut writer, &mut reads, request)?;
-    writer.finish();
-    outputs.deferred = reads.finish();
+    let revision = writer.finish();
+    assert_eq!(response.header, header(revision));
+    assert_eq!(outputs.events.len(), 1, "a put has one event");
+    outputs.deferred = reads.finish(&outputs.tally);
     quota::answer(state, room, Response::Put(response), outputs)
 }
 
@@ -67,8 +69,14 @@ pub(super) fn delete_range(
     let mut writer = Writer::new(&mut state.store, &mut state.leases, outputs);
     let mut reads = Reads::new(state.params.response_bytes);
     let response = txn::delete(&mut writer, &mut reads, request)?;
-    writer.finish();
-    outputs.deferred = reads.finish();
+    let revision = writer.finish();
+    assert_eq!(response.header, header(revision));
+    assert_eq!(
+        outputs.events.len() as i64,
+        response.deleted,
+        "each deleted key has an event"
+    );
+    outputs.deferred = reads.finish(&outputs.tally);
     Ok(Response::DeleteRange(response))
 }
 
@@ -105,7 +113,11 @@ pub(super) fn txn(
         }
     };
     response.header = header(writer.finish());
-    outputs.deferred = reads.finish();
+    assert!(
+        cost > 0 || outputs.tally.puts == 0,
+        "a put has passed the quota for free"
+    );
+    outputs.deferred = reads.finish(&outputs.tally);
     quota::answer(state, room, Response::Txn(response), outputs)
 }
 

@@ -64,6 +64,11 @@ pub(super) fn revoke(
         );
     }
     let revision = writer.finish();
+    assert_eq!(
+        outputs.events.len(),
+        keys.len(),
+        "watchers see each key of a lease go"
+    );
     state.leases.remove(id);
     state.tables.note(Table::Lease, row_key(id), None);
     outputs.facts.push(Fact::LeaseRevoked { id });
@@ -97,6 +102,11 @@ pub(super) fn checkpoint(
 }
 
 fn store(state: &mut State, id: i64, lease: Lease) {
+    assert_eq!(
+        state.leases.get(id),
+        Some(lease),
+        "the row of lease {id:016x}"
+    );
     state.tables.note(
         Table::Lease,
         row_key(id),

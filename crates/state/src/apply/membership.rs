@@ -65,6 +65,10 @@ pub(super) fn change(state: &mut State, change: ConfChange, outputs: &mut Output
                 let path = format!("/0/{dir}/{key}");
                 state.v2.count_member_change(action, path);
             }
+            assert!(
+                state.tables.contains(Table::Members, key.as_bytes()),
+                "member {key} has no row"
+            );
             state.tables.remove(Table::Members, key.clone());
             state.tables.set(Table::MembersRemoved, key, "removed");
             // The id never returns.
@@ -72,15 +76,17 @@ pub(super) fn change(state: &mut State, change: ConfChange, outputs: &mut Output
             Fact::MemberRemoved { id }
         }
     };
-    state.tables.set(
-        Table::Meta,
-        meta::CONF_STATE,
+    let (conf_state, row) = (
+        state.small.members.conf_state(),
         state.small.members.conf_state_json(),
     );
-    outputs.facts.push(Fact::ConfChanged {
-        change,
-        conf_state: state.small.members.conf_state(),
-    });
+    assert_eq!(
+        membership::conf_state_from_json(&row).as_ref(),
+        Ok(&conf_state),
+        "a restart reads the row"
+    );
+    state.tables.set(Table::Meta, meta::CONF_STATE, row);
+    outputs.facts.push(Fact::ConfChanged { change, conf_state });
     outputs.facts.push(fact);
     Ok(Response::Members(state.small.members.list()))
 }
@@ -130,8 +136,13 @@ pub(super) fn publish(
 }
 
 fn store(state: &mut State, member: Member) -> Member {
-    state
-        .tables
-        .set(Table::Members, id_to_hex(member.id), member.to_json());
+    assert_eq!(state.small.members.get(member.id), Some(&member));
+    let row = member.to_json();
+    assert_eq!(
+        Member::from_json(&row).as_ref(),
+        Ok(&member),
+        "a restart reads the row"
+    );
+    state.tables.set(Table::Members, id_to_hex(member.id), row);
     member
 }

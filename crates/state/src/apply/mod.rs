@@ -54,6 +54,7 @@ type ApplyResult = Result<Response, ReadError>;
 /// Applies an entry that follows the last one.
 pub(crate) fn entry(state: &mut State, entry: &Entry) -> Result<Applied, Fault> {
     let mut outputs = Outputs::default();
+    let revision = state.store.revision;
     let data = entry.data.clone().unwrap_or_default();
     let (request_id, answer) = match EntryType::try_from(entry.r#type.unwrap_or_default()) {
         Ok(EntryType::EntryNormal) if data.is_empty() => {
@@ -117,6 +118,18 @@ pub(crate) fn entry(state: &mut State, entry: &Entry) -> Result<Applied, Fault> 
         deferred,
         tally,
     } = outputs;
+    assert_eq!(
+        state.store.revision - revision,
+        i64::from(!events.is_empty()),
+        "an entry with events takes one revision, others none"
+    );
+    assert_eq!(
+        facts
+            .iter()
+            .any(|fact| matches!(fact, Fact::ConfChanged { .. })),
+        entry.r#type() == EntryType::EntryConfChange,
+        "raft gets every configuration change"
+    );
     Ok(Applied {
         index: entry.index(),
         term: entry.term(),

@@ -21,7 +21,18 @@ pub(super) fn apply(
     if request.path().starts_with(b"/0/") && matches!(request.method(), "PUT" | "POST" | "DELETE") {
         return own(state, request, entry, outputs);
     }
+    let (index, changes) = (state.v2.as_view().index(), outputs.v2.len());
     let result = state.v2.apply(request, &mut outputs.v2);
+    let changes = (outputs.v2.len() - changes) as u64;
+    assert_eq!(
+        state.v2.as_view().index().wrapping_sub(index),
+        changes,
+        "watchers get an event for each index"
+    );
+    assert!(
+        result.is_ok() || changes == 0,
+        "a refused request has changed keys"
+    );
     Ok(match result.transpose() {
         Some(result) => Response::V2(result),
         None => Response::None,

@@ -7,7 +7,7 @@ use storage::fault::{Fault, FaultKind};
 
 use super::{ApplyResult, Outputs};
 use crate::State;
-use crate::membership::downgrade_to_json;
+use crate::membership::{downgrade_from_json, downgrade_to_json};
 use crate::outcome::{Fact, Response, reject};
 use crate::tables::{cluster, meta};
 use crate::v2::Action;
@@ -50,11 +50,13 @@ pub(super) fn downgrade(
     outputs: &mut Outputs,
 ) -> ApplyResult {
     let target = request.enabled.then(|| request.ver.clone());
-    state.tables.set(
-        Table::Cluster,
-        cluster::DOWNGRADE,
-        downgrade_to_json(target.as_deref()),
+    let row = downgrade_to_json(target.as_deref());
+    assert_eq!(
+        downgrade_from_json(&row).as_ref(),
+        Ok(&target),
+        "a restart reads the row"
     );
+    state.tables.set(Table::Cluster, cluster::DOWNGRADE, row);
     state
         .small_mut()
         .version

@@ -9,7 +9,7 @@ use proto::error::{self, RpcError};
 use proto::etcdserverpb as pb;
 use storage::catalog::Table;
 
-use super::ranges::{Granted, affine};
+use super::ranges::{Granted, Interval, affine};
 use super::{ROOT, Store, User, password};
 use crate::outcome::Rejected;
 use crate::tables;
@@ -192,6 +192,10 @@ impl Store {
             record.roles.retain(|other| other != name);
             self.put_user(record, &mut changes);
         }
+        assert!(
+            self.users_with(name).is_empty(),
+            "a new role of this name would have users"
+        );
         self.commit(&mut changes);
         Ok(changes)
     }
@@ -208,6 +212,10 @@ impl Store {
             Ok(permission) => permission,
             Err(why) => return refuse(why),
         };
+        assert!(
+            Interval::new(&permission.key, &permission.range_end).is_proper(),
+            "a valid permission covers keys"
+        );
         let mut record = self.role_record(name)?;
         let permissions = &mut record.key_permission;
         let first = permissions.partition_point(|other| other.key < permission.key);
@@ -307,19 +315,25 @@ impl Store {
 
     /// Stores a changed role, and recomputes the permissions of its users.
     fn replace_role(&mut self, record: authpb::Role) -> Changes {
+        assert!(self.roles.contains_key(&record.name[..]));
         let name = super::text(&record.name);
         let mut changes = Changes::default();
         self.put_role(record, &mut changes);
         for record in self.users_with(&name) {
             let granted = self.granted(&record);
             let name = record.name.to_vec();
-            self.users.insert(name, Arc::new(User { record, granted }));
+            let old = self.users.insert(name, Arc::new(User { record, granted }));
+            assert!(old.is_some(), "a user is filed under another name");
         }
         self.commit(&mut changes);
         changes
     }
 
     fn commit(&mut self, changes: &mut Changes) {
+        assert!(
+            !changes.rows.is_empty(),
+            "the revision grows only with a change"
+        );
         self.revision += 1;
         changes.rows.push(revision_row(self.revision));
     }

@@ -73,6 +73,7 @@ impl<'a> Tree<'a> {
     pub(super) fn contains(&self, asked: &Interval) -> bool {
         let mut found = Vec::new();
         self.visit(self.root, asked, &mut found);
+        assert!(found.is_sorted_by(|a, b| affine(&a.begin, &b.begin).is_le()));
         let Some(first) = found.first() else {
             return false;
         };
@@ -152,6 +153,7 @@ impl<'a> Tree<'a> {
             let parent = self.nodes[at].parent;
             // A red parent is not the root, so it has a parent.
             let above = self.nodes[parent].parent;
+            assert!(!self.nodes[above].is_red, "three red nodes in a row");
             let side = self.side(parent);
             let uncle = self.nodes[above].children[1 - side];
             if self.is_red(uncle) {
@@ -177,6 +179,8 @@ impl<'a> Tree<'a> {
     /// Rotates the node `at` down to `side`; its child on the other side takes its place.
     fn rotate(&mut self, at: NodeIndex, side: usize) {
         let up = self.nodes[at].children[1 - side];
+        assert_eq!(self.nodes[up].parent, at);
+        let end_max = self.nodes[at].end_max;
         let middle = self.nodes[up].children[side];
         let parent = self.nodes[at].parent;
         if parent == NONE {
@@ -194,6 +198,10 @@ impl<'a> Tree<'a> {
         }
         self.measure(at);
         self.measure(up);
+        assert_eq!(
+            self.nodes[up].end_max, end_max,
+            "a rotation keeps the intervals of its subtree"
+        );
     }
 
     fn measure(&mut self, at: NodeIndex) {
@@ -212,7 +220,12 @@ impl<'a> Tree<'a> {
 
     fn side(&self, at: NodeIndex) -> usize {
         let parent = self.nodes[at].parent;
-        usize::from(self.nodes[parent].children[RIGHT] == at)
+        let side = usize::from(self.nodes[parent].children[RIGHT] == at);
+        assert_eq!(
+            self.nodes[parent].children[side], at,
+            "a node is a child of its parent"
+        );
+        side
     }
 }
 

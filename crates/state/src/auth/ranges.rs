@@ -56,7 +56,7 @@ impl Interval {
         }
     }
 
-    fn is_proper(&self) -> bool {
+    pub(super) fn is_proper(&self) -> bool {
         affine(&self.begin, &self.end).is_lt()
     }
 }
@@ -153,6 +153,10 @@ fn join(listed: &[Interval]) -> Vec<Interval> {
             _ => joined.push(interval),
         }
     }
+    assert!(
+        joined.is_sorted_by(|a, b| affine(&a.end, &b.begin).is_lt()),
+        "joined intervals have gaps between them"
+    );
     joined
 }
 

@@ -99,7 +99,13 @@ impl ChangeContext {
 /// own flag, members could disagree about the cluster's membership.
 #[must_use]
 pub fn learner_to_json(learner: &Member, learners_max: usize) -> Vec<u8> {
-    json::write_learner(learner, learners_max)
+    let context = json::write_learner(learner, learners_max);
+    assert_eq!(
+        json::read_learners_max(&context),
+        Some(learners_max),
+        "all members read the limit"
+    );
+    context
 }
 
 /// The limit on learners in a change, or the default if there is none because an etcd proposed it.
@@ -296,9 +302,14 @@ impl Membership {
         let id = change.node_id();
         match change.r#type() {
             ConfChangeType::ConfChangeRemoveNode => {
-                self.voters.remove(&id);
+                let was_voter = self.voters.remove(&id);
+                assert!(
+                    !was_voter || !self.voters.is_empty(),
+                    "the last voter is removed"
+                );
                 self.learners.remove(&id);
-                self.members.remove(&id);
+                let removed = self.members.remove(&id);
+                assert!(removed.is_some(), "{id:x} is no member");
                 self.removed.insert(id);
                 Changed::Removed(id)
             }
@@ -327,6 +338,7 @@ impl Membership {
                     .members
                     .get_mut(&id)
                     .expect("a member to promote has been found");
+                assert!(member.is_learner, "voter {id:x} is promoted");
                 member.is_learner = false;
                 Changed::Promoted(member.clone())
             }
@@ -351,7 +363,14 @@ impl Membership {
     }
 
     fn add(&mut self, member: Member) -> Changed {
-        self.members.insert(member.id, member.clone());
+        let id = member.id;
+        assert!(!self.removed.contains(&id), "removed member {id:x} returns");
+        assert!(
+            self.voters.contains(&id) || self.learners.contains(&id),
+            "raft does not know member {id:x}"
+        );
+        let old = self.members.insert(id, member.clone());
+        assert!(old.is_none(), "member {id:x} is added twice");
         Changed::Added(member)
     }
 

@@ -36,6 +36,12 @@ impl Store {
         if revision > self.revision {
             return Err(Rejected(&error::FUTURE_REV));
         }
+        assert!(
+            self.segments
+                .last()
+                .is_none_or(|last| last.main <= self.revision),
+            "a transaction is not finished"
+        );
         self.hashes.want(
             revision,
             Moment {
@@ -68,6 +74,10 @@ impl Store {
             && let Some(oldest) = self.old_versions.oldest_replaced_by(self.compacted)
         {
             let version = oldest.stamp;
+            assert!(
+                version.main() <= oldest.until,
+                "a version is replaced before it is written"
+            );
             self.old_versions.pop();
             // Skip tombstones here. They are on the list of deletions too, and the loop below marks
             // them dead.
@@ -81,11 +91,29 @@ impl Store {
                 .deletions
                 .pop_front()
                 .expect("there is a dead deletion");
+            assert!(
+                self.old_versions
+                    .oldest_replaced_by(revision.main)
+                    .is_none(),
+                "tombstone {revision} dies before an older version"
+            );
+            assert!(
+                self.deletions
+                    .front()
+                    .is_none_or(|next| revision < next.revision),
+                "deletions are in order"
+            );
             self.declare_dead(revision);
             self.forget(&key, revision);
             left -= 1;
         }
-        !self.is_tidy(self.compacted)
+        assert!(
+            self.index.len() - self.index.weight() <= self.deletions.len() as u64,
+            "a deleted key would stay in the index for ever"
+        );
+        let has_more = !self.is_tidy(self.compacted);
+        assert!(left == 0 || !has_more, "the sweep is stuck");
+        has_more
     }
 
     /// The oldest deletion, if it is below the compacted revision.
@@ -106,11 +134,17 @@ impl Store {
     /// Removes a key from the index if its newest version is the deletion at `revision`. A key that
     /// was put again stays.
     fn forget(&mut self, key: &[u8], revision: Revision) {
-        let last = self
+        let newest = self
             .index
             .get(key)
-            .is_some_and(|history| history.newest().revision() == revision);
-        if last {
+            .expect("a key stays until its last deletion dies")
+            .newest();
+        assert!(
+            newest.revision() >= revision,
+            "the index lacks deletion {revision}"
+        );
+        if newest.revision() == revision {
+            assert!(newest.is_tombstone(), "a live key is forgotten");
             self.index.alter(key, |_| Change::Remove);
         }
     }
@@ -136,6 +170,10 @@ impl Survivors {
             revisions.extend(of(history));
         }
         revisions.sort_unstable();
+        assert!(
+            revisions.is_sorted_by(|a, b| a < b),
+            "two keys share a revision"
+        );
         Survivors { revisions, at: 0 }
     }
 

@@ -100,6 +100,10 @@ impl KeptHashes {
     /// Adds a compaction that begins now, to be hashed. Forgets the oldest of ten, even if its hash
     /// was never computed.
     pub(crate) fn want(&mut self, revision: i64, moment: Moment) {
+        assert!(
+            moment.compacted < revision && revision <= moment.revision,
+            "revision {revision} cannot be compacted"
+        );
         let kept = Arc::make_mut(&mut self.0);
         if let Some(last) = kept.back() {
             assert_eq!(

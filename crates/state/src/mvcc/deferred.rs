@@ -13,6 +13,7 @@ use storage::segments::SegmentsView;
 
 use super::history::History;
 use super::old_versions::Queue;
+use super::operations::Tally;
 use super::read::{Keys, RangeResult, Reader, reads_unsent_values};
 use super::tree::Tree;
 use super::txn::response_of;
@@ -114,7 +115,9 @@ impl Deferred {
     /// Call this once for each range, put and deletion of the response, in their order. `None`: that
     /// one is complete.
     pub fn take_next(&mut self) -> Option<DeferredRange> {
-        let is_due = self.ranges.as_slice().first()?.place == self.place;
+        let place = self.ranges.as_slice().first()?.place;
+        assert!(place >= self.place, "a deferred range was passed over");
+        let is_due = place == self.place;
         self.place += 1;
         if is_due { self.ranges.next() } else { None }
     }
@@ -129,7 +132,12 @@ impl Deferred {
             Response::Put(put) => self.read_next(|mut all| put.prev_kv = all.kvs.pop()),
             Response::Txn(txn) => self.fill_txn(txn),
             _ => Ok(()),
-        }
+        }?;
+        assert!(
+            self.is_empty(),
+            "a deferred range has no place in the response"
+        );
+        Ok(())
     }
 
     fn fill_txn(&mut self, txn: &mut pb::TxnResponse) -> Result<(), ReadError> {
@@ -211,7 +219,12 @@ impl Reads {
         self.place += 1;
     }
 
-    pub(crate) fn finish(self) -> Deferred {
+    pub(crate) fn finish(self, tally: &Tally) -> Deferred {
+        assert_eq!(
+            self.place,
+            (tally.ranges + tally.puts + tally.deletes) as usize,
+            "each operation has a place"
+        );
         Deferred {
             ranges: self.deferred.into_iter(),
             place: 0,

@@ -94,6 +94,10 @@ impl Reader<'_> {
     /// previous compaction has left and all later changes up to `revision`, including versions that
     /// this compaction drops. `self` must be the key space as of the beginning of the compaction.
     pub(crate) fn hash_of_compaction(&self, revision: i64) -> Result<u32, Fault> {
+        assert!(
+            self.compacted < revision,
+            "the dropped versions may be gone"
+        );
         let kept = Survivors::collect(self.index, |history| {
             history.kept_at(self.old_versions, revision)
         });
@@ -187,6 +191,10 @@ impl Reader<'_> {
                  tombstone,
                  kv,
              }| {
+                assert!(
+                    (from..end).contains(&revision),
+                    "{revision} is outside of the scan"
+                );
                 visit(Row {
                     revision,
                     tombstone,

@@ -142,6 +142,7 @@ impl History {
 
     /// Rebuilds an entry from its newest version and the place of the previous one.
     pub(crate) fn restore(newest: Stamp, older: u64) -> History {
+        assert!(newest.version >= 0, "version {}", newest.version);
         History {
             main: newest.main,
             created: newest.created,
@@ -181,6 +182,17 @@ impl History {
             stamp.revision(),
             newest.revision()
         );
+        assert!(
+            stamp.is_tombstone() || stamp.version == newest.next_version(),
+            "version {} follows {}",
+            stamp.version,
+            newest.version
+        );
+        let created = self.live().map_or(stamp.main, |live| live.created);
+        assert!(
+            stamp.is_tombstone() || stamp.created == created,
+            "the key was created at {created}"
+        );
         let older = old_versions.push(newest, stamp.main, self.older.get());
         *self = History::restore(stamp, older);
     }
@@ -219,18 +231,16 @@ mod tests {
 
     /// Builds a history. Positive numbers are puts, negative ones tombstones.
     fn history(revisions: &[i64]) -> (History, Queue) {
-        let stamp = |main: i64| {
-            if main > 0 {
-                Stamp::put(at(main), main, 1, false)
-            } else {
-                Stamp::tombstone(at(-main))
-            }
+        let stamp = |main: i64, live: Option<Stamp>| match live {
+            _ if main < 0 => Stamp::tombstone(at(-main)),
+            Some(live) => Stamp::put(at(main), live.created, live.version + 1, false),
+            None => Stamp::put(at(main), main, 1, false),
         };
         let mut old_versions = Queue::default();
-        let mut history = History::new(stamp(revisions[0]));
-        revisions[1..]
-            .iter()
-            .for_each(|&main| history.push(&mut old_versions, stamp(main)));
+        let mut history = History::new(stamp(revisions[0], None));
+        for &main in &revisions[1..] {
+            history.push(&mut old_versions, stamp(main, history.live()));
+        }
         (history, old_versions)
     }
 

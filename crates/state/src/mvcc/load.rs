@@ -81,6 +81,12 @@ impl Loader {
         compacted: i64,
         leases: &mut lease::Table,
     ) -> Result<(), Fault> {
+        assert!(store.index.is_empty(), "an index is loaded once");
+        assert_eq!(
+            store.segments.last().unwrap_or_default(),
+            self.newest,
+            "the loader has seen the records of these segments"
+        );
         self.sort();
         let places = self.queue_old_versions(&mut store.old_versions);
         self.index(&places, &mut store.index, leases);
@@ -135,7 +141,9 @@ impl Loader {
             let older = at
                 .checked_sub(1)
                 .filter(|before| self.are_one_key(&self.items[*before], &self.items[at]));
-            let older = older.map_or(NONE, |before| places[before]);
+            let older = older.map(|before| places[before]);
+            assert_ne!(older, Some(NONE), "versions enter the queue in their order");
+            let older = older.unwrap_or(NONE);
             places[at] = old_versions.push(self.items[at].stamp, successor.main, older);
         }
         places
@@ -159,6 +167,8 @@ impl Loader {
             }
         }
         *index = tree.finish();
+        let keys = places.iter().filter(|place| **place == NONE).count();
+        assert_eq!(index.len(), keys as u64, "the index has each key once");
     }
 
     fn deletions(&self) -> VecDeque<Deletion> {

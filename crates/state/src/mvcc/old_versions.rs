@@ -74,6 +74,10 @@ impl Packed {
 
     /// Packs the version at `place`.
     fn new(place: u64, version: &OldVersion) -> Packed {
+        assert!(
+            version.older < place && version.jump < place,
+            "links lead back"
+        );
         let back = |link: u64| match link {
             NONE => 0,
             link => u32::try_from(place - link).expect("fewer than 2^32 versions are in memory"),
@@ -154,6 +158,10 @@ impl Queue {
     /// version of its key. Returns the new version's place.
     pub(crate) fn push(&mut self, stamp: Stamp, until: i64, older: u64) -> u64 {
         let at = self.next;
+        assert!(
+            stamp.main() <= until,
+            "a version is replaced before it is written"
+        );
         assert!(older < at, "place {older} is not before {at}");
         let version = OldVersion {
             stamp,
@@ -189,8 +197,17 @@ impl Queue {
                 _ => self.get(place),
             };
             let mut version = version.unpacked(place);
+            assert!(
+                block.last().is_none_or(|last| last.until <= version.until),
+                "the queue is in the order of replacement"
+            );
             match linked(version.older) {
                 Some(before) => {
+                    assert_eq!(
+                        before.until,
+                        version.stamp.main(),
+                        "a version links to the one that it replaced"
+                    );
                     version.jump = self.jump_over(version.older, &before, linked);
                     version.depth = before.depth.wrapping_add(1);
                 }
@@ -212,7 +229,11 @@ impl Queue {
         assert!(self.first < self.next, "the queue is empty");
         let second = self.first + 1;
         if second.is_multiple_of(BLOCK * GROUP) {
-            Arc::make_mut(&mut self.full).pop_front();
+            let group = Arc::make_mut(&mut self.full).pop_front();
+            assert!(
+                group.is_some_and(|group| group.iter().flatten().count() == 1),
+                "a group leaves with its last block"
+            );
         } else if second.is_multiple_of(BLOCK) {
             self.set_block(self.first, None);
         }
@@ -231,6 +252,11 @@ impl Queue {
         if group == groups.len() {
             groups.push_back(Arc::new([const { None }; _]));
         }
+        assert_ne!(
+            groups[group][at].is_some(),
+            block.is_some(),
+            "the block of place {place} is set once and removed once"
+        );
         Arc::make_mut(&mut groups[group])[at] = block;
     }
 
@@ -244,6 +270,7 @@ impl Queue {
                 None => self.get(version.older)?,
             };
         }
+        assert!(at < version.until, "the version was replaced before {at}");
         Some(version.stamp)
     }
 

@@ -120,6 +120,8 @@ impl Reader<'_> {
         } else {
             chosen as i64
         };
+        assert!(chosen <= limit_of(request), "a range exceeds its limit");
+        assert!(chosen as i64 <= count, "{chosen} keys of {count}");
         let more = match limit_of(request) {
             limit if !has_others || count as usize <= limit => false,
             limit if chosen == limit || !has_filters(request) => true,
@@ -128,6 +130,10 @@ impl Reader<'_> {
         if bytes_max > 0 {
             self.read_listed(&mut unread, bytes_max, &mut kvs)?;
         }
+        assert!(
+            kvs.len() == chosen || !unread.is_empty(),
+            "chosen keys are lost"
+        );
         let result = RangeResult {
             revision: self.revision,
             kvs,
@@ -152,6 +158,7 @@ impl Reader<'_> {
     /// Number of keys at revision `at`. O(log n) for the current revision; for an older one, walks
     /// over the range.
     pub(crate) fn count(&self, keys: Keys<'_>, at: i64) -> i64 {
+        assert!(at <= self.revision, "a count at the future revision {at}");
         match keys {
             Keys::One(key) => i64::from(
                 self.index
@@ -205,7 +212,13 @@ impl Reader<'_> {
     /// Reads the stored bytes of a version that is in the index.
     pub(crate) fn record(&self, revision: Revision) -> Result<Bytes, Fault> {
         match self.segments.read(revision)? {
-            Some(record) => Ok(record.kv),
+            Some(record) => {
+                assert!(
+                    !record.tombstone,
+                    "the index takes tombstone {revision} for a value"
+                );
+                Ok(record.kv)
+            }
             None => Err(missing_record(revision)),
         }
     }
@@ -236,6 +249,7 @@ impl Reader<'_> {
             }
             stamps.len() < most
         });
+        assert!(stamps.len() <= most, "the walk has not stopped");
         stamps
     }
 
@@ -274,6 +288,7 @@ impl Reader<'_> {
             }
         }
         stamps.truncate(limit);
+        assert!(!more || stamps.len() == limit, "sorting has lost keys");
         Ok((stamps, more))
     }
 
@@ -311,6 +326,7 @@ impl Reader<'_> {
             merged.push(stamp);
             heads[half] = halves[half].next().transpose()?;
         }
+        assert_eq!(merged.len(), limit.min(stamps.len()));
         Ok(merged)
     }
 }

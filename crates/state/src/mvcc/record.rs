@@ -62,6 +62,7 @@ pub(crate) fn encode_tombstone(key: &[u8], modified: i64) -> (Bytes, Encoded) {
     let stored = bytes_size(key);
     let mut out = BytesMut::with_capacity(stored + number_size(modified));
     write_bytes(&mut out, 1, key);
+    assert_eq!(out.len(), stored, "the stored form ends behind the key");
     write_number(&mut out, 3, modified);
     let kv = out.freeze();
     let key = kv.slice(stored - key.len()..stored);

@@ -131,6 +131,10 @@ fn check_ops<'a>(
             None => return reject(&error::KEY_NOT_FOUND),
         }
     }
+    assert!(
+        nested.next().is_none(),
+        "a nested transaction is not checked"
+    );
     Ok(())
 }
 
@@ -209,6 +213,10 @@ pub(crate) fn execute(
             response: Some(response),
         });
     }
+    assert!(
+        nested.next().is_none(),
+        "a nested transaction is not executed"
+    );
     // The caller fills in the revision of the outermost header. In nested responses it stays 0, as
     // in etcd.
     Ok(pb::TxnResponse {
@@ -240,6 +248,7 @@ pub(crate) fn put(
     let mut old = None;
     if request.ignore_value || request.ignore_lease {
         old = with_reader(writer, |reader| get(reader, &request.key))?;
+        assert!(old.is_some(), "the check has found the key");
     }
     let (mut value, mut lease) = (&request.value, request.lease);
     if let Some(old) = &old {
@@ -282,6 +291,10 @@ pub(crate) fn delete(
         reads.skip();
     }
     let deleted = writer.delete(keys);
+    assert!(
+        prev_kvs.is_empty() || prev_kvs.len() as i64 == deleted,
+        "previous pairs are those of the deleted keys"
+    );
     Ok(pb::DeleteRangeResponse {
         header: header(writer.revision()),
         deleted,

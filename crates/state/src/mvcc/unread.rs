@@ -57,6 +57,7 @@ impl Shape {
 
     /// Not for [`Shape::Whole`].
     fn cut(self, revision: Revision, kv: Bytes) -> Result<Bytes, Fault> {
+        assert!(self != Shape::Whole);
         let mut kv = record::decode(revision, kv)?;
         kv.value.clear();
         if self == Shape::WithoutValueAndLease {
@@ -107,6 +108,7 @@ impl Reader<'_> {
         kvs: &mut Vec<Bytes>,
         unread: &mut Unread,
     ) -> (usize, bool) {
+        assert!(unread.is_empty(), "unread pairs would be lost");
         let keys = Keys::new(&request.key, &request.range_end);
         let limit = limit_of(request);
         let (mut listed, mut chosen, mut bytes) = (Vec::new(), 0, 0);
@@ -199,7 +201,13 @@ impl Reader<'_> {
         let (revisions, before) = (unread.listed.as_slice(), kvs.len());
         kvs.reserve_exact(revisions.len().min(1_000));
         let (mut bytes, mut missing) = (0, None);
+        let pairs = before + revisions.len();
         self.segments.read_many(revisions, |at, record| {
+            assert_eq!(
+                at,
+                kvs.len() - before,
+                "records come in the order of the list"
+            );
             let Some(record) = record else {
                 missing = Some(revisions[at]);
                 return ControlFlow::Break(());
@@ -224,6 +232,11 @@ impl Reader<'_> {
                 *kv = unread.shape.cut(revision, kv.clone())?;
             }
         }
+        assert_eq!(
+            kvs.len() + unread.listed.len(),
+            pairs,
+            "each pair is read once"
+        );
         Ok(())
     }
 }

@@ -58,6 +58,7 @@ impl<'a> Writer<'a> {
         self.tally.put_bytes += (key.len() + value.len()) as u64;
         let revision = self.next();
         let (mut created, mut version, mut was_leased) = (revision.main, 1, false);
+        let mut live_keys = self.store.index.weight() + 1;
         let Store {
             index,
             old_versions,
@@ -65,6 +66,7 @@ impl<'a> Writer<'a> {
         } = &mut *self.store;
         index.alter(key, |found| {
             if let Some(stamp) = found.as_ref().and_then(|history| history.live()) {
+                live_keys -= 1;
                 (created, version, was_leased) =
                     (stamp.created, stamp.next_version(), stamp.is_leased());
             }
@@ -77,6 +79,7 @@ impl<'a> Writer<'a> {
                 None => Change::Put(History::new(stamp)),
             }
         });
+        assert_eq!(index.weight(), live_keys, "only a new key is counted");
         if was_leased || lease != 0 {
             self.leases.move_key(key, lease);
         }
@@ -121,7 +124,13 @@ impl<'a> Writer<'a> {
                         live.push(cursor.key().to_vec());
                     }
                 }
+                let before = self.store.index.weight();
                 live.iter().for_each(|key| self.delete_one(key));
+                assert_eq!(
+                    before - self.store.index.weight(),
+                    live.len() as u64,
+                    "deleted keys are not counted"
+                );
                 live.len() as i64
             }
         }
@@ -129,6 +138,18 @@ impl<'a> Writer<'a> {
 
     /// Ends the transaction. Returns the store's revision, which is new if anything changed.
     pub(crate) fn finish(self) -> i64 {
+        assert_eq!(
+            self.events.len(),
+            self.changes as usize,
+            "each change has an event"
+        );
+        if let Some(event) = self.events.last() {
+            assert_eq!(
+                self.store.segments.last(),
+                Some(event.revision),
+                "the last change has a record"
+            );
+        }
         self.store.revision = self.revision();
         self.store.revision
     }

@@ -51,6 +51,7 @@ impl History {
         }
         let newest = blocks.back().map_or(0, |block| block.len());
         let kept = (blocks.len() - 1) * BLOCK_MAX + newest - self.dropped;
+        assert!(kept as u64 <= HISTORY_MAX + 1, "{kept} events are kept");
         if kept as u64 > HISTORY_MAX {
             self.memory_bytes -= memory_of(&blocks[0][self.dropped]);
             self.dropped += 1;

@@ -106,6 +106,7 @@ impl Store {
     /// tree, so they move its index. It must be equal on all members, because `POST` makes names of
     /// it.
     pub(crate) fn count_member_change(&mut self, action: Action, path: String) {
+        assert!(path.starts_with("/0/"), "clients would see {path}");
         let index = self.view.index + 1;
         let node = Node {
             key: path.into_bytes(),
@@ -490,6 +491,7 @@ impl Store {
     }
 
     fn put(&mut self, path: &[u8], stored: Stored) {
+        assert!(!is_fixed(path), "a fixed directory is not stored");
         let expiration = stored.expiration_ns;
         let slot = path::to_slot(path);
         self.view.bytes += stored.bytes(&slot);

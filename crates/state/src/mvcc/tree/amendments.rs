@@ -72,6 +72,13 @@ impl<V> Amendments<V> {
         seen.0 += 1;
         let mark = seen.0 << AT_BITS | at as u64;
         let used = self.used();
+        assert!(
+            self.slots
+                .get()
+                .and_then(|slots| slots[..used].last()?.get())
+                .is_none_or(|last| last.mark >> AT_BITS < seen.0),
+            "the numbers of amendments grow"
+        );
         let added = self.slots.get_or_init(Box::default)[used].set(Amendment { mark, value });
         assert!(added.is_ok(), "two trees amend one leaf");
         self.used.store(used as u8 + 1, Ordering::Relaxed);

@@ -1,7 +1,9 @@
 //! Builds a tree from sorted entries, bottom up.
 
 use super::keys::{Keys, Parts};
-use super::node::{Child, INNER_MAX, Inner, LEAF_BYTES_MAX, Leaf, Sibling, separator_of};
+use super::node::{
+    Child, INNER_MAX, INNER_MIN, Inner, LEAF_BYTES_MAX, Leaf, Sibling, separator_of,
+};
 use super::{KEY_SIZE_MAX, Tree, Weight};
 
 /// Leaves are filled to nine tenths, so that the first insertions after a restart do not split
@@ -86,6 +88,10 @@ impl<V: Clone + Weight> Builder<V> {
             level = parents(level);
         }
         let root = level.pop().expect("a level has at least one node");
+        assert!(
+            root.separator.is_empty(),
+            "the first separator rises to the root"
+        );
         Tree::over(root.child)
     }
 
@@ -109,9 +115,11 @@ impl<V: Clone + Weight> Builder<V> {
         let mut values = std::mem::take(&mut self.values);
         values.shrink_to_fit();
         let separator = std::mem::replace(&mut self.separator, next_separator);
+        let leaf = Leaf::new(keys, values);
+        assert!(!leaf.too_large());
         self.leaves.push(Sibling {
             separator,
-            child: Child::leaf(Leaf::new(keys, values)),
+            child: Child::leaf(leaf),
         });
         self.bytes.clear();
         self.ends.clear();
@@ -130,6 +138,10 @@ fn parents<V: Clone + Weight>(level: Vec<Sibling<V>>) -> Vec<Sibling<V>> {
     (0..parent_count)
         .map(|at| {
             let size = count * (at + 1) / parent_count - count * at / parent_count;
+            assert!(
+                size <= INNER_MAX && (size >= INNER_MIN || parent_count == 1),
+                "an inner node of {size} children"
+            );
             let (mut separators, children): (Vec<Vec<u8>>, Vec<Child<V>>) = rest
                 .by_ref()
                 .take(size)

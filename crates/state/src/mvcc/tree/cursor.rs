@@ -106,6 +106,7 @@ impl<'t, V: Clone + Weight> Cursor<'t, V> {
             .at
             .checked_sub(1)
             .expect("the cursor has returned an entry");
+        assert!(current < self.stop, "the key is outside of the range");
         self.key.clear();
         self.key.extend_from_slice(self.keys.prefix);
         self.key.extend_from_slice(self.keys.suffix(current));
@@ -122,6 +123,7 @@ impl<'t, V: Clone + Weight> Cursor<'t, V> {
             loop {
                 match node {
                     Node::Leaf(leaf) => {
+                        assert!(!leaf.values.is_empty(), "only the root may be empty");
                         self.enter(leaf);
                         return true;
                     }

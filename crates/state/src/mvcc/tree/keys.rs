@@ -51,6 +51,10 @@ impl Keys {
         let (Some(first), Some(last)) = (keys.first(), keys.last()) else {
             return Self::empty();
         };
+        assert!(
+            keys.len() == 1 || first.bytes().lt(last.bytes()),
+            "keys out of order"
+        );
         // The keys are sorted, so the common prefix of the first and the last is common to all.
         let prefix_size = first.common(*last);
         let suffixes_size: usize = keys.iter().map(|key| key.len() - prefix_size).sum();
@@ -75,11 +79,18 @@ impl Keys {
     fn new(block: Vec<u8>, count: usize, prefix_size: usize) -> Self {
         let count = u32::try_from(count).expect("a node holds few keys");
         let prefix_size = u32::try_from(prefix_size).expect("a key is shorter than 4 GiB");
-        Keys {
+        let keys = Keys {
             block: Arc::from(block),
             count,
             prefix_size,
-        }
+        };
+        let view = keys.view();
+        assert_eq!(
+            view.start(view.len()),
+            view.suffixes.len(),
+            "the last key ends with the block"
+        );
+        keys
     }
 
     pub fn len(&self) -> usize {
@@ -121,6 +132,14 @@ impl Keys {
             keys.insert(at, Parts(key, &[]));
             return Self::pack(&keys);
         };
+        assert!(
+            at == 0 || view.suffix(at - 1) < suffix,
+            "a key is inserted too late"
+        );
+        assert!(
+            at == view.len() || suffix < view.suffix(at),
+            "a key is inserted too early"
+        );
         let mut block = Vec::with_capacity(self.block.len() + 8 + suffix.len());
         block.extend_from_slice(view.heads[..at].as_flattened());
         block.extend_from_slice(&head(suffix).to_le_bytes());
@@ -179,6 +198,11 @@ impl Keys {
             .chain(middle)
             .chain(right.view().parts())
             .collect();
+        let seam = &keys[self.len().saturating_sub(1)..keys.len().min(self.len() + 2)];
+        assert!(
+            seam.is_sorted_by(|a, b| a.bytes().lt(b.bytes())),
+            "joined nodes overlap"
+        );
         Self::pack(&keys)
     }
 }

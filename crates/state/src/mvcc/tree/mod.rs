@@ -210,6 +210,10 @@ impl<V: Clone + Weight> Tree<V> {
                 self.root = Child::inner(Inner::over(root, siblings));
             }
         }
+        assert!(
+            !matches!(&self.root.node, Node::Inner(root) if root.children.len() < 2),
+            "the root has one child"
+        );
     }
 
     /// Stores `value` under `key` and returns the previous value.
@@ -249,7 +253,9 @@ impl<V: Clone + Weight> Tree<V> {
             End::Key(end) => self.root.node.weight_before(end),
             End::Unbounded => self.root.weight,
         };
-        to - self.root.node.weight_before(from)
+        let before = self.root.node.weight_before(from);
+        assert!(before <= to, "the sums of weights contradict each other");
+        to - before
     }
 
     /// Replaces a root that has a single child by that child.

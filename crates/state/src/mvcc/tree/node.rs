@@ -180,6 +180,7 @@ impl<V: Clone + Weight> Child<V> {
     }
 
     pub fn inner(inner: Inner<V>) -> Self {
+        assert_eq!(inner.separators.len() + 1, inner.children.len());
         let len = inner.children.iter().map(|child| child.len).sum();
         let weight = inner.children.iter().map(|child| child.weight).sum();
         Child {
@@ -203,6 +204,7 @@ impl<V: Clone + Weight> Child<V> {
 
 impl<V: Clone + Weight> Leaf<V> {
     pub fn new(keys: Keys, values: Vec<V>) -> Self {
+        assert_eq!(keys.len(), values.len());
         Leaf {
             keys,
             values,
@@ -224,6 +226,11 @@ impl<V: Clone + Weight> Leaf<V> {
         let first = to.len();
         to.extend_from_slice(&self.values);
         for (at, value) in self.amendments.visible(seen) {
+            assert_eq!(
+                value.weight(),
+                to[first + at].weight(),
+                "an amendment is not in the sums"
+            );
             to[first + at] = value.clone();
         }
     }
@@ -239,6 +246,10 @@ impl<V: Clone + Weight> Leaf<V> {
     }
 
     fn replace(&mut self, at: usize, value: V) -> Effect<V> {
+        assert!(
+            self.amendments.is_empty(),
+            "an amendment would hide the value"
+        );
         let weight = signed(value.weight()) - signed(self.values[at].weight());
         self.values[at] = value;
         Effect {
@@ -248,6 +259,10 @@ impl<V: Clone + Weight> Leaf<V> {
     }
 
     fn remove(&mut self, at: usize) -> Effect<V> {
+        assert!(
+            self.amendments.is_empty(),
+            "amendments do not move with their entries"
+        );
         self.keys = self.keys.without(at);
         let weight = -signed(self.values.remove(at).weight());
         if self.values.capacity() - self.values.len() > 2 * VALUES_SPARE {
@@ -260,6 +275,10 @@ impl<V: Clone + Weight> Leaf<V> {
     }
 
     fn insert(&mut self, at: usize, key: &[u8], value: V) -> Effect<V> {
+        assert!(
+            self.amendments.is_empty(),
+            "amendments do not move with their entries"
+        );
         let weight = signed(value.weight());
         self.keys = self.keys.with(at, key);
         if self.values.len() == self.values.capacity() {
@@ -325,6 +344,7 @@ impl<V: Clone + Weight> Leaf<V> {
             child: Child::leaf(right),
         });
         siblings.extend(rest);
+        assert!(!self.too_large());
         siblings
     }
 
@@ -350,6 +370,10 @@ impl<V: Clone + Weight> Leaf<V> {
     }
 
     fn cut(&mut self, cut: usize) -> Self {
+        assert!(
+            0 < cut && cut < self.values.len(),
+            "a split leaves an empty leaf"
+        );
         let values = self.values.split_off(cut);
         self.values.shrink_to_fit();
         let (left, right) = self.keys.cut(cut);
@@ -361,7 +385,9 @@ impl<V: Clone + Weight> Leaf<V> {
         let mut values = Vec::with_capacity(self.values.len() + right.values.len());
         self.copy_values(seen, &mut values);
         right.copy_values(seen, &mut values);
-        Leaf::new(self.keys.joined(None, &right.keys), values)
+        let joined = Leaf::new(self.keys.joined(None, &right.keys), values);
+        assert!(!joined.too_large());
+        joined
     }
 }
 
@@ -404,6 +430,7 @@ impl<V: Clone + Weight> Inner<V> {
             }
         };
         self.mend(at.saturating_sub(1), last, seen);
+        assert_eq!(self.separators.len() + 1, self.children.len());
         let shape = if self.children.len() > INNER_MAX {
             Shape::Split(vec![self.split()])
         } else {
@@ -416,6 +443,10 @@ impl<V: Clone + Weight> Inner<V> {
     fn adopt(&mut self, at: usize, siblings: Vec<Sibling<V>>) {
         for (place, Sibling { separator, child }) in (at..).zip(siblings) {
             let split = &mut self.children[at];
+            assert!(
+                split.len > child.len && split.weight >= child.weight,
+                "the sums of a split node include its siblings"
+            );
             split.len -= child.len;
             split.weight -= child.weight;
             self.separators = self.separators.with(place, &separator);
@@ -453,6 +484,15 @@ impl<V: Clone + Weight> Inner<V> {
             }
             _ => return false,
         };
+        let sums = |(len, weight), child: &Child<V>| (len + child.len, weight + child.weight);
+        assert_eq!(
+            sibling
+                .iter()
+                .map(|sibling| &sibling.child)
+                .fold((joined.len, joined.weight), sums),
+            self.children[at..at + 2].iter().fold((0, 0), sums),
+            "rebalancing keeps all entries"
+        );
         self.children[at] = joined;
         self.separators = self.separators.without(at);
         match sibling {
@@ -491,6 +531,11 @@ impl<V: Clone + Weight> Inner<V> {
     fn split(&mut self) -> Sibling<V> {
         let cut = self.children.len() / 2;
         let children = self.children.split_off(cut);
+        assert!(
+            cut >= INNER_MIN && children.len() <= INNER_MAX,
+            "halves of {cut} and {} children",
+            children.len()
+        );
         self.children.shrink_to_fit();
         let separator = self.separators.view().part(cut - 1).to_vec();
         let (left, right) = self.separators.cut(cut);
