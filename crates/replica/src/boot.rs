@@ -144,6 +144,11 @@ pub fn start(disk: Arc<dyn Disk>, params: Params) -> Result<Booted, Fault> {
     if params.force_new_cluster {
         go_on_alone(params.config.member.0, &mut wal, &mut log, &state)?;
     }
+    assert_eq!(
+        wal.last_index(),
+        log.last_index,
+        "raft starts with the log that is on disk"
+    );
     let is_blank = log.last_index == 0;
     let ids = Arc::new(RequestIds::new(params.config.member, params.drawn));
     let core = start_raft(&params, &state, log)?;

@@ -253,6 +253,7 @@ impl Scheduler {
                 self.install_wanted = true;
             }
             Input::DropReceived => {
+                assert!(!self.install_wanted, "raft has accepted the snapshot");
                 let received = self.received.take();
                 received.expect("a snapshot is dropped once").discard()?;
             }
@@ -307,6 +308,10 @@ impl Scheduler {
     /// reads. The hubs come before the callers: a caller that then creates a watcher finds its own
     /// changes and compactions there.
     fn apply(&mut self, jobs: Vec<ApplyJob>, effects: &mut Vec<Effect>) -> Result<(), Fault> {
+        assert!(
+            !self.install_wanted,
+            "entries are applied to a state that a snapshot replaces"
+        );
         let output = self.apply.apply(jobs)?;
         if !self.is_sweeping {
             self.changes = 0;

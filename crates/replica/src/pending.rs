@@ -37,6 +37,10 @@ impl Pending {
             self.deadlines.pop_front();
             expired.extend(self.waiting.remove(&id));
         }
+        assert!(
+            self.waiting.len() <= self.deadlines.len(),
+            "a call has no deadline"
+        );
         expired
     }
 

@@ -353,6 +353,14 @@ impl RaftCore {
         let mut rd = self.node.ready();
         self.unsaved = rd.hs().map(hard_state_out).or(self.unsaved.take());
         let entries = rd.take_entries();
+        assert!(
+            rd.number() > self.written,
+            "a ready counts as durable before it is written"
+        );
+        assert!(
+            rd.must_sync() || entries.is_empty(),
+            "entries would not be written"
+        );
         let term = rd.hs().map_or(self.term_from.0, |state| state.term);
         if term != self.term_from.0 {
             self.term_from = (term, rd.number());
@@ -369,6 +377,7 @@ impl RaftCore {
                 _ => false,
             })
         } else {
+            assert!(rd.persisted_messages().is_empty(), "messages would be lost");
             (rd.take_messages(), Vec::new())
         };
         let metadata = rd.snapshot().get_metadata();
@@ -415,6 +424,7 @@ impl RaftCore {
             self.unwritten_bytes -= bytes;
             self.unwritten.pop_front();
         }
+        assert_eq!(self.unwritten_bytes == 0, self.unwritten.is_empty());
         self.node.on_persist_ready(number);
     }
 

@@ -70,6 +70,11 @@ impl RaftLog {
 
     /// Restarts the log behind a snapshot and drops all entries.
     pub fn restart(&mut self, index: u64, term: u64) {
+        assert!(
+            index >= self.base.0,
+            "a restart at {index} before the base {}",
+            self.base.0
+        );
         self.entries.clear();
         self.bytes = 0;
         self.base = (index, term);
@@ -77,6 +82,11 @@ impl RaftLog {
 
     /// Notes that the state has applied everything up to this entry.
     pub fn set_applied(&mut self, index: u64, term: u64) {
+        assert!(
+            index >= self.applied.0,
+            "applied index goes back from {} to {index}",
+            self.applied.0
+        );
         self.applied = (index, term);
     }
 
@@ -90,6 +100,7 @@ impl RaftLog {
             self.bytes -= size(&entry);
             self.base = (entry.index, entry.term);
         }
+        assert_eq!(self.bytes == 0, self.entries.is_empty());
     }
 
     /// Returns the index up to which the log must be cut so that at most `bytes` remain.

@@ -111,6 +111,12 @@ impl Reads {
 
     /// Starts or repeats a round, under a context that was never used before.
     pub fn start_round(&mut self, now: Now, context: u64) -> Vec<u8> {
+        assert!(
+            self.round
+                .as_ref()
+                .is_none_or(|round| round.context != context),
+            "a late answer would confirm newer reads"
+        );
         let mut reads = self.round.take().map(|r| r.reads).unwrap_or_default();
         reads.append(&mut self.waiting);
         self.round = Some(Round {
@@ -206,6 +212,9 @@ impl Reads {
             keep(reads);
         }
         self.count -= expired.len();
+        let in_round = self.round.as_ref().map_or(0, |round| round.reads.len());
+        let confirmed: usize = self.confirmed.iter().map(|(_, reads)| reads.len()).sum();
+        assert_eq!(self.count, self.waiting.len() + in_round + confirmed);
         expired
     }
 }

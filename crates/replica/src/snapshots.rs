@@ -67,6 +67,10 @@ impl Outgoing {
             *rows += 1;
             visit(bucket, key, value);
         })?;
+        assert!(
+            !more || self.rows > before,
+            "an empty slice would end the snapshot"
+        );
         self.is_done = !more;
         Ok(self.rows > before)
     }
@@ -188,6 +192,7 @@ impl Incoming {
         }
         self.importer.flush()?;
         let (state, job) = self.importer.finish()?;
+        assert_eq!((state.applied(), job.applied()), (promised, promised));
         let received = Received {
             state,
             job: job.replacing_log(),

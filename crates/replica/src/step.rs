@@ -514,6 +514,10 @@ impl Replica {
             }
             return;
         }
+        assert!(
+            self.persist_jobs.back() < Some(&ready.number),
+            "the log is written in the order of readies"
+        );
         self.persist_jobs.push_back(ready.number);
         let messages = ready.messages_durable;
         planted!(PromiseBeforeSync: messages = {
@@ -558,6 +562,13 @@ impl Replica {
         // During a leadership transfer proposals wait for the next leader: raft would drop them.
         // They also wait for a checkpoint that is far behind.
         if after.leader != 0 && !self.core.is_transferring() && !self.is_checkpoint_behind() {
+            assert_eq!(
+                self.stalled_bytes,
+                self.stalled
+                    .iter()
+                    .map(|p| p.data.len() as u64)
+                    .sum::<u64>()
+            );
             self.stalled_bytes = 0;
             for proposal in std::mem::take(&mut self.stalled) {
                 self.hand_to_raft(proposal);
@@ -597,6 +608,12 @@ impl Replica {
                 && self.applied >= self.lead_from,
             is_quarantined: self.duties.is_quarantined(),
         };
+        assert!(status.applied <= status.committed, "{status:?}");
+        assert!(
+            status.committed >= self.status.committed,
+            "{status:?} follows {:?}",
+            self.status
+        );
         if status != self.status {
             self.status = status;
             effects.push(Effect::Status(status));

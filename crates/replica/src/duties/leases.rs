@@ -111,7 +111,11 @@ impl Lead {
         (clock.deadline_us, clock.started_in) = (deadline_us, self.number);
         let is_queued = clock.queued_in == self.number && clock.queued_us != REVOKING;
         if is_queued && deadline_us < clock.queued_us {
-            self.queue.remove(&(clock.queued_us, id));
+            let was_queued = self.queue.remove(&(clock.queued_us, id));
+            assert!(
+                was_queued,
+                "lease {id:016x} is not at its place in the queue"
+            );
             self.put(id, clock, deadline_us);
         }
     }
@@ -156,7 +160,8 @@ impl Leases {
             queued_in: 0,
             is_shortened: false,
         };
-        self.clocks.insert(id, clock);
+        let old = self.clocks.insert(id, clock);
+        assert!(old.is_none(), "lease {id:016x} has two clocks");
     }
 
     pub fn granted(&mut self, now: Now, id: i64, ttl_s: i64) {
@@ -176,7 +181,11 @@ impl Leases {
             lead.revoking.remove(&id);
             lead.forget_retries();
             if clock.queued_in == lead.number {
-                lead.queue.remove(&(clock.queued_us, id));
+                let was_queued = lead.queue.remove(&(clock.queued_us, id));
+                assert!(
+                    was_queued || clock.queued_us == REVOKING,
+                    "lease {id:016x} is not at its place in the queue"
+                );
             }
         }
     }
@@ -261,6 +270,10 @@ impl Leases {
         };
         lead.queue_slice(&mut self.clocks, now_us);
         lead.queue_lost(&mut self.clocks, now_us);
+        assert!(
+            lead.queue.len() + lead.revoking.len() <= self.clocks.len(),
+            "a lease is queued twice"
+        );
         let mut expired = Vec::new();
         for _ in 0..LOOKS_MAX {
             let Some(&(at_us, id)) = lead.queue.first() else {
@@ -272,13 +285,15 @@ impl Leases {
             lead.queue.pop_first();
             let clock = self.clocks.get_mut(&id);
             let clock = clock.expect("the queue has only leases that exist");
+            assert_eq!((clock.queued_in, clock.queued_us), (lead.number, at_us));
             let deadline_us = lead.deadline_us(clock);
             if deadline_us > now_us {
                 lead.put(id, clock, deadline_us);
                 continue;
             }
             clock.queued_us = REVOKING;
-            lead.revoking.insert(id, now_us + RETRY_US);
+            let old = lead.revoking.insert(id, now_us + RETRY_US);
+            assert!(old.is_none(), "lease {id:016x} is being revoked already");
             lead.retries.push_back((now_us + RETRY_US, id));
             expired.push(id);
         }
@@ -314,6 +329,10 @@ impl Leases {
                 due.push((*id, left_us.div_ceil(1_000_000) as i64));
             }
         }
+        assert!(
+            due.iter().all(|(_, left_s)| *left_s > 0),
+            "a checkpoint would renew a lease"
+        );
         lead.checked = (next, now_us);
         due
     }
@@ -391,6 +410,7 @@ impl Lead {
             self.forget_retries();
             let clock = clocks.get_mut(&id);
             let clock = clock.expect("a lease is being revoked only while it exists");
+            assert_eq!(clock.queued_us, REVOKING);
             let deadline_us = self.deadline_us(clock);
             self.put(id, clock, deadline_us);
         }

@@ -198,6 +198,10 @@ impl Duties {
 
     /// Notes that this member became leader, or no longer leads.
     pub fn leadership(&mut self, now: Now, is_leader: bool) {
+        assert_ne!(
+            self.is_leader, is_leader,
+            "the clocks of leases start once in a leadership"
+        );
         self.is_leader = is_leader;
         if is_leader {
             self.leases.promote(now);
@@ -421,6 +425,7 @@ mod tests {
             };
             assert_eq!(request.lease_revoke, Some(LeaseRevokeRequest { id }));
             duties.observe(at(from), &Fact::LeaseRevoked { id });
+            duties.leadership(at(from + 2_000_000), false);
             let header = request.header.clone().expect("a header");
             (header.username, header.auth_revision)
         };

@@ -77,6 +77,10 @@ impl QuotaAlarm {
 
     /// The change to propose now, and the member whose alarm changes.
     pub fn tick(&mut self, now: Now, is_leader: bool) -> Option<(AlarmAction, u64)> {
+        assert!(
+            self.left_behind.is_subset(&self.on),
+            "the leader would end an alarm again and again"
+        );
         if std::mem::take(&mut self.is_exceeded) {
             return Some((AlarmAction::Activate, self.me));
         }

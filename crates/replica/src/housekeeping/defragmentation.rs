@@ -111,6 +111,10 @@ impl Defragmentation {
     pub fn checkpointed(&mut self) -> Option<u64> {
         let is_last = |pass: &mut Pass| matches!(pass.stage, Stage::Release);
         let Pass { number, .. } = self.pass.take_if(is_last)?;
+        assert!(
+            (self.answered..=self.asked).contains(&number),
+            "a pass for request {number}"
+        );
         self.answered = number;
         self.is_blocked = false;
         planted!(DefragmentationForgotten => self.answered = self.asked);

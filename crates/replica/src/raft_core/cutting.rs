@@ -66,6 +66,7 @@ impl RaftCore {
         let cut = slowest
             .map_or(wanted, |matched| matched.min(wanted))
             .max(forced);
+        assert!(cut <= bound, "a cut at {cut} beyond the checkpoint {bound}");
         self.node.mut_store().cut(cut);
     }
 

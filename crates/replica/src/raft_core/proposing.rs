@@ -41,6 +41,10 @@ impl RaftCore {
         if self.proposed.is_empty() {
             return;
         }
+        assert!(
+            self.proposed_bytes <= PROPOSED_BYTES_MAX || self.proposed.len() == 1,
+            "proposals fit into one message"
+        );
         self.proposed_bytes = 0;
         let mut message = eraftpb::Message::default();
         message.set_msg_type(eraftpb::MessageType::MsgPropose);

@@ -18,6 +18,10 @@ const BRIEF_ENTRIES_MAX: usize = 8;
 impl Replica {
     pub(super) fn send_apply_jobs(&mut self, effects: &mut Vec<Effect>) {
         while self.apply_jobs < APPLY_JOBS_MAX && !self.apply_backlog.is_empty() {
+            assert!(
+                self.installing.is_none(),
+                "entries wait for the installation"
+            );
             let count = self.apply_backlog.len().min(APPLY_JOB_ENTRIES_MAX);
             let entries: Vec<_> = self
                 .apply_backlog
@@ -47,6 +51,12 @@ impl Replica {
             "applied index went from {} to {}",
             self.applied,
             done.index
+        );
+        assert!(
+            done.revision >= self.revision,
+            "revision went from {} to {}",
+            self.revision,
+            done.revision
         );
         self.apply_jobs -= done.jobs;
         self.applied = done.index;

@@ -31,6 +31,10 @@ impl Replica {
         if clock.running || clock.index == self.applied || !due || self.installing.is_some() {
             return;
         }
+        assert!(
+            clock.index < self.applied,
+            "the last checkpoint is ahead of the state"
+        );
         *clock = CheckpointClock {
             running: true,
             waits_for_room: false,

@@ -76,6 +76,7 @@ impl Replica {
         effects: &mut Vec<Effect>,
     ) {
         let (index, term, conf_state) = snapshot;
+        assert!(self.installing.is_none(), "one installation at a time");
         assert!(
             self.apply_jobs == 0 && index > self.applied,
             "a snapshot of {index} while {} is applied, and {} batches under way",
@@ -126,6 +127,10 @@ impl Replica {
             return self.stop(Fault::new(FaultKind::Corrupted, message), effects);
         }
         let job = installing.job.take().expect("an installation ends once");
+        assert!(
+            self.persist_jobs.back() < Some(&job.number),
+            "raft has gone on during the installation"
+        );
         self.persist_jobs.push_back(job.number);
         effects.push(Effect::Persist(job));
         effects.push(Effect::MembersChanged);
@@ -146,6 +151,10 @@ impl Replica {
         else {
             return;
         };
+        assert!(
+            self.apply_jobs == 0 && index > self.applied,
+            "entries were applied during the installation"
+        );
         self.core.applied(index, term);
         self.applied = index;
         self.checkpoint.index = index;

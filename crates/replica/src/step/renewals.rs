@@ -64,6 +64,7 @@ impl Renewals {
     fn take(&mut self, id: i64) -> Vec<(Ticket, u64)> {
         let taken = self.waiting.remove(&id).unwrap_or_default().calls;
         self.count -= taken.len();
+        assert_eq!(self.count == 0, self.waiting.is_empty());
         taken
     }
 
@@ -88,6 +89,13 @@ impl Renewals {
             !calls.is_empty()
         });
         self.count -= expired.len();
+        assert_eq!(
+            self.count,
+            self.waiting
+                .values()
+                .map(|waiting| waiting.calls.len())
+                .sum::<usize>()
+        );
         expired
     }
 }

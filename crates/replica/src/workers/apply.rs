@@ -144,6 +144,10 @@ impl ApplyWorker {
         &mut self,
         jobs: impl IntoIterator<Item = ApplyJob>,
     ) -> Result<ApplyOutput, Fault> {
+        assert!(
+            !self.is_replacing,
+            "the effects of these entries would be lost"
+        );
         let mut answers = Vec::new();
         let mut events = Vec::new();
         let mut v2 = Vec::new();
@@ -175,7 +179,15 @@ impl ApplyWorker {
                     applied: Box::new(applied),
                 };
                 match physical {
-                    Some(revision) => self.physical.push_back((revision, answer)),
+                    Some(revision) => {
+                        assert!(
+                            self.physical
+                                .back()
+                                .is_none_or(|(last, _)| *last < revision),
+                            "compactions ascend"
+                        );
+                        self.physical.push_back((revision, answer));
+                    }
                     None => answers.push(answer),
                 }
             }
@@ -184,6 +196,12 @@ impl ApplyWorker {
         done.jobs = done_jobs;
         let view = self.state.view();
         done.revision = view.revision();
+        assert!(
+            events
+                .last()
+                .is_none_or(|last| last.revision.main == done.revision),
+            "the events of a batch lead to its view"
+        );
         done.v2_keys_expire = view.v2().expiring() > 0;
         done.usage = view.usage();
         Ok(ApplyOutput {
@@ -219,6 +237,7 @@ impl ApplyWorker {
             return None;
         }
         self.store_busy = true;
+        assert!(self.marker.is_none(), "one checkpoint at a time");
         let (index, term) = self.state.applied();
         let conf_state = self.state.view().members().conf_state();
         self.marker = Some(Marker {
@@ -256,12 +275,26 @@ impl ApplyWorker {
 
     /// Takes back a finished job.
     pub fn stored(&mut self, done: StoreDone) -> Stored {
+        assert!(self.store_busy, "a job comes back once");
+        assert_eq!(
+            self.is_replacing,
+            matches!(done, StoreDone::Replaced(..)),
+            "another job comes back than was issued"
+        );
         self.store_busy = false;
         match done {
             StoreDone::Checkpoint(done) => {
+                let marker = self
+                    .marker
+                    .take()
+                    .expect("a checkpoint was begun with a marker");
+                assert_eq!(
+                    (marker.index, marker.term),
+                    done.applied,
+                    "the log is cut to what is durable"
+                );
                 self.state.checkpointed(done);
-                let marker = self.marker.take();
-                Stored::Checkpoint(marker.expect("a checkpoint was begun with a marker"))
+                Stored::Checkpoint(marker)
             }
             StoreDone::Rewrite(done) => {
                 self.state.rewritten(done);
@@ -341,6 +374,7 @@ impl ApplyWorker {
 
     /// Takes back the result of a [`HashJob`]. [`ApplyWorker::needs_maintenance`] may be true now.
     pub fn hashed(&mut self, done: &HashDone) {
+        assert!(self.is_hashing, "a hash comes back once");
         self.is_hashing = false;
         self.state.hashed(done);
     }

@@ -149,6 +149,17 @@ impl LogWorker {
     /// Collects the results of the first `count` jobs, which are durable now.
     fn take_done(&mut self, count: usize) -> Result<(), Fault> {
         for job in self.held.drain(..count) {
+            assert!(
+                job.entries.is_empty() && job.hard_state.is_none() && job.restart.is_none(),
+                "job {} is acknowledged and not written",
+                job.number
+            );
+            assert!(
+                job.number == 0 || job.number > self.done.number,
+                "job {} comes after {}",
+                job.number,
+                self.done.number
+            );
             self.done.number = self.done.number.max(job.number);
             self.done.messages.extend(job.messages);
             self.release = job.release.or(self.release.take());
@@ -171,6 +182,10 @@ impl LogWorker {
         if let Some((marker, index)) = self.release.as_deref()
             && marker.index <= self.wal.last_index()
         {
+            assert!(
+                *index <= marker.index && !marker.restart,
+                "a checkpoint would drop later entries"
+            );
             self.wal.append(&Batch {
                 marker: Some(marker),
                 ..Batch::default()
@@ -261,6 +276,7 @@ impl Run {
             {
                 break;
             }
+            assert!(job.restart.is_none(), "a restart is written alone");
             run.jobs += 1;
             run.hard_state = job.hard_state.or(run.hard_state);
             run.entries.extend(job.entries.iter().cloned());
