@@ -138,6 +138,10 @@ impl Window {
     /// half of it is used up.
     pub fn give(&mut self, bytes: u32) -> Option<u32> {
         self.credit += bytes;
+        assert!(
+            self.credit <= self.size - self.left,
+            "more was read than has arrived"
+        );
         if self.credit < self.size / 2 {
             return None;
         }
@@ -273,6 +277,7 @@ impl<T> Connection<T> {
 
     /// Ends a stream, whether it is known or not.
     pub(crate) fn reset(&mut self, id: u32, code: Code) -> Option<T> {
+        assert_ne!(id, 0, "the connection is no stream");
         let code = (code as u32).to_be_bytes();
         frame::put(self.output.own(), kind::RST_STREAM, 0, id, &code);
         if self.ended.len() == ENDED_MAX {
@@ -301,6 +306,11 @@ impl<T> Connection<T> {
             self.unsent -= unsent.bytes;
             self.unsent_complete -= unsent.complete_bytes();
         }
+        assert!(self.unsent_complete <= self.unsent);
+        assert!(
+            self.unsent == 0 || !self.streams.is_empty(),
+            "unsent bytes have no stream"
+        );
         Some(stream.own)
     }
 
@@ -322,6 +332,11 @@ impl<T> Connection<T> {
         let Some(stream) = self.streams.get_mut(&id) else {
             return;
         };
+        assert!(
+            bytes <= stream.unread,
+            "{bytes} bytes read of {}",
+            stream.unread
+        );
         stream.unread -= bytes;
         if !stream.is_whole
             && let Some(more) = stream.received.give(bytes)

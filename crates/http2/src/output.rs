@@ -80,6 +80,7 @@ impl Output {
             }
             self.shared.pop_front();
         }
+        assert_eq!(self.shared_bytes, 0, "bytes are counted that are not there");
         self.sent += count;
         assert!(self.sent <= self.own.len(), "more was sent than there was");
         if self.sent == self.own.len() {
@@ -92,6 +93,12 @@ impl Output {
     /// Gives back the memory of sent bytes, for a client that always leaves some unsent.
     fn compact(&mut self) {
         if self.sent >= SENT_MAX {
+            assert!(
+                self.shared
+                    .front()
+                    .is_none_or(|(place, _)| *place >= self.sent),
+                "own bytes have overtaken shared ones"
+            );
             self.own.drain(..self.sent);
             self.shared
                 .iter_mut()
@@ -102,6 +109,7 @@ impl Output {
 
     /// Takes memory for own bytes, if there is none.
     pub fn lend(&mut self, memory: &mut Vec<u8>) {
+        assert!(memory.is_empty(), "bytes of another connection");
         if self.own.capacity() == 0 {
             self.own = std::mem::take(memory);
         }

@@ -91,6 +91,10 @@ impl<T: Default> Connection<T> {
         }
         self.now = now;
         let outcome = self.advance(input);
+        assert!(
+            input.is_empty() || !matches!(outcome, Ok(None)),
+            "the caller would drop received bytes"
+        );
         if let Err(why) = &outcome {
             self.fail(*why);
         }
@@ -149,6 +153,10 @@ impl<T: Default> Connection<T> {
         loop {
             let head = self.held.first_chunk().map(Head::read);
             let length = head.map_or(HEAD_BYTES, |head| HEAD_BYTES + head.length);
+            assert!(
+                length <= HEAD_BYTES + PAYLOAD_MAX,
+                "the head of a held frame is checked"
+            );
             let missing = length.saturating_sub(self.held.len());
             let (next, rest) = input.split_at(missing.min(input.len()));
             self.held.extend_from_slice(next);
@@ -263,6 +271,7 @@ impl<T: Default> Connection<T> {
     }
 
     fn headers(&mut self, head: Head, mut payload: &[u8]) -> Outcome<'static, T> {
+        assert!(self.block.is_none(), "a block of headers would be lost");
         if head.has(flag::PADDED) {
             payload = without_padding(payload)?;
         }
@@ -294,6 +303,7 @@ impl<T: Default> Connection<T> {
 
     fn continuation(&mut self, head: Head, payload: &[u8]) -> Outcome<'static, T> {
         let mut block = self.block.take().expect("checked before");
+        assert_eq!(block.stream, head.stream);
         block.bytes.extend_from_slice(payload);
         block.frames += 1;
         if block.bytes.len() > BLOCK_BYTES_MAX || block.frames > BLOCK_FRAMES_MAX {
@@ -341,7 +351,8 @@ impl<T: Default> Connection<T> {
             window: self.client.stream_window,
             unsent: None,
         };
-        self.streams.insert(id, stream);
+        let old = self.streams.insert(id, stream);
+        assert!(old.is_none(), "stream {id} is opened twice");
         Ok(Some(Event::Request {
             stream: id,
             head: head.parts,
@@ -375,6 +386,10 @@ impl<T: Default> Connection<T> {
 
     /// Reads the head of a DATA frame.
     fn data(&mut self, head: Head) -> Outcome<'static, T> {
+        assert!(
+            self.payload.is_none() && self.block.is_none(),
+            "DATA begins within another frame or block"
+        );
         let id = head.stream;
         if self.is_unopened(id) {
             return broken(Code::Protocol, "DATA of a stream that was not opened");
@@ -452,7 +467,12 @@ impl<T: Default> Connection<T> {
             return Ok(None);
         }
         let stream = self.streams.get_mut(&id).expect("not obsolete");
+        assert!(!stream.is_whole, "data behind the end of a request");
         stream.unread += data.len() as u32;
+        assert!(
+            stream.unread <= self.limits.stream_window,
+            "a body waits within its window"
+        );
         if let Some(left) = &mut stream.content_left {
             match left.checked_sub(data.len() as u64) {
                 Some(rest) if !is_last || rest == 0 => *left = rest,

@@ -101,6 +101,7 @@ impl<T> Connection<T> {
         let Some(stream) = self.streams.get_mut(&id) else {
             return;
         };
+        assert!(!stream.is_begun, "an answer begins once");
         stream.is_begun = true;
         let encoder = &mut self.encoder;
         block(&mut self.output, id, is_last, |out| {
@@ -127,6 +128,7 @@ impl<T> Connection<T> {
         let Some(stream) = self.streams.get_mut(&id) else {
             return;
         };
+        assert!(stream.is_begun, "data before the head of an answer");
         if !data.is_empty() {
             let unsent = stream.unsent.get_or_insert_default();
             unsent.bytes += data.len();
@@ -142,6 +144,7 @@ impl<T> Connection<T> {
         let Some(stream) = self.streams.get_mut(&id) else {
             return;
         };
+        assert!(stream.is_begun, "an answer ends before its head");
         // The usual case: everything leaves at once.
         let fits = data.len() <= PAYLOAD_MAX
             && data.len() as i64 <= stream.window.min(self.client.window)
@@ -226,6 +229,7 @@ impl<T> Connection<T> {
                 .unsent
                 .as_mut()
                 .expect("streams that are ready have data");
+            assert!(unsent.is_ready, "stream {id} is queued twice");
             let open = self.client.open_for(unsent, stream.sent);
             if !unsent.data.is_empty() && open <= 0 {
                 if self.client.window <= 0 {
@@ -350,11 +354,16 @@ fn step<T>(
             unsent.data.pop_front();
         }
         unsent.bytes -= part.len();
+        assert_eq!(unsent.bytes == 0, unsent.data.is_empty());
         stream.sent += part.len() as u64;
         stream.window -= part.len() as i64;
         client.window -= part.len() as i64;
         let is_last = unsent.data.is_empty() && matches!(unsent.end, Some(End::Plain));
         if !part.is_empty() {
+            assert!(
+                stream.window >= 0 && client.window >= 0,
+                "data beyond the client's windows"
+            );
             frame(output, id, part, is_last);
         }
         return is_last;
@@ -369,6 +378,7 @@ fn step<T>(
 
 /// Writes a DATA frame.
 fn frame(output: &mut Output, stream: u32, data: Bytes, is_last: bool) {
+    assert!(data.len() <= PAYLOAD_MAX, "a frame of {} bytes", data.len());
     let head = Head {
         length: data.len(),
         kind: kind::DATA,

@@ -67,6 +67,10 @@ impl Encoder {
     }
 
     pub fn common(&mut self, header: Common, out: &mut Vec<u8>) {
+        assert!(
+            !self.must_announce,
+            "a block begins with the size of the table"
+        );
         if let Some(place) = self.inserted.iter().position(|known| *known == header)
             && !self.is_plain
         {
@@ -107,6 +111,7 @@ impl Encoder {
 /// section 5.1.
 pub fn integer(value: usize, bits: u32, flag: u8, out: &mut Vec<u8>) {
     let limit = (1 << bits) - 1;
+    assert_eq!(usize::from(flag) & limit, 0, "the flag overlaps the number");
     if value < limit {
         out.push(flag | value as u8);
         return;

@@ -44,6 +44,7 @@ static CODES: LazyLock<Codes> = LazyLock::new(|| {
         }
         next += count as u32;
     }
+    assert_eq!(next, 1 << BITS_MAX, "the lengths make a complete code");
     codes
 });
 

@@ -132,6 +132,7 @@ impl<F: Field> Decoder<F> {
             self.size += size;
             self.table.push_front((field, size));
         }
+        assert!(self.size <= self.size_max);
     }
 
     fn evict(&mut self, room: usize) {
@@ -140,6 +141,7 @@ impl<F: Field> Decoder<F> {
         {
             self.size -= size;
         }
+        assert_eq!(self.size == 0, self.table.is_empty());
     }
 }
 
