@@ -5,6 +5,9 @@
 //! breaks a rule. The `clippy.toml` of each core crate forbids the same calls, checked by the
 //! compiler.
 
+#[path = "repository/assertions.rs"]
+mod assertions;
+
 use conformance::programs::repository;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
