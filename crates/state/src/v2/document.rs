@@ -64,6 +64,10 @@ impl View {
     /// Writes the fields after `Root`, from the comma on, without the closing brace.
     pub(crate) fn write_rest(&self, out: &mut Vec<u8>) {
         let events = self.events();
+        assert!(
+            events.len() as u64 <= HISTORY_MAX,
+            "etcd's queue has no room for more events"
+        );
         out.extend(br#","WatcherHub":{"EventHistory":{"Queue":{"Events":["#);
         for event in &events {
             let expires = event.node.expiration_ns.unwrap_or(0);

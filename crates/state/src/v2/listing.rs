@@ -67,6 +67,7 @@ impl Children {
             let mut cursor = nodes.range(&from, End::Key(&to));
             while let Some((slot, stored)) = cursor.next() {
                 if self.read.len() == READ_AHEAD {
+                    assert!(slot > &from[..], "the next search would repeat this one");
                     self.unread = Some((slot.to_vec(), to.clone()));
                     break;
                 }

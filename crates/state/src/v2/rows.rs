@@ -142,6 +142,10 @@ impl Unsaved {
             changes.push((Table::V2, node_key(&slot), row));
         }
         changes.push((Table::V2, TOTALS.to_vec(), Some(totals_row(view))));
+        assert!(
+            changes.is_sorted_by(|a, b| a.1 < b.1),
+            "each row changes once, in order"
+        );
         changes
     }
 }

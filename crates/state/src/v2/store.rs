@@ -507,7 +507,9 @@ impl Store {
     fn remove(&mut self, path: &[u8]) {
         let slot = path::to_slot(path);
         let old = self.view.nodes.remove(&slot);
-        self.view.bytes -= old.as_ref().map_or(0, |old| old.bytes(&slot));
+        let bytes = old.as_ref().map_or(0, |old| old.bytes(&slot));
+        assert!(bytes <= self.view.bytes, "the quota has not counted a node");
+        self.view.bytes -= bytes;
         self.unsaved.node(slot, old.as_ref());
         assert!(old.is_some(), "only a node that exists is removed");
         self.forget_expiration(path, old.as_ref());
