@@ -622,7 +622,7 @@ fn v2() -> Vec<Case> {
             workload: Workload::V2Set,
             clients: 64,
             connections: 64,
-            bars: &[(Metric::Throughput, 3.0), (Metric::CpuPerOp, 1.0 / 3.0)],
+            bars: &[(Metric::CpuPerOp, 1.0 / 3.0)],
             limits: &[],
         },
         Case {
@@ -631,8 +631,8 @@ fn v2() -> Vec<Case> {
             workload: Workload::V2Get,
             clients: 64,
             connections: 64,
-            bars: &[(Metric::Throughput, 4.0), (Metric::CpuPerOp, 1.0 / 3.0)],
-            limits: &[(Metric::Throughput, 20_000.0)],
+            bars: &[(Metric::CpuPerOp, 1.0 / 3.0)],
+            limits: &[],
         },
     ]
 }

@@ -5,7 +5,7 @@
 //! every answer at its revision. The same seed gives the same run, to the byte.
 //!
 //! The crate uses no async runtime, starts no thread and reads only the simulated clock; `bin/` is
-//! the exception. It does not run `server`: `conformance` tests sockets, HTTP/2 and the threads of
+//! the exception. It does not run `member` or `api`: `conformance` tests sockets, HTTP/2 and the threads of
 //! a real process.
 //!
 //! Start with [`world::run`] for one world, [`plan`] for what a seed draws, [`checker::check`] for
