@@ -12,21 +12,25 @@ scripts/install-peers.sh
 cargo build --release --workspace --locked
 export QUORATE_BIN="$PWD/target/release/quorate" QUORATE_PEERS="$PWD/target/peers" QUORATE_REQUIRE_ALL=1
 
-suite() { cargo test --locked -p conformance --test "$1" "$2" -- --nocapture; }
+# Runs the tests of program $1 whose names contain $2, and fails if there is none.
+suite() {
+    cargo test --locked -p conformance --test "$1" "$2" -- --list | grep ': test$'
+    cargo test --locked -p conformance --test "$1" "$2" -- --nocapture
+}
 
 for part in ${*:-v2 v3 lost decoders simulator packages}; do
     case $part in
         v2)
             for reference in etcd-3.4 etcd-3.5.1; do
-                QUORATE_REFERENCE=$reference QUORATE_OPS=20000 suite difftest v2
+                QUORATE_REFERENCE=$reference QUORATE_OPS=20000 suite workloads difftest::random_requests_to_the_v2_api
             done
             ;;
         v3)
-            QUORATE_OPS=100000 suite difftest random_operations
-            QUORATE_SEED=$RANDOM QUORATE_OPS=20000 suite difftest through_the_gateway
-            QUORATE_SEED=$RANDOM QUORATE_OPS=30000 suite difftest users_of_all_services
+            QUORATE_OPS=100000 suite workloads difftest::random_operations
+            QUORATE_SEED=$RANDOM QUORATE_OPS=20000 suite workloads difftest::operations_through_the_gateway
+            QUORATE_SEED=$RANDOM QUORATE_OPS=30000 suite workloads difftest::users_of_all_services
             ;;
-        lost) QUORATE_KILLS=200 QUORATE_POWER_CUTS=50 suite blackbox lost ;;
+        lost) QUORATE_KILLS=200 QUORATE_POWER_CUTS=50 suite serial blackbox::nothing_acknowledged_is_lost ;;
         decoders)
             QUORATE_MUTATIONS=1000000 cargo test --locked -p go -p discovery -p http2 -p transport -p api -p config -p member -p proxy -p state changed_
             scripts/fuzz.sh

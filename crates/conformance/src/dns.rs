@@ -5,7 +5,6 @@
 
 use crate::programs::{Program, peer};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
-use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
@@ -73,9 +72,9 @@ impl Dns {
         let path = self.scratch.path().join(&program.name);
         let (pid, real) = (self.child.id(), program.path.display());
         let script = format!("#!/bin/sh\nexec nsenter --target {pid} --mount {real} \"$@\"\n");
-        std::fs::write(&path, script).expect("a script");
-        let executable = std::fs::Permissions::from_mode(0o755);
-        std::fs::set_permissions(&path, executable).expect("an executable script");
+        let text = self.scratch.path().join("script");
+        std::fs::write(&text, script).expect("a script");
+        crate::programs::install(&text, &path);
         Program {
             name: program.name.clone(),
             path,

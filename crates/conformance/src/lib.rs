@@ -11,15 +11,17 @@
 //! - [`dns`]: a DNS server, for programs that find each other by it
 //! - [`snapshots`]: runs the tools for snapshot files
 //! - [`cluster`]: clusters of real processes, and the faults they meet
+//! - [`several`]: members that a test starts one by one
 //! - [`history`]: clients whose histories are checked
 //! - [`certs`], [`tls`]: certificates and a TLS client
-//! - [`suite`]: makes a suite print why it did not run
+//! - [`suite`]: settings of a run; makes a suite print why it did not run
+//! - [`wait`]: waits for a condition
 //!
 //! It never uses the product's code, only its arguments, ports, files and exit codes. It names two
 //! crates of ours: `proto` for the messages on the wire, and `sim` for its checker of histories.
 //!
-//! Start with `tests/`, one file per suite. Each can be run alone:
-//! `cargo test -p conformance --test etcdctl`.
+//! Start with `tests/`. Each suite is a module of one of three programs: `serial`, `suites` and
+//! `workloads`. To run one: `cargo test -p conformance --test suites etcdctl::`.
 //!
 //! | variable | meaning |
 //! |---|---|
@@ -42,6 +44,7 @@ pub mod history;
 pub mod programs;
 pub mod proxies;
 pub mod server;
+pub mod several;
 pub mod snapshots;
 pub mod suite;
 pub mod tls;

@@ -79,6 +79,13 @@ pub fn beside_quorate(name: &str) -> Result<Program, String> {
     })
 }
 
+/// Copies a file that is to be run. Another process writes the copy. If this one did, each process
+/// that a test starts meanwhile would have it open until its `exec`, and it could not run (`ETXTBSY`).
+pub fn install(from: &Path, to: &Path) {
+    let done = Command::new("install").args([from, to]).status();
+    assert!(done.expect("install starts").success(), "{to:?}");
+}
+
 /// The root of the repository.
 pub fn repository() -> PathBuf {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));

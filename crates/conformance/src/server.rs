@@ -7,7 +7,7 @@ use crate::programs::Program;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::File;
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -546,10 +546,18 @@ pub fn free_ports<const N: usize>() -> [u16; N] {
             let step = NEXT.fetch_add(1, Ordering::Relaxed);
             let candidate =
                 20_000 + ((std::process::id().wrapping_mul(37) + step * 7) % 12_000) as u16;
-            if TcpListener::bind((Ipv4Addr::LOCALHOST, candidate)).is_ok() {
+            if is_free(candidate) {
                 break candidate;
             }
         };
     }
     found
+}
+
+/// Binds the port, but does not listen. A process that another test starts at this moment holds a copy
+/// of the socket until its `exec`, and a listening copy would keep the server from the port.
+fn is_free(port: u16) -> bool {
+    let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
+    socket.set_reuseaddr(true).expect("an option");
+    socket.bind((Ipv4Addr::LOCALHOST, port).into()).is_ok()
 }

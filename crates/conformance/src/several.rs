@@ -1,11 +1,9 @@
 //! Several members of one cluster on loopback ports, started by hand one after the other. For tests
 //! of the start and the membership of clusters.
 
-#![allow(dead_code, reason = "each test takes what it needs")]
-
-use conformance::ctl::{Answer, Ctl};
-use conformance::programs::Program;
-use conformance::server::{free_ports, http_get};
+use crate::ctl::{Answer, Ctl};
+use crate::programs::Program;
+use crate::server::{free_ports, http_get};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -168,7 +166,7 @@ impl Several {
             let child = self.members[member].child.as_mut().expect("it was started");
             if let Some(status) = child.try_wait().expect("it can be waited for") {
                 self.members[member].child = None;
-                return conformance::server::shell_status(status);
+                return crate::server::shell_status(status);
             }
             assert!(Instant::now() < until, "still runs:\n{}", self.tail(member));
             std::thread::sleep(Duration::from_millis(10));
@@ -299,7 +297,7 @@ impl Drop for Several {
         if std::thread::panicking() {
             for member in 0..self.members.len() {
                 let note = format!("the log of m{member} ends:\n{}", self.tail(member));
-                conformance::suite::note(&note);
+                crate::suite::note(&note);
             }
         }
     }

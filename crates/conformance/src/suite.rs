@@ -1,11 +1,10 @@
-//! Makes each suite print why it did not run.
+//! What suites share: their settings, and the line that says why one did not run.
 //!
 //! With only the Rust toolchain, most peers and clients are missing. A suite then passes and prints
 //! `SKIPPED <suite>: <reason>`. With `QUORATE_REQUIRE_ALL=1`, as in CI, it fails instead. So "all
 //! passed" never hides an empty run, and CI needs root, for namespaces and mounts.
 
 use std::io::Write;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Prints why `suite` does not run. Panics if `QUORATE_REQUIRE_ALL` is set.
 pub fn skip(suite: &str, reason: &str) {
@@ -64,11 +63,29 @@ impl Dice {
     }
 }
 
-/// Lets only one cluster of a test program run at a time. They share few cores, and some
-/// expectations have a time limit.
-pub fn turn() -> MutexGuard<'static, ()> {
-    static TURN: Mutex<()> = Mutex::new(());
-    TURN.lock().unwrap_or_else(PoisonError::into_inner)
+/// Sets how many tests of this test program run at once. `--test-threads` overrides it.
+///
+/// Cargo has no such setting for one program, and the test runner reads only its environment. So the
+/// variable is set before `main`.
+#[macro_export]
+macro_rules! test_threads {
+    ($count:literal) => {
+        #[used]
+        #[unsafe(link_section = ".init_array")]
+        static SET_TEST_THREADS: extern "C" fn() = {
+            extern "C" fn set() {
+                // SAFETY: before `main` the process has one thread.
+                unsafe { std::env::set_var("RUST_TEST_THREADS", stringify!($count)) };
+            }
+            set
+        };
+
+        #[test]
+        fn the_number_of_test_threads_is_set() {
+            let threads = std::env::var("RUST_TEST_THREADS");
+            assert_eq!(threads.as_deref(), Ok(stringify!($count)));
+        }
+    };
 }
 
 /// `let x = need!("suite", expr)`: the value of an `Ok`. For an `Err`, prints why the suite is

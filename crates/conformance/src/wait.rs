@@ -2,16 +2,22 @@
 
 use std::time::{Duration, Instant};
 
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_millis(200);
+
 /// Asks until there is an answer. Panics with `what` after `limit`.
+///
+/// The pauses grow from 20 to 200 ms, because a question may start a process.
 #[track_caller]
 pub fn for_answer<T>(limit: Duration, what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + limit;
+    let begun = Instant::now();
     loop {
         if let Some(answer) = ask() {
             return answer;
         }
-        assert!(Instant::now() < deadline, "not within {limit:?}: {what}");
-        std::thread::sleep(Duration::from_millis(20));
+        let waited = begun.elapsed();
+        assert!(waited < limit, "not within {limit:?}: {what}");
+        std::thread::sleep((waited / 10).clamp(PAUSE_MIN, PAUSE_MAX));
     }
 }
 

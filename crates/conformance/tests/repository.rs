@@ -489,6 +489,56 @@ fn every_dependency_is_used() {
     );
 }
 
+/// A target without tests is switched off, because building and starting it takes time.
+#[test]
+fn no_test_is_switched_off_by_a_manifest() {
+    let mut wrong = Vec::new();
+    for name in crates().keys() {
+        let manifest = read(&format!("crates/{name}/Cargo.toml"));
+        let is_off = |section: &str, key: &str| {
+            let mut sections = manifest.split("\n\n");
+            sections
+                .any(|text| text.starts_with(section) && text.contains(&format!("\n{key} = false")))
+        };
+        for file in rust_files(&format!("crates/{name}/src")) {
+            let is_program = file.name.ends_with("/main.rs") || file.name.contains("/bin/");
+            let section = if is_program { "[[bin]]" } else { "[lib]" };
+            let has_test = file.text.contains("#[test]") || file.text.contains("#[tokio::test");
+            let comments = file.text.lines().map(str::trim_start);
+            let comments =
+                comments.filter_map(|line| line.strip_prefix("///").or(line.strip_prefix("//!")));
+            let fences = comments.filter_map(|text| text.trim().strip_prefix("```"));
+            let has_example = fences.step_by(2).any(|language| language != "text");
+            if has_test && is_off(section, "test") || has_example && is_off(section, "doctest") {
+                wrong.push(file.name);
+            }
+        }
+    }
+    assert!(
+        wrong.is_empty(),
+        "tests or examples that never run: {wrong:?}"
+    );
+}
+
+/// Cargo does not notice a file in the folder of a test program that its `main.rs` does not name.
+#[test]
+fn every_suite_is_a_module_of_its_program() {
+    let mut wrong = Vec::new();
+    for file in all_rust_files() {
+        if let ["crates", name, "tests", program, suite] =
+            file.name.split('/').collect::<Vec<_>>()[..]
+        {
+            let main = repository().join(format!("crates/{name}/tests/{program}/main.rs"));
+            let line = format!("\nmod {};", suite.trim_end_matches(".rs"));
+            let lacks_it = std::fs::read_to_string(main).is_ok_and(|text| !text.contains(&line));
+            if suite != "main.rs" && lacks_it {
+                wrong.push(file.name);
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "suites that never run: {wrong:?}");
+}
+
 #[test]
 fn the_licence_is_there_and_every_crate_names_it() {
     let text = read("LICENSE");

@@ -43,7 +43,6 @@ const RECOVERY: Duration = Duration::from_secs(60);
 
 #[test]
 fn histories_stand_up_to_faults_of_processes_and_network() {
-    let _turn = suite::turn();
     let suite = "faults of processes and network";
     let program = need!(suite, programs::under_test());
     let network = need!(suite, Network::create());
@@ -71,7 +70,6 @@ fn histories_stand_up_to_faults_of_processes_and_network() {
 
 #[test]
 fn nothing_acknowledged_is_lost_by_kills() {
-    let _turn = suite::turn();
     let suite = "kill -9 of members";
     let program = need!(suite, programs::under_test());
     let seed = seed();
@@ -105,7 +103,6 @@ fn nothing_acknowledged_is_lost_by_kills() {
 
 #[test]
 fn nothing_acknowledged_is_lost_by_power_cuts() {
-    let _turn = suite::turn();
     let suite = "power cuts";
     let program = need!(suite, programs::under_test());
     need!(suite, Disk::Ext4(32).probe());
@@ -123,7 +120,6 @@ fn nothing_acknowledged_is_lost_by_power_cuts() {
 /// Tests the harness itself: a server that does not sync its log must fail.
 #[test]
 fn a_server_that_does_not_sync_is_found_out_by_power_cuts() {
-    let _turn = suite::turn();
     let suite = "power cuts of a server that does not sync";
     let program = need!(suite, programs::under_test());
     need!(suite, Disk::Ext4(32).probe());
@@ -144,13 +140,11 @@ fn a_server_that_does_not_sync_is_found_out_by_power_cuts() {
 
 #[test]
 fn a_full_disk_of_the_leader_stops_nobody_for_long() {
-    let _turn = suite::turn();
     a_disk_fills("full disk of the leader", |leader| leader);
 }
 
 #[test]
 fn a_full_disk_of_a_follower_stops_nobody_for_long() {
-    let _turn = suite::turn();
     a_disk_fills("full disk of a follower", |leader| (leader + 1) % MEMBERS);
 }
 

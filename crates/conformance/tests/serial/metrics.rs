@@ -1,9 +1,7 @@
 //! Compares `/metrics` with real etcd's: the same names, types, labels and buckets, and the same
 //! counts after the same operations.
 
-#[path = "metrics/movements.rs"]
 mod movements;
-mod several;
 
 use conformance::grpc::{self, Grpc, block_on};
 use conformance::need;

@@ -1,8 +1,6 @@
 //! Users, roles and permissions of the v3 API: real `etcdctl` gets etcd's answers, all members of a
 //! cluster know the same users, and no password or token gets into a file.
 
-mod several;
-
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -14,12 +12,12 @@ use conformance::grpc::{Grpc, block_on};
 use conformance::need;
 use conformance::programs::{self, Program};
 use conformance::server::{Launch, Server};
+use conformance::several::Several;
 use conformance::tls::World;
 use proto::authpb::UserAddOptions;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::v3lockpb;
-use several::Several;
 
 /// Lines that may differ.
 const DIFFERENCES: &[Difference] = &[(

@@ -1,13 +1,11 @@
 //! The start of new members, ours and real etcd's side by side: a static cluster whose members
 //! start one after the other, a member that joins, and the mistakes that stop a member.
 
-mod several;
-
 use conformance::need;
 use conformance::programs::{self, Program};
 use conformance::server::free_ports;
+use conformance::several::{Several, joining};
 use conformance::suite::note;
-use several::{Several, joining};
 
 const SUITE: &str = "bootstrap";
 

@@ -1,16 +1,14 @@
 //! Clusters of several members, ours and real etcd's side by side: adding and removing members,
 //! leadership, and requests that a member answers for the others.
 
-mod several;
-
-use conformance::grpc::{self, Failure, Grpc};
+use conformance::grpc::{self, Grpc};
 use conformance::need;
 use conformance::programs::{self, Program};
 use conformance::server::{http, http_get};
+use conformance::several::{self, Several};
 use conformance::suite::note;
 use proto::etcdserverpb as pb;
 use rustix::process::Signal;
-use several::Several;
 use std::time::{Duration, Instant};
 
 const SUITE: &str = "cluster";
@@ -298,56 +296,6 @@ fn any_member_answers_for_all() {
     assert_eq!(through_any(&etcd, &ctl), through_any(&ours, &ctl));
 }
 
-/// Puts a key. Returns the answer and its duration.
-async fn put(member: &Grpc) -> (Result<pb::PutResponse, Failure>, Duration) {
-    let begun = Instant::now();
-    let request = pb::PutRequest {
-        key: "k".into(),
-        value: "v".into(),
-        ..Default::default()
-    };
-    let outcome = member.call(grpc::PUT, &request).await;
-    (outcome, begun.elapsed())
-}
-
-#[test]
-fn a_leader_that_stops_hands_over_and_nobody_fails_or_waits_long() {
-    let program = need!(SUITE, programs::quorate());
-    let ctl = need!(SUITE, programs::peer("etcd-3.5.1", "etcdctl"));
-    let mut several = Several::new(&program, 3);
-    several.found(&[]);
-    let mut longest = Duration::ZERO;
-    for _ in 0..3 {
-        let leader = several.leader(&ctl, 0);
-        let writer = several.members[(leader + 1) % 3].socket();
-        let writing = std::thread::spawn(move || {
-            grpc::block_on(async {
-                let member = Grpc::connect(writer).await.expect("a connection");
-                let until = Instant::now() + Duration::from_secs(2);
-                let mut longest = Duration::ZERO;
-                while Instant::now() < until {
-                    let (outcome, took) = put(&member).await;
-                    outcome.expect("no put fails");
-                    longest = longest.max(took);
-                }
-                longest
-            })
-        });
-        std::thread::sleep(Duration::from_millis(500));
-        several.signal(leader, Signal::TERM);
-        assert_eq!(several.wait_end(leader), 128 + 15);
-        several.wait_log(leader, "leadership transfer finished");
-        longest = longest.max(writing.join().expect("the writer"));
-        several.start(leader, &[]);
-        several.wait_ready(leader);
-    }
-    note(&format!(
-        "{SUITE}: the longest put while a leader stops took {longest:?}"
-    ));
-    // Without a transfer it would take at least an election timeout.
-    assert!(longest < Duration::from_millis(800), "{longest:?}");
-}
-
 /// The read waits for the other members first, and its answer is larger than the windows of its
 /// client and the buffers of its connection.
 #[test]
@@ -380,23 +328,6 @@ fn a_large_linearizable_read_arrives_whole_from_each_member() {
             assert_eq!(bytes, 6_000_000);
         }
     });
-}
-
-/// etcd's leader waits seven seconds for a member that has stopped, too.
-#[test]
-fn members_that_are_stopped_together_end_at_once() {
-    let program = need!(SUITE, programs::quorate());
-    let mut several = Several::new(&program, 3);
-    several.found(&[]);
-    let begun = Instant::now();
-    for member in 0..3 {
-        several.signal(member, Signal::TERM);
-    }
-    for member in 0..3 {
-        assert_eq!(several.wait_end(member), 128 + 15);
-    }
-    let took = begun.elapsed();
-    assert!(took < Duration::from_secs(4), "{took:?}");
 }
 
 /// The leader's clock counts the time of leases, so a follower passes a keepalive on to the leader.
@@ -487,7 +418,12 @@ fn alone(program: &Program, ctl: &Program) -> Vec<String> {
         ));
         lines.push(format!("get, serializable: {}", ask(&member, true).await));
         lines.push(format!("get: {}", ask(&member, false).await));
-        let (outcome, _) = put(&member).await;
+        let put = pb::PutRequest {
+            key: "k".into(),
+            value: "v".into(),
+            ..Default::default()
+        };
+        let outcome = member.call::<_, pb::PutResponse>(grpc::PUT, &put).await;
         let why = outcome.expect_err("no quorum");
         lines.push(format!("put: {} {}", why.code(), why.message()));
         let still = tokio::time::timeout(

@@ -3,18 +3,16 @@
 //! part, as in etcd. Members with equal data must raise no alarm, even in mixed clusters under
 //! writes and compactions.
 
-mod several;
-
 use conformance::cluster::admin;
 use conformance::ctl::Ctl;
 use conformance::grpc::{self, Failure, Grpc};
 use conformance::need;
 use conformance::programs::{self, Program};
 use conformance::server::{Server, http, http_get};
+use conformance::several::{self, Several};
 use conformance::snapshots::{Tool, save, text};
 use conformance::suite::{Dice, note};
 use proto::etcdserverpb as pb;
-use several::Several;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -121,7 +121,7 @@ fn as_nobody(program: &Program, scratch: &Path) -> Option<Launch> {
         return None;
     }
     let copy = scratch.join("server");
-    std::fs::copy(&program.path, &copy).expect("a copy of the program");
+    programs::install(&program.path, &copy);
     let wrapped = Program {
         name: program.name.clone(),
         path: setpriv,

@@ -2,8 +2,6 @@
 //! by a discovery URL, and by a token in another cluster. Ours and real etcd's together where both
 //! know the way.
 
-mod several;
-
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
@@ -12,8 +10,8 @@ use conformance::dns::Dns;
 use conformance::need;
 use conformance::programs::{self, Program};
 use conformance::server::{Launch, Server, http, http_get};
+use conformance::several::{self, Several};
 use conformance::suite::note;
-use several::Several;
 
 const SUITE: &str = "discovery";
 /// Ours starts with what members of etcd 3.5 can join.

@@ -1,8 +1,6 @@
 //! The programs between clients and servers, with real etcd behind them: the TCP gateway, and the
 //! proxy for the v2 API beside etcd 3.4's own.
 
-mod several;
-
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
@@ -14,8 +12,8 @@ use conformance::need;
 use conformance::programs;
 use conformance::proxies::{TIMEOUT, proxy, proxy_of, until, wait_for_a_member};
 use conformance::server::{HttpReply, Launch, Server, free_ports, http, http_get};
+use conformance::several::Several;
 use conformance::tls::World;
-use several::Several;
 
 const SUITE: &str = "proxy";
 

@@ -1,18 +1,16 @@
 //! A member without room in a mixed cluster: all members reject new data, and only that. The alarm
 //! ends by itself when the member has room again, also for the members of etcd, and not before.
 
-mod several;
-
 use conformance::cluster::admin;
 use conformance::grpc::{self, Failure};
 use conformance::need;
 use conformance::programs;
 use conformance::server::{Launch, http_get};
+use conformance::several::{Several, TIMEOUT};
 use conformance::wait;
 use prost::Message;
 use proto::etcdserverpb as pb;
 use rustix::process::Signal;
-use several::{Several, TIMEOUT};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 

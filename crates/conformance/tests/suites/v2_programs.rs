@@ -421,10 +421,7 @@ fn local(port: u16) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::LOCALHOST, port))
 }
 
-fn wait(what: &str, mut is_so: impl FnMut() -> bool) {
-    let until = Instant::now() + TIMEOUT;
-    while !is_so() {
-        assert!(Instant::now() < until, "not within {TIMEOUT:?}: {what}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+#[track_caller]
+fn wait(what: &str, is_so: impl FnMut() -> bool) {
+    conformance::wait::until(TIMEOUT, what, is_so);
 }

@@ -311,7 +311,8 @@ impl Machine {
             std::fs::File::create(folder.path().join("boot.log")).map_err(|why| why.to_string())?;
         let files = folder.path().join("files");
         std::fs::create_dir(&files).map_err(|why| why.to_string())?;
-        let script = programs::repository().join("crates/conformance/tests/walkthrough/boot.sh");
+        let script =
+            programs::repository().join("crates/conformance/tests/suites/walkthrough/boot.sh");
         let child = Command::new(script)
             .args([&group, &files])
             .stdin(Stdio::null())

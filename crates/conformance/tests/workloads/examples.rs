@@ -5,7 +5,7 @@ use conformance::programs::{self, repository, target_folder};
 use conformance::server::{Launch, Server};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Time limit for a program to do what it is for. A registration ends after ten seconds.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -60,12 +60,9 @@ impl Drop for Running {
     }
 }
 
-fn wait(what: &str, mut is_so: impl FnMut() -> bool) {
-    let until = Instant::now() + TIMEOUT;
-    while !is_so() {
-        assert!(Instant::now() < until, "not within {TIMEOUT:?}: {what}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+#[track_caller]
+fn wait(what: &str, is_so: impl FnMut() -> bool) {
+    conformance::wait::until(TIMEOUT, what, is_so);
 }
 
 #[test]

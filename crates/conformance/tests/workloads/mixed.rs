@@ -15,7 +15,7 @@ use conformance::history::{Witness, Workload};
 use conformance::need;
 use conformance::programs::{self, Program};
 use conformance::server::{http, http_get};
-use conformance::suite::{self, note, seed};
+use conformance::suite::{note, seed};
 use proto::etcdserverpb::Member;
 use std::time::{Duration, Instant};
 
@@ -48,7 +48,6 @@ struct EtcdDiffers(String);
 /// Once, three members of etcd 3.4.23 had different data after a few thousand writes without any
 /// member of ours. The test can't go on with them, so it begins again, once.
 fn tell(folder: &str) {
-    let _turn = suite::turn();
     for is_last in [false, true] {
         let Err(why) = std::panic::catch_unwind(|| replace_all(folder)) else {
             return;
@@ -108,7 +107,6 @@ fn replace_all(folder: &str) {
 /// alone rejects the next learner, and counts other voters than the rest.
 #[test]
 fn who_comes_by_a_snapshot_of_etcd_3_5_1_knows_who_votes() {
-    let _turn = suite::turn();
     let suite = "members told by etcd 3.5.1".to_owned();
     let ours = need!(&suite, programs::under_test());
     let theirs = need!(&suite, programs::etcd("etcd-3.5.1"));
@@ -128,7 +126,6 @@ fn who_comes_by_a_snapshot_of_etcd_3_5_1_knows_who_votes() {
 #[test]
 #[ignore = "needs etcd 3.7 in the peers' folder etcd-3.7"]
 fn members_that_replace_etcd_3_7_agree_on_v2_keys() {
-    let _turn = suite::turn();
     let (ours, theirs) = (ok(programs::quorate()), ok(programs::etcd("etcd-3.7")));
     let mut cluster = ok(Plan::new(&vec![theirs; 3]).start());
     many_puts(&cluster, 0);
@@ -153,7 +150,6 @@ fn members_that_replace_etcd_3_7_agree_on_v2_keys() {
 #[test]
 #[ignore = "needs etcd 3.7 in the peers' folder etcd-3.7"]
 fn a_member_keeps_its_v2_keys_through_a_snapshot_of_etcd_3_7() {
-    let _turn = suite::turn();
     let (ours, theirs) = (ok(programs::quorate()), ok(programs::etcd("etcd-3.7")));
     let mut cluster = ok(Plan::new(&vec![ours; 2]).start());
     for _ in 0..20 {

@@ -5,6 +5,7 @@ mod costs;
 mod duties;
 mod harness;
 mod lagging;
+mod watch_history;
 
 use std::sync::Arc;
 

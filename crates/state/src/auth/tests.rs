@@ -1,5 +1,5 @@
 //! Tests of users, roles and permissions as a whole. Tests of requests in the log are in
-//! `tests/auth.rs`.
+//! `tests/state/auth.rs`.
 
 use bytes::Bytes;
 use proto::authpb::{self, permission::Type};

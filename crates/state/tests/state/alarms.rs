@@ -1,8 +1,6 @@
 //! Tests of alarms: the requests that they block, and a member that is out of service.
 
-mod common;
-
-use common::{Member, alarm, assert_refused, conf_change, delete, put, range, refused, txn};
+use crate::common::{Member, alarm, assert_refused, conf_change, delete, put, range, refused, txn};
 use proto::error;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;

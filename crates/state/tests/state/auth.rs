@@ -1,10 +1,8 @@
 //! Tests of users, roles and permissions through the log: responses, stored rows, restarts and
 //! snapshots.
 
-mod common;
-
+use crate::common::{Member, bytes, delete, op, put, range, txn};
 use bytes::Bytes;
-use common::{Member, bytes, delete, op, put, range, txn};
 use prost::Message;
 use proto::authpb::{self, permission::Type};
 use proto::error;

@@ -1,12 +1,10 @@
 //! Tests of single entries: cases where etcd's rules are surprising, and entries that stop a
 //! member.
 
-mod common;
-
-use bytes::Bytes;
-use common::{
+use crate::common::{
     Member, alarm, assert_refused, bytes, conf_change, delete, op, put, raft, range, refused, txn,
 };
+use bytes::Bytes;
 use prost::Message;
 use proto::error;
 use proto::etcdserverpb as pb;

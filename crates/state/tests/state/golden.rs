@@ -7,10 +7,8 @@
 //! compactions at any revision, and revoked leases. In between, it requests `HashKV` at many
 //! revisions.
 
-mod common;
-
+use crate::common::{Member, bytes, op};
 use bytes::Bytes;
-use common::{Member, bytes, op};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request;

@@ -1,12 +1,10 @@
 //! Tests that a state can be exported as the rows of a backend file and imported again.
 
-mod common;
-
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use crate::common::{self, Member, put};
 use bytes::Bytes;
-use common::{Member, put};
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;

@@ -1,14 +1,12 @@
 //! Compares the state with a simple model: every response, event and hash, through restarts,
 //! compactions and rewrites.
 
-mod common;
-#[path = "model/reference.rs"]
 mod reference;
 
 use std::ops::ControlFlow;
 
+use crate::common::{Member, bytes, op};
 use bytes::Bytes;
-use common::{Member, bytes, op};
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::compare::TargetUnion;

@@ -1,8 +1,6 @@
 //! Transactions that stand deeper within each other than `prost` decodes.
 
-mod common;
-
-use common::{Member, put, txn};
+use crate::common::{Member, put, txn};
 
 /// A member that took the entry for a v2 request skipped it, and differed from members of etcd.
 #[test]

@@ -1,14 +1,12 @@
 //! Random requests of the v2 API against a simple model, while the member restarts, and its data
 //! travels to other members in both forms.
 
-mod common;
-
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use crate::common::{self, Member, bytes};
 use bytes::Bytes;
-use common::{Member, bytes};
 use prost::Message;
 use proto::etcdserverpb::{AuthRoleAddRequest, InternalRaftRequest, Request, V2RenumberRequest};
 use proto::raftpb::{ConfChangeType, EntryType, Snapshot};

@@ -17,7 +17,7 @@ use proto::etcdserverpb as pb;
 use rustix::process::Signal;
 
 use super::Page;
-use crate::several::{Several, TIMEOUT};
+use conformance::several::{Several, TIMEOUT};
 
 const SUITE: &str = "movements of metrics";
 

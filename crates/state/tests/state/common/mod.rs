@@ -1,5 +1,4 @@
 //! A state on an in-memory disk, and short functions to build requests.
-#![allow(dead_code, reason = "each test uses its part")]
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Records what a real etcd makes of a random workload, for `tests/golden.rs` to compare with.
+"""Records what a real etcd makes of a random workload, for `../golden.rs` to compare with.
 
     record.py ETCD_BINARY SEED > etcd-3.5.30-seed-1.jsonl
 

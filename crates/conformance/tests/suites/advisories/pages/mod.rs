@@ -153,7 +153,7 @@ fn cve_2018_1099_the_proxy_and_the_peer_port_refuse_a_page_with_another_host_nam
 /// Serves `origins.html`; below `/hidden` it forbids `Referer`. Passes on each report with the
 /// connection that waits for the next address.
 fn serve_page() -> (u16, Receiver<(String, TcpStream)>) {
-    const PAGE: &str = include_str!("../../clients/browser/origins.html");
+    const PAGE: &str = include_str!("../../../../clients/browser/origins.html");
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let port = listener.local_addr().expect("an address").port();
     let (reports, received) = mpsc::channel();

@@ -1,0 +1,17 @@
+//! The suites that need the machine for themselves: they assert short time limits, count slow
+//! events, measure memory, or change limits of the process.
+
+mod blackbox;
+mod disk_full;
+mod hostile;
+mod insight;
+mod large_answers;
+mod memory;
+mod metrics;
+mod operator;
+mod stops;
+mod tls_life;
+mod traces;
+mod transport;
+
+conformance::test_threads!(1);

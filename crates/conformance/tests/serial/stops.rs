@@ -1,0 +1,78 @@
+//! How long clients and operators wait when members of a cluster are stopped.
+
+use conformance::grpc::{self, Failure, Grpc};
+use conformance::several::Several;
+use conformance::suite::note;
+use conformance::{need, programs};
+use proto::etcdserverpb as pb;
+use rustix::process::Signal;
+use std::time::{Duration, Instant};
+
+const SUITE: &str = "stops";
+
+/// Puts a key. Returns the answer and its duration.
+async fn put(member: &Grpc) -> (Result<pb::PutResponse, Failure>, Duration) {
+    let begun = Instant::now();
+    let request = pb::PutRequest {
+        key: "k".into(),
+        value: "v".into(),
+        ..Default::default()
+    };
+    let outcome = member.call(grpc::PUT, &request).await;
+    (outcome, begun.elapsed())
+}
+
+#[test]
+fn a_leader_that_stops_hands_over_and_nobody_fails_or_waits_long() {
+    let program = need!(SUITE, programs::quorate());
+    let ctl = need!(SUITE, programs::peer("etcd-3.5.1", "etcdctl"));
+    let mut several = Several::new(&program, 3);
+    several.found(&[]);
+    let mut longest = Duration::ZERO;
+    for _ in 0..3 {
+        let leader = several.leader(&ctl, 0);
+        let writer = several.members[(leader + 1) % 3].socket();
+        let writing = std::thread::spawn(move || {
+            grpc::block_on(async {
+                let member = Grpc::connect(writer).await.expect("a connection");
+                let until = Instant::now() + Duration::from_secs(2);
+                let mut longest = Duration::ZERO;
+                while Instant::now() < until {
+                    let (outcome, took) = put(&member).await;
+                    outcome.expect("no put fails");
+                    longest = longest.max(took);
+                }
+                longest
+            })
+        });
+        std::thread::sleep(Duration::from_millis(500));
+        several.signal(leader, Signal::TERM);
+        assert_eq!(several.wait_end(leader), 128 + 15);
+        several.wait_log(leader, "leadership transfer finished");
+        longest = longest.max(writing.join().expect("the writer"));
+        several.start(leader, &[]);
+        several.wait_ready(leader);
+    }
+    note(&format!(
+        "{SUITE}: the longest put while a leader stops took {longest:?}"
+    ));
+    // Without a transfer it would take at least an election timeout.
+    assert!(longest < Duration::from_millis(800), "{longest:?}");
+}
+
+/// etcd's leader waits seven seconds for a member that has stopped, too.
+#[test]
+fn members_that_are_stopped_together_end_at_once() {
+    let program = need!(SUITE, programs::quorate());
+    let mut several = Several::new(&program, 3);
+    several.found(&[]);
+    let begun = Instant::now();
+    for member in 0..3 {
+        several.signal(member, Signal::TERM);
+    }
+    for member in 0..3 {
+        assert_eq!(several.wait_end(member), 128 + 15);
+    }
+    let took = begun.elapsed();
+    assert!(took < Duration::from_secs(4), "{took:?}");
+}

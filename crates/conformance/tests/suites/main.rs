@@ -1,0 +1,30 @@
+//! The suites that mostly wait, for elections, leases and restarts. Several tests run at once.
+
+mod advisories;
+mod auth;
+mod bad_requests;
+mod bootstrap;
+mod cluster;
+mod corruption;
+mod ctl;
+mod data_dir;
+mod discovery;
+mod etcdctl;
+mod etcdutl;
+mod gateway;
+mod keep_alive;
+mod operations;
+mod peers;
+mod peers_mixed;
+mod process;
+mod proxy;
+mod quota;
+mod snapshot;
+mod snapshot_restore;
+mod tls;
+mod tls_peers;
+mod v2;
+mod v2_programs;
+mod walkthrough;
+
+conformance::test_threads!(5);

@@ -1,0 +1,12 @@
+//! The suites that keep a core busy and have no short time limit: random operations, clusters under
+//! load, and clients that are slow to build or start.
+
+mod clients;
+mod difftest;
+mod edge;
+mod examples;
+mod kill;
+mod mixed;
+mod snapshot_damage;
+
+conformance::test_threads!(2);

@@ -1,0 +1,4 @@
+//! Tests the commands that work on files.
+
+mod hostile_rows;
+mod restore;
