@@ -134,7 +134,10 @@ const FORBIDDEN_IN_CORE: &[(&str, &str)] = &[
 /// The disk of the operating system: the only core file that opens, reads or writes files.
 const OS_DISK: &[&str] = &["crates/storage/src/disk/os.rs"];
 
-/// Longest file, in lines. Generated files and tables have no exception, because they can be split.
+/// Code that a generator writes. The rules for the head and the length of a file do not apply to it.
+const GENERATED: &str = "crates/proto/src/generated/";
+
+/// Longest file, in lines. Tables have no exception, because they can be split.
 const LINES_MAX: usize = 900;
 
 #[test]
@@ -285,7 +288,8 @@ fn core_crates_forbid_unsafe_code_and_carry_the_lint_list() {
 fn every_source_file_opens_with_what_it_is() {
     let mut wrong = Vec::new();
     for file in all_rust_files() {
-        if !file.is_unit_test() && !file.text.trim_start().starts_with("//!") {
+        let is_exempt = file.is_unit_test() || file.name.starts_with(GENERATED);
+        if !is_exempt && !file.text.trim_start().starts_with("//!") {
             wrong.push(file.name);
         }
     }
@@ -300,6 +304,7 @@ fn every_source_file_opens_with_what_it_is() {
 fn no_source_file_is_longer_than_one_can_read() {
     let long: Vec<String> = all_rust_files()
         .into_iter()
+        .filter(|file| !file.name.starts_with(GENERATED))
         .filter(|file| file.text.lines().count() > LINES_MAX)
         .map(|file| format!("{} ({} lines)", file.name, file.text.lines().count()))
         .collect();

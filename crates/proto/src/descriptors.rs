@@ -1,6 +1,6 @@
 //! The files in `protos/` in the form that the reflection service sends.
 //!
-//! The build script makes the table.
+//! The table is generated from them.
 
 /// One file, with what it declares.
 #[derive(Debug)]
@@ -42,7 +42,7 @@ impl File {
     }
 }
 
-include!(concat!(env!("OUT_DIR"), "/descriptors.rs"));
+include!("generated/descriptors.rs");
 
 #[cfg(test)]
 mod tests {

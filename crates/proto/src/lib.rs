@@ -1,8 +1,9 @@
 //! The protocol of etcd 3.7: all messages in requests, between peers and in log files, the service
 //! methods, and the error texts.
 //!
-//! The messages are compiled from `protos/*.proto`. Field numbers and enum values are etcd's and
-//! never change. Names follow etcd's in Rust spelling (`ID` is `id`, `peerURLs` is `peer_ur_ls`).
+//! The messages in `generated/` are compiled from `protos/*.proto`, by a test that also checks that
+//! they are current. Field numbers and enum values are etcd's and never change.
+//! Names follow etcd's in Rust spelling (`ID` is `id`, `peerURLs` is `peer_ur_ls`).
 //! All `bytes` fields are [`bytes::Bytes`]: when decoded from `Bytes` they share the input. Fields
 //! are written in ascending order of their numbers, and proto3 fields with value 0 are left out, so
 //! stored records are byte-identical to etcd's.
@@ -37,7 +38,7 @@ macro_rules! generated {
         $(#[$doc])*
         #[allow(missing_docs, clippy::all)]
         pub mod $name {
-            include!(concat!(env!("OUT_DIR"), "/", $package, ".rs"));
+            include!(concat!("generated/", $package, ".rs"));
         }
     )*};
 }

@@ -220,20 +220,6 @@ table! {
 mod tests {
     use super::*;
 
-    /// The methods declared in `protos/`, written by the build script.
-    const DECLARED: &str = include_str!(concat!(env!("OUT_DIR"), "/methods.txt"));
-
-    #[test]
-    fn the_table_is_what_the_services_declare() {
-        let row = |method: &Method| {
-            let Info { path, kind, .. } = method.info();
-            format!("{path} {} {}", kind.client_streams(), kind.server_streams())
-        };
-        let table: Vec<String> = ALL.iter().map(row).collect();
-        let declared: Vec<&str> = DECLARED.lines().collect();
-        assert_eq!(table, declared);
-    }
-
     #[test]
     fn every_service_has_as_many_methods_as_in_etcd_3_7() {
         let count = |service| TABLE.iter().filter(|row| row.service == service).count();

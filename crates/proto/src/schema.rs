@@ -1,6 +1,6 @@
 //! Names, numbers and types of the fields of all messages that methods receive and return.
 //!
-//! The JSON gateway converts messages with these tables. The build script makes them from `protos/`.
+//! The JSON gateway converts messages with these tables. They are generated from `protos/`.
 
 use crate::methods::Method;
 
@@ -69,7 +69,7 @@ pub fn of(method: Method) -> (&'static Message, &'static Message) {
     (&MESSAGES[request], &MESSAGES[response])
 }
 
-include!(concat!(env!("OUT_DIR"), "/schema.rs"));
+include!("generated/schema.rs");
 
 #[cfg(test)]
 mod tests {

@@ -1,13 +1,18 @@
-//! Compiles `protos/*.proto` into Rust, without needing `protoc`.
+//! Compiles `protos/*.proto` into the files of `src/generated/`, without needing `protoc`.
+//!
+//! The files are checked in, so that a build needs no generator. After a change of `protos/`:
+//! `UPDATE_GENERATED=1 cargo test -p proto --test protocol generated`.
 #![allow(
     clippy::disallowed_methods,
-    reason = "a build script reads its environment and writes its output"
+    reason = "the generator reads and writes files"
 )]
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::ffi::OsString;
+use std::path::Path;
 use std::{env, error::Error, fs};
 
+use proto::methods::{self, Method};
 use protox::prost_reflect::prost::Message as _;
 use protox::prost_reflect::prost_types::field_descriptor_proto::{Label, Type};
 use protox::prost_reflect::prost_types::{
@@ -37,17 +42,54 @@ const SECRET: [&str; 6] = [
     ".etcdserverpb.InternalAuthenticateRequest",
 ];
 
-fn main() -> Result<(), Box<dyn Error>> {
-    println!("cargo:rerun-if-changed=protos");
-    let out = PathBuf::from(env::var("OUT_DIR")?);
+const HEAD: &str = "// Generated from protos/ by tests/protocol/generated.rs. Do not edit.\n";
 
-    let files = protox::compile(ROOTS, ["protos"])?;
+#[test]
+fn the_generated_files_are_current() -> Result<(), Box<dyn Error>> {
+    let kept = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/generated");
+    if env::var_os("UPDATE_GENERATED").is_some() {
+        fs::remove_dir_all(&kept)?;
+        fs::create_dir(&kept)?;
+        generate(&kept)?;
+    }
+    let fresh = tempfile::tempdir()?;
+    generate(fresh.path())?;
+    let (kept, fresh) = (contents(&kept)?, contents(fresh.path())?);
+    let mut names = kept.keys().chain(fresh.keys());
+    let stale = names.find(|name| kept.get(*name) != fresh.get(*name));
+    assert_eq!(stale, None, "run this test with UPDATE_GENERATED=1");
+    Ok(())
+}
 
-    // For a test that compares the table in `src/methods.rs` with the services in `protos/`.
-    fs::write(out.join("methods.txt"), methods(&files))?;
+#[test]
+fn the_table_of_methods_is_what_the_services_declare() {
+    let row = |method: &Method| {
+        let info = method.info();
+        let (client, server) = (info.kind.client_streams(), info.kind.server_streams());
+        format!("{} {client} {server}\n", info.path)
+    };
+    let table: String = methods::ALL.iter().map(row).collect();
+    assert_eq!(table, methods(&compile()));
+}
+
+fn compile() -> FileDescriptorSet {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("protos");
+    protox::compile(ROOTS, [folder]).expect("valid files")
+}
+
+fn contents(folder: &Path) -> std::io::Result<BTreeMap<OsString, Vec<u8>>> {
+    let mut files = BTreeMap::new();
+    for entry in fs::read_dir(folder)? {
+        let entry = entry?;
+        files.insert(entry.file_name(), fs::read(entry.path())?);
+    }
+    Ok(files)
+}
+
+fn generate(out: &Path) -> Result<(), Box<dyn Error>> {
+    let files = compile();
     fs::write(out.join("schema.rs"), Schema::of(&files).write())?;
-    let descriptors = descriptors(&files, &out)?;
-    fs::write(out.join("descriptors.rs"), descriptors)?;
+    fs::write(out.join("descriptors.rs"), descriptors(&files, out)?)?;
 
     prost_build::Config::new()
         // `Bytes` fields share the decoder's input instead of copying it.
@@ -59,8 +101,15 @@ fn main() -> Result<(), Box<dyn Error>> {
         .boxed(".etcdserverpb.InternalRaftRequest.v2")
         // `src/debug.rs` implements `Debug` for these, without the secrets.
         .skip_debug(SECRET)
-        .out_dir(&out)
+        .out_dir(out)
         .compile_fds(files)?;
+
+    for (name, code) in contents(out)? {
+        let path = out.join(name);
+        if path.extension().is_some_and(|extension| extension == "rs") {
+            fs::write(path, [HEAD.as_bytes(), &code].concat())?;
+        }
+    }
     Ok(())
 }
 
@@ -87,16 +136,17 @@ fn methods(files: &FileDescriptorSet) -> String {
 /// The table of `src/descriptors.rs`. Its descriptors are files of their own.
 fn descriptors(files: &FileDescriptorSet, out: &Path) -> Result<String, Box<dyn Error>> {
     let mut text = "static FILES: &[File] = &[\n".to_owned();
-    for (index, file) in files.file.iter().enumerate() {
+    for file in &files.file {
         let bare = FileDescriptorProto {
             // Comments and positions in the text.
             source_code_info: None,
             ..file.clone()
         };
-        fs::write(
-            out.join(format!("{index}.descriptor")),
-            bare.encode_to_vec(),
-        )?;
+        let stored = file
+            .name()
+            .replace('/', ".")
+            .replace(".proto", ".descriptor");
+        fs::write(out.join(&stored), bare.encode_to_vec())?;
         let package = file.package();
         let mut symbols = Vec::new();
         for service in &file.service {
@@ -113,7 +163,7 @@ fn descriptors(files: &FileDescriptorSet, out: &Path) -> Result<String, Box<dyn 
         }
         text += &format!(
             "File {{ name: {:?}, imports: &{:?}, symbols: &{symbols:?}, \
-             descriptor: include_bytes!(concat!(env!(\"OUT_DIR\"), \"/{index}.descriptor\")) }},\n",
+             descriptor: include_bytes!({stored:?}) }},\n",
             file.name(),
             file.dependency,
         );

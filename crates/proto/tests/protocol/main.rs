@@ -1,0 +1,4 @@
+//! Tests the messages against bytes of etcd, and the generated code against `protos/`.
+
+mod generated;
+mod golden;
