@@ -428,7 +428,7 @@ impl Channel {
         }
         let open = |endpoint| {
             let connections = self.connections.clone();
-            open(connections, endpoint, self.options.keepalive)
+            open_boxed(connections, endpoint, self.options.keepalive)
         };
         // After a failure the next endpoint gets its time: the one that failed may be faster.
         let head_start = if self.options.spreads && state.next == 0 {
@@ -473,6 +473,16 @@ impl Channel {
             unreachable: state.ok().and_then(|state| state.unreachable.clone()),
         }
     }
+}
+
+/// [`open`], compiled here with all of hyper's client and not in each crate that awaits a call.
+#[inline(never)]
+fn open_boxed(
+    connections: Connections,
+    endpoint: Endpoint,
+    keepalive: (Duration, Duration),
+) -> std::pin::Pin<Box<dyn Future<Output = Result<Connected, String>> + Send>> {
+    Box::pin(open(connections, endpoint, keepalive))
 }
 
 /// Connects to a server, and waits until it speaks. One that hangs accepts connections all the same.

@@ -8,8 +8,10 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, SocketAddrV6};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use hickory_resolver::config::{LookupIpStrategy, ResolveHosts, ResolverConfig, ResolverOpts};
+use hickory_resolver::lookup::Lookup;
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::net::{DnsError, NetError};
 use hickory_resolver::proto::op::{Query, ResponseCode};
@@ -76,11 +78,8 @@ pub async fn lookup_host(host: &str) -> Result<Vec<IpAddr>, String> {
     let listed = in_hosts_file(&name, &[RecordType::A, RecordType::AAAA]);
     let mut found: Vec<IpAddr> = listed.iter().filter_map(RData::ip_addr).collect();
     if found.is_empty() {
-        let name = &name;
-        let answer = ask(host, |resolver| async move {
-            resolver.lookup_ip(name.clone()).await
-        });
-        found.extend(answer.await?.iter());
+        let answer = ask(host, &Question::Addresses(name)).await?;
+        found.extend(answer.iter().filter_map(RData::ip_addr));
     }
     if found.is_empty() {
         return Err(unknown());
@@ -96,17 +95,7 @@ pub async fn lookup_names(address: IpAddr) -> Result<Vec<String>, String> {
     let name = Name::from(address);
     let mut found = in_hosts_file(&name, &[RecordType::PTR]);
     if found.is_empty() {
-        let shown = name.to_ascii();
-        let answer = ask(&shown, |resolver| async move {
-            resolver.reverse_lookup(address).await
-        });
-        found.extend(
-            answer
-                .await?
-                .answers()
-                .iter()
-                .map(|record| record.data.clone()),
-        );
+        found = ask(&name.to_ascii(), &Question::Names(address)).await?;
     }
     let names = found.iter().filter_map(|data| match data {
         RData::PTR(name) => Some(name.0.to_ascii().trim_end_matches('.').to_owned()),
@@ -129,17 +118,37 @@ fn in_hosts_file(name: &Name, kinds: &[RecordType]) -> Vec<RData> {
     found
 }
 
-/// Asks the servers of `/etc/resolv.conf` in their order. `name` is for errors.
+enum Question {
+    Addresses(Name),
+    Names(IpAddr),
+    Srv,
+}
+
+/// Asks the servers of `/etc/resolv.conf` about `name`, in their order.
 ///
 /// "No such host" counts only if all servers before have failed. The library would believe the
 /// fastest one, which may be a public fallback that lacks the internal names.
-async fn ask<T, F: Future<Output = Result<T, NetError>>>(
-    name: &str,
-    question: impl Fn(TokioResolver) -> F,
-) -> Result<T, String> {
-    let text = std::fs::read("/etc/resolv.conf").unwrap_or_default();
-    let (config, options) = settings(&text).map_err(|why| format!("lookup {name}: {why}"))?;
-    ask_servers(name, &config, &options, question).await
+///
+/// The future is boxed, so that the library's generic code is compiled here and not in each crate that awaits it.
+#[inline(never)]
+fn ask<'a>(name: &'a str, question: &'a Question) -> BoxFuture<'a, Result<Vec<RData>, String>> {
+    let send = move |resolver: TokioResolver| async move {
+        match question {
+            Question::Addresses(host) => resolver.lookup_ip(host.clone()).await.map(Lookup::from),
+            Question::Names(address) => resolver.reverse_lookup(*address).await,
+            Question::Srv => resolver.srv_lookup(name).await,
+        }
+    };
+    Box::pin(async move {
+        let text = std::fs::read("/etc/resolv.conf").unwrap_or_default();
+        let (config, options) = settings(&text).map_err(|why| format!("lookup {name}: {why}"))?;
+        let found = ask_servers(name, &config, &options, send).await?;
+        Ok(found
+            .answers()
+            .iter()
+            .map(|record| record.data.clone())
+            .collect())
+    })
 }
 
 async fn ask_servers<T, F: Future<Output = Result<T, NetError>>>(
@@ -218,24 +227,16 @@ pub struct Srv {
 /// service. The text names the records.
 pub async fn lookup_srv(service: &str, domain: &str) -> Result<Vec<Srv>, String> {
     let name = format!("_{service}._tcp.{domain}");
-    let name = name.as_str();
-    let answer = ask(
-        name,
-        |resolver| async move { resolver.srv_lookup(name).await },
-    )
-    .await?;
-    let records = answer
-        .answers()
-        .iter()
-        .filter_map(|record| match &record.data {
-            RData::SRV(srv) => Some(Srv {
-                priority: srv.priority,
-                weight: srv.weight,
-                target: srv.target.to_utf8(),
-                port: srv.port,
-            }),
-            _ => None,
-        });
+    let answer = ask(&name, &Question::Srv).await?;
+    let records = answer.iter().filter_map(|data| match data {
+        RData::SRV(srv) => Some(Srv {
+            priority: srv.priority,
+            weight: srv.weight,
+            target: srv.target.to_utf8(),
+            port: srv.port,
+        }),
+        _ => None,
+    });
     usable(records).map_err(|why| format!("lookup {name}: {why}"))
 }
 
