@@ -6,12 +6,12 @@
 use conformance::cluster::admin;
 use conformance::ctl::Ctl;
 use conformance::grpc::{self, Failure, Grpc};
-use conformance::need;
 use conformance::programs::{self, Program};
 use conformance::server::{Server, http, http_get};
 use conformance::several::{self, Several};
 use conformance::snapshots::{Tool, save, text};
 use conformance::suite::{Dice, note};
+use conformance::{need, wait};
 use proto::etcdserverpb as pb;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -160,11 +160,18 @@ fn only_the_third_is_out(several: &Several, ctl: &Program) {
     assert_eq!(several.insist(ctl, 0, &["alarm", "list"]).out, "");
 }
 
+/// Starts all members and waits until each is healthy. One with other data may be out of service before that.
 fn start_all(several: &mut Several, flags: &[&str]) {
     let cluster = several.initial_cluster();
     let flags = [&["--initial-cluster", &cluster][..], flags].concat();
     (0..3).for_each(|member| several.start(member, &flags));
-    (0..3).for_each(|member| several.wait_ready(member));
+    for member in 0..3 {
+        several.wait_log(member, "ready to serve client requests");
+        wait::until(several::TIMEOUT, "a member is healthy or named", || {
+            let health = http_get(several.members[member].socket(), "/health");
+            health.is_ok_and(|reply| reply.status == 200 || reply.body.contains("ALARM CORRUPT"))
+        });
+    }
 }
 
 /// Without any option: each member compares its data with the others after its start.
