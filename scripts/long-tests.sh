@@ -14,8 +14,8 @@ export QUORATE_BIN="$PWD/target/release/quorate" QUORATE_PEERS="$PWD/target/peer
 
 # Runs the tests of program $1 whose names contain $2, and fails if there is none.
 suite() {
-    cargo test --locked -p conformance --test "$1" "$2" -- --list | grep ': test$'
-    cargo test --locked -p conformance --test "$1" "$2" -- --nocapture
+    cargo test --locked --workspace --test "$1" "$2" -- --list | grep ': test$'
+    cargo test --locked --workspace --test "$1" "$2" -- --nocapture
 }
 
 for part in ${*:-v2 v3 lost decoders simulator packages}; do

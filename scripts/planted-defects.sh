@@ -5,4 +5,5 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 # A wrapper instead of RUSTFLAGS: dependencies stay as they are built, and other builds of the workspace stay beside this one.
-RUSTC_WORKSPACE_WRAPPER="$PWD/scripts/rustc-planted.sh" cargo test --quiet --locked -p sim --test planted_defects -- "$@"
+# With --workspace they have the features of the other tests, and are not built a second time.
+RUSTC_WORKSPACE_WRAPPER="$PWD/scripts/rustc-planted.sh" cargo test --quiet --locked --workspace --test planted_defects -- "$@"
