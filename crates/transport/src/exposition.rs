@@ -222,7 +222,12 @@ mod tests {
     #[test]
     fn a_page_is_compressed_only_for_clients_that_prefer_it() {
         let respond = |accepted: &str| {
-            Page("a 1\n".to_owned()).into_response([accepted.as_bytes()].into_iter())
+            let text = "a 1\n".to_owned();
+            Page {
+                text,
+                ..Page::default()
+            }
+            .into_response([accepted.as_bytes()].into_iter())
         };
         for accepted in ["", "*", "gzip;q=0", "gzip, identity", "GZIP"] {
             let plain = (&[CONTENT_TYPE, VARY][..], b"a 1\n".to_vec());

@@ -109,7 +109,7 @@ pub async fn leader(
 ) -> Result<election::LeaderResponse, Error> {
     let found = concurrency::leader(&LocalClient::of(call), &request.name).await;
     let none = || unlisted("election: no leader");
-    Ok(found.map_err(unknown)?.ok_or_else(none)?)
+    found.map_err(unknown)?.ok_or_else(none)
 }
 
 pub async fn resign(

@@ -9,6 +9,7 @@ mod large_answers;
 mod memory;
 mod metrics;
 mod operator;
+mod overload;
 mod stops;
 mod tls_life;
 mod traces;

@@ -4,9 +4,7 @@
 //! The member runs in a real control group where the test may make one. Elsewhere it gets
 //! `--memory-limit`. In both cases its peak is checked.
 
-#[path = "overload/capped.rs"]
 mod capped;
-#[path = "overload/loads.rs"]
 mod loads;
 
 use std::net::TcpStream;
