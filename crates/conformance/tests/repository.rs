@@ -32,6 +32,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         "ctl",
         &["go", "client", "discovery", "proto", "storage", "state"],
     ),
+    ("lifecycle", LIFECYCLE),
     ("quorate", QUORATE),
     ("sim", &["proto", "storage", "state", "replica"]),
     // `sim` for its checker, which also judges what real clients saw.
@@ -63,8 +64,20 @@ const API: &[&str] = &[
     "logging",
     "transport",
 ];
-const QUORATE: &[&str] = &[
+const LIFECYCLE: &[&str] = &[
     "go",
+    "api",
+    "member",
+    "config",
+    "proto",
+    "storage",
+    "state",
+    "replica",
+    "logging",
+    "transport",
+];
+const QUORATE: &[&str] = &[
+    "lifecycle",
     "api",
     "member",
     "config",
@@ -72,9 +85,6 @@ const QUORATE: &[&str] = &[
     "ctl",
     "client",
     "proto",
-    "storage",
-    "state",
-    "replica",
     "logging",
     "transport",
 ];

@@ -12,7 +12,7 @@ mod unit;
 mod v2_proxy;
 
 use config::{Env, Outcome};
-use quorate::run::{self, Next};
+use lifecycle::{self as run, Next};
 
 #[global_allocator]
 static ALLOCATOR: api::heap::Allocator<allocator::Mimalloc> =
@@ -21,7 +21,7 @@ static ALLOCATOR: api::heap::Allocator<allocator::Mimalloc> =
 fn main() -> ExitCode {
     return_memory_soon();
     transport::open_files::raise_limit();
-    quorate::signals::ignore_unused();
+    lifecycle::signals::ignore_unused();
     #[cfg(bundled_aws_lc)]
     entropy::use_kernel();
     let mut args = std::env::args_os();

@@ -6,8 +6,8 @@
 use std::process::ExitCode;
 
 use config::{Config, Discovery, Level, Note, ProxyMode};
+use lifecycle::signals;
 use proxy::v2::{Options, Source, Timing};
-use quorate::signals;
 use transport::tls::{Role, Setup};
 
 /// Whether to run a proxy instead of a member.

@@ -10,6 +10,7 @@ mod lines;
 mod listeners;
 mod rehearsal;
 mod settings;
+pub mod signals;
 mod untouched;
 
 pub use rehearsal::rehearse;
@@ -46,7 +47,7 @@ use transport::listen;
 use transport::tls::{self, Role};
 use transport::{Protocols, Transport};
 
-use crate::signals::{self, NotStarted, Signals};
+use crate::signals::{NotStarted, Signals};
 use leadership::{elect_early, hand_over, until_published};
 use lines::{greeting, log_identity, log_ready, log_start};
 use listeners::{Listening, accept_all, bind_all};

@@ -1,6 +1,0 @@
-//! Runs a member.
-
-#[doc(hidden)]
-pub mod run;
-#[doc(hidden)]
-pub mod signals;
