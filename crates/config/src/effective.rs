@@ -1,7 +1,7 @@
 //! Holds the configuration of a member: typed, with defaults and derived values, and units in the
 //! names.
 //!
-//! Start with [`Config`]. [`Config::new`] makes one from the given options, and refuses what
+//! Start with [`Config`]. `Config::new` makes one from the given options, and refuses what
 //! [`super::validate`] finds wrong.
 
 use std::collections::BTreeMap;
@@ -22,11 +22,11 @@ use super::validate;
 use super::{Level, Note};
 
 /// Name of a member without `--name`.
-pub const NAME_DEFAULT: &str = "default";
+pub(crate) const NAME_DEFAULT: &str = "default";
 /// Quota in bytes if `--quota-backend-bytes` is 0.
 pub const QUOTA_BYTES_DEFAULT: u64 = 2 << 30;
 /// Quotas above this are accepted with a warning.
-pub const QUOTA_BYTES_ADVISED: u64 = 8 << 30;
+pub(crate) const QUOTA_BYTES_ADVISED: u64 = 8 << 30;
 /// Limits above this are accepted with a warning at start.
 const REQUEST_BYTES_ADVISED: u64 = 10 << 20;
 const SNAPSHOT_COUNT_DEFAULT: u64 = 10_000;
@@ -65,7 +65,7 @@ pub struct Config {
     pub nospace_heals: bool,
     /// Keepalive of client connections.
     pub keepalive: Keepalive,
-    /// `SO_REUSEPORT` and `SO_REUSEADDR` on listening sockets.
+    /// Options of listening sockets. `SO_REUSEADDR` is always set.
     pub socket: SocketOptions,
     /// Automatic compaction. `None`: none.
     pub auto_compaction: Option<AutoCompaction>,
@@ -101,14 +101,16 @@ pub struct Config {
     pub grpc_gateway: bool,
     /// Whether the v2 API is enabled.
     pub enable_v2: bool,
-    /// Whether to lock memory.
-    pub memory_mlock: bool,
     /// Whether to acknowledge writes without waiting for the disk.
     pub unsafe_no_fsync: bool,
     /// Whether to start a cluster with only this member from its data.
     pub force_new_cluster: bool,
     /// Version advertised to peers. `None`: our own, or the cluster's if that is lower.
     pub version_for_peers: Option<Version>,
+    /// The program's name and arguments. Empty for a member that another program embeds.
+    pub command_line: Vec<String>,
+    /// Whether the port 0 in URLs is replaced by the one that the system has chosen. etcd keeps it.
+    pub names_bound_ports: bool,
     given: Given,
 }
 
@@ -127,6 +129,18 @@ pub struct Urls {
     pub advertise_peer: Vec<Url>,
     /// URLs advertised to clients.
     pub advertise_client: Vec<Url>,
+}
+
+impl Urls {
+    /// The options that name listeners, in the order in which a member binds them.
+    pub fn listening(&self) -> [(&'static str, &[Url]); 4] {
+        [
+            ("listen-peer-urls", &self.listen_peer),
+            ("listen-client-urls", &self.listen_client),
+            ("listen-client-http-urls", &self.listen_client_http),
+            ("listen-metrics-urls", &self.listen_metrics),
+        ]
+    }
 }
 
 /// Bootstrap of a new cluster. Ignored if there is data.
@@ -213,8 +227,6 @@ pub struct Keepalive {
 pub struct SocketOptions {
     /// `SO_REUSEPORT`.
     pub reuse_port: bool,
-    /// `SO_REUSEADDR`.
-    pub reuse_address: bool,
 }
 
 /// History that is compacted automatically.
@@ -292,8 +304,6 @@ pub struct Checks {
     pub compact_hash_with_etcd: bool,
     /// Interval of comparing compaction hashes. `None`: never.
     pub compact_hash: Option<Duration>,
-    /// Interval of the downgrade check.
-    pub downgrade: Duration,
 }
 
 impl Default for Config {
@@ -310,7 +320,7 @@ impl Config {
     ///
     /// `default_host` returns this machine's address. It is called if a member listens on 0.0.0.0
     /// and advertises only the default.
-    pub fn new(
+    pub(crate) fn new(
         mut given: Given,
         default_host: &dyn Fn() -> Option<String>,
         report: &mut Report,
@@ -340,7 +350,6 @@ impl Config {
             keepalive: keepalive(&given),
             socket: SocketOptions {
                 reuse_port: given.flag("socket-reuse-port"),
-                reuse_address: given.flag("socket-reuse-address"),
             },
             auto_compaction: checked.auto_compaction,
             client_tls: client_tls(&given),
@@ -366,15 +375,15 @@ impl Config {
                 compact_hash_with_etcd: checked.feature_gates.on("CompactHashCheck"),
                 compact_hash: positive(&given, "compact-hash-check-time")
                     .filter(|_| checked.feature_gates.given("CompactHashCheck") != Some(false)),
-                downgrade: duration(&given, "downgrade-check-time"),
             },
             feature_gates: checked.feature_gates,
             grpc_gateway: given.flag("enable-grpc-gateway"),
             enable_v2: given.flag("enable-v2"),
-            memory_mlock: given.flag("memory-mlock"),
             unsafe_no_fsync: given.flag("unsafe-no-fsync"),
             force_new_cluster: given.flag("force-new-cluster"),
             version_for_peers: checked.version_for_peers,
+            command_line: Vec::new(),
+            names_bound_ports: false,
             given,
         };
         config.derive(default_host, notes);
@@ -421,7 +430,7 @@ impl Config {
     }
 
     /// The given options.
-    pub fn given(&self) -> &Given {
+    pub(crate) fn given(&self) -> &Given {
         &self.given
     }
 
@@ -468,12 +477,20 @@ impl Config {
                 None => notes.push(Note::new(Level::Info, "failed to detect default host")),
             }
         }
-        let default_cluster = table::find("initial-cluster")
-            .expect("the table has it")
-            .default;
-        if self.name != NAME_DEFAULT
-            && cluster::initial_cluster_text(&self.given) == default_cluster
-        {
+        if self.name != NAME_DEFAULT {
+            self.derive_cluster();
+        }
+        if self.data_dir.as_os_str().is_empty() {
+            self.data_dir = format!("{}.etcd", self.name).into();
+            let note = Note::new(Level::Warn, "'data-dir' was empty; using default").routine();
+            notes.push(note.with("data-dir", self.data_dir.display().to_string()));
+        }
+    }
+
+    /// Makes this member the whole initial cluster, unless the options name another one.
+    pub(super) fn derive_cluster(&mut self) {
+        let row = table::find("initial-cluster").expect("the table has it");
+        if cluster::initial_cluster_text(&self.given) == row.default {
             let name = if self.name.is_empty() {
                 NAME_DEFAULT
             } else {
@@ -481,11 +498,6 @@ impl Config {
             };
             self.bootstrap.initial_cluster =
                 BTreeMap::from([(name.to_owned(), self.urls.advertise_peer.clone())]);
-        }
-        if self.data_dir.as_os_str().is_empty() {
-            self.data_dir = format!("{}.etcd", self.name).into();
-            let note = Note::new(Level::Warn, "'data-dir' was empty; using default").routine();
-            notes.push(note.with("data-dir", self.data_dir.display().to_string()));
         }
     }
 

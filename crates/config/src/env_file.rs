@@ -54,7 +54,7 @@ pub(super) struct Lost {
 impl EnvFile {
     /// The file that the process names, or else the first place that has a variable with the value
     /// that the process got.
-    pub fn find(process: &Env<'_>) -> EnvFile {
+    pub(crate) fn find(process: &Env<'_>) -> EnvFile {
         let named = process.variable(PATH);
         for path in named.into_iter().chain(PLACES) {
             let Ok(bytes) = (process.read_file)(path) else {
@@ -70,7 +70,7 @@ impl EnvFile {
     }
 
     /// Reads the content of the file `path`.
-    pub fn new(path: &str, bytes: &[u8]) -> EnvFile {
+    pub(crate) fn new(path: &str, bytes: &[u8]) -> EnvFile {
         let text = Text::new(path, bytes);
         let statements = systemd::statements(bytes);
         let mut file = EnvFile {
@@ -85,7 +85,7 @@ impl EnvFile {
     }
 
     /// The variables that a service gets. Of several with one name, the last counts.
-    pub fn environment(&self) -> Vec<(String, String)> {
+    pub(crate) fn environment(&self) -> Vec<(String, String)> {
         let sources = self.variables.iter().map(|variable| &variable.source);
         let pairs = sources.map(|source| (source.name.clone(), source.text.clone()));
         let last: std::collections::BTreeMap<_, _> = pairs.collect();
@@ -93,7 +93,7 @@ impl EnvFile {
     }
 
     /// The line that set a variable to this value.
-    pub fn line(&self, name: &str, value: &str) -> Option<&Variable> {
+    pub(crate) fn line(&self, name: &str, value: &str) -> Option<&Variable> {
         let last = self.variables.iter().rfind(|line| line.source.name == name);
         last.filter(|line| line.source.text == value)
     }

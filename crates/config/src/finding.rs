@@ -14,7 +14,7 @@ pub(super) struct Position {
 
 impl Position {
     /// `line 3 of FILE, character 7`.
-    pub fn in_file(self, path: &str) -> String {
+    pub(crate) fn in_file(self, path: &str) -> String {
         format!("line {} of {path}, character {}", self.line, self.character)
     }
 }

@@ -6,7 +6,7 @@ use go::parse_bool;
 
 /// Maturity of a feature. The groups `AllAlpha` and `AllBeta` set all gates of one stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stage {
+pub(crate) enum Stage {
     /// Off by default.
     Alpha,
     /// On by default.
@@ -15,7 +15,7 @@ pub enum Stage {
 
 /// A feature of etcd 3.7.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Gate {
+pub(crate) struct Gate {
     /// Name in `--feature-gates`.
     pub name: &'static str,
     /// Stage, which also decides the default.
@@ -26,7 +26,7 @@ pub struct Gate {
 
 /// Effect of setting a [`Gate`] to another value than its default.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Effect {
+pub(crate) enum Effect {
     /// Same effect as in etcd.
     Works,
     /// On unless it is set to false, whatever the stage. The text has the difference to `true`.
@@ -39,7 +39,7 @@ pub enum Effect {
 
 impl Effect {
     /// Reason why the gate has no effect.
-    pub fn missing(self) -> Option<&'static str> {
+    pub(crate) fn missing(self) -> Option<&'static str> {
         match self {
             Effect::Works | Effect::ByDefault(_) => None,
             Effect::NotYet(why) | Effect::None(why) => Some(why),
@@ -49,7 +49,7 @@ impl Effect {
 
 /// All gates.
 #[rustfmt::skip]
-pub const GATES: &[Gate] = &[
+pub(crate) const GATES: &[Gate] = &[
     Gate { name: "StopGRPCServiceOnDefrag", stage: Stage::Alpha, effect: Effect::None("defragmentation does not stop service") },
     Gate { name: "InitialCorruptCheck", stage: Stage::Alpha, effect: Effect::ByDefault("compares after the start, unless a member is etcd; with `true` before the start, as etcd") },
     Gate { name: "CompactHashCheck", stage: Stage::Alpha, effect: Effect::ByDefault("not while a member is etcd; with `true` always") },
@@ -130,7 +130,7 @@ impl FeatureGates {
     }
 
     /// Warnings about gates whose value was changed without effect.
-    pub fn without_effect(&self) -> impl Iterator<Item = String> + '_ {
+    pub(crate) fn without_effect(&self) -> impl Iterator<Item = String> + '_ {
         GATES
             .iter()
             .enumerate()

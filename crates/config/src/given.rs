@@ -15,7 +15,7 @@ use super::{Level, Note, causes, hints};
 
 /// Options that were given. All others have their defaults.
 #[derive(Clone, Debug, Default)]
-pub struct Given {
+pub(crate) struct Given {
     given: BTreeMap<&'static str, Setting>,
     /// Of the options that a file has set.
     sources: BTreeMap<&'static str, Source>,
@@ -23,7 +23,7 @@ pub struct Given {
 
 /// A value and its origin.
 #[derive(Clone, Debug)]
-pub struct Setting {
+pub(crate) struct Setting {
     /// The value.
     pub value: Value,
     /// Origin of the value.
@@ -32,7 +32,7 @@ pub struct Setting {
 
 /// Origin of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub(crate) enum Origin {
     /// On the command line.
     Flag,
     /// In an environment variable.
@@ -43,7 +43,7 @@ pub enum Origin {
 
 impl Given {
     /// Stores a value. A later value replaces an earlier one, but feature gates are combined.
-    pub fn set(&mut self, row: &'static Row, value: Value, origin: Origin) {
+    pub(crate) fn set(&mut self, row: &'static Row, value: Value, origin: Origin) {
         let value = match (
             row.kind,
             value,
@@ -56,6 +56,14 @@ impl Given {
             (_, value, _) => value,
         };
         self.given.insert(row.name, Setting { value, origin });
+    }
+
+    /// Sets all options of `later`.
+    pub(super) fn extend(&mut self, later: Given) {
+        for (name, Setting { value, origin }) in later.given {
+            self.sources.remove(name);
+            self.set(table::find(name).expect("a row's name"), value, origin);
+        }
     }
 
     /// Notes where a file has the option's value.
@@ -74,7 +82,7 @@ impl Given {
     }
 
     /// Whether the options come from a configuration file. etcd has a few special rules for this.
-    pub fn is_from_file(&self) -> bool {
+    pub(crate) fn is_from_file(&self) -> bool {
         self.given
             .values()
             .any(|setting| setting.origin == Origin::File)
@@ -135,12 +143,12 @@ impl Given {
     }
 
     /// Whether the option was given, with any value.
-    pub fn is_given(&self, name: &str) -> bool {
+    pub(crate) fn is_given(&self, name: &str) -> bool {
         self.given.contains_key(name)
     }
 
     /// Whether the option was given with a value other than its default.
-    pub fn is_changed(&self, row: &Row) -> bool {
+    pub(crate) fn is_changed(&self, row: &Row) -> bool {
         match self.given.get(row.name) {
             None => false,
             Some(_) if row.kind == Kind::Any => true,
@@ -149,7 +157,7 @@ impl Given {
     }
 
     /// Value of an option, given or default.
-    pub fn value(&self, name: &str) -> Value {
+    pub(crate) fn value(&self, name: &str) -> Value {
         match self.given.get(name) {
             Some(setting) => setting.value.clone(),
             None => default_of(table::find(name).expect("only names of the table are asked for")),
@@ -157,7 +165,7 @@ impl Given {
     }
 
     /// Value of a text option.
-    pub fn text(&self, name: &str) -> String {
+    pub(crate) fn text(&self, name: &str) -> String {
         match self.value(name) {
             Value::Text(text) => text,
             other => unreachable!("--{name} is not a text but {other:?}"),
@@ -165,7 +173,7 @@ impl Given {
     }
 
     /// Value of a switch.
-    pub fn flag(&self, name: &str) -> bool {
+    pub(crate) fn flag(&self, name: &str) -> bool {
         match self.value(name) {
             Value::Bool(flag) => flag,
             other => unreachable!("--{name} is not a switch but {other:?}"),
@@ -173,7 +181,7 @@ impl Given {
     }
 
     /// Value of an unsigned number.
-    pub fn uint(&self, name: &str) -> u64 {
+    pub(crate) fn uint(&self, name: &str) -> u64 {
         match self.value(name) {
             Value::Uint(number) => number,
             other => unreachable!("--{name} is not an unsigned number but {other:?}"),
@@ -181,7 +189,7 @@ impl Given {
     }
 
     /// Value of a signed number.
-    pub fn int(&self, name: &str) -> i64 {
+    pub(crate) fn int(&self, name: &str) -> i64 {
         match self.value(name) {
             Value::Int(number) => number,
             other => unreachable!("--{name} is not a number but {other:?}"),
@@ -189,7 +197,7 @@ impl Given {
     }
 
     /// Value of a duration in nanoseconds.
-    pub fn nanos(&self, name: &str) -> i64 {
+    pub(crate) fn nanos(&self, name: &str) -> i64 {
         match self.value(name) {
             Value::Duration(nanos) => nanos,
             other => unreachable!("--{name} is not a duration but {other:?}"),
@@ -197,7 +205,7 @@ impl Given {
     }
 
     /// Value of a list of URLs.
-    pub fn urls(&self, name: &str) -> Vec<Url> {
+    pub(crate) fn urls(&self, name: &str) -> Vec<Url> {
         match self.value(name) {
             Value::Urls(urls) => urls,
             other => unreachable!("--{name} is not a list of URLs but {other:?}"),
@@ -205,7 +213,7 @@ impl Given {
     }
 
     /// Value of a list of texts.
-    pub fn list(&self, name: &str) -> Vec<String> {
+    pub(crate) fn list(&self, name: &str) -> Vec<String> {
         match self.value(name) {
             Value::List(items) => items,
             other => unreachable!("--{name} is not a list but {other:?}"),
@@ -233,7 +241,7 @@ pub(super) fn default_of(row: &Row) -> Value {
 
 /// Request of a command line.
 #[derive(Debug)]
-pub enum Flags {
+pub(crate) enum Flags {
     /// Start with these options.
     Start(Given),
     /// Print the help.
@@ -245,7 +253,7 @@ pub enum Flags {
 /// Also returns positional arguments, for the caller to judge. Errors have that package's texts,
 /// one per line. Unlike it, reading continues after a bad value, so that all mistakes are reported.
 /// It stops at an unknown flag, because the next argument might be its value.
-pub fn read_flags(args: &[String]) -> Result<(Flags, Vec<String>), Vec<String>> {
+pub(crate) fn read_flags(args: &[String]) -> Result<(Flags, Vec<String>), Vec<String>> {
     let mut given = Given::default();
     let mut mistakes = Vec::new();
     let mut rest = args.iter();

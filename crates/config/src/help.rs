@@ -3,11 +3,18 @@
 use super::gates::{GATES, Stage};
 #[cfg(test)]
 use super::table::Row;
-use super::table::{SECTIONS, Section, Status};
+use super::table::{self, SECTIONS, Section, Status};
+use super::value::Kind;
 use std::fmt::Write;
 
 /// Release of etcd that this program implements. Clients and scripts depend on it.
 pub const VERSION_ETCD: &str = "3.7.1";
+
+/// The options without their old names: each one's name, its help, and whether it takes a value.
+pub fn current_options() -> impl Iterator<Item = (&'static str, &'static str, bool)> {
+    let current = table::rows().filter(|row| row.releases.contains('7'));
+    current.map(|row| (row.name, row.help, row.kind != Kind::Bool))
+}
 
 /// Printed after a bad flag, and at the start of the help.
 pub(super) const USAGE: &str = "Usage:

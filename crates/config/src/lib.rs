@@ -5,7 +5,9 @@
 //! through [`Env`], and the result is an [`Outcome`]. Options without effect are never silently
 //! accepted, see [`Config::not_yet`].
 //!
-//! Start with [`read`], then [`table`], from which everything else is derived.
+//! Start with [`read`], then `table`, from which everything else is derived.
+
+#![warn(unreachable_pub)]
 
 mod addresses;
 mod causes;
@@ -14,6 +16,7 @@ mod cluster;
 mod discovery;
 mod doors;
 mod effective;
+mod embedded;
 mod env_file;
 mod finding;
 mod gates;
@@ -22,7 +25,7 @@ mod help;
 mod hints;
 mod slips;
 mod systemd;
-pub mod table;
+mod table;
 mod tls;
 mod validate;
 mod value;
@@ -39,19 +42,18 @@ pub use effective::{
     Auth, AutoCompaction, Bootstrap, Checks, Config, InitialCheck, Keepalive, Limits, Monitoring,
     QUOTA_BYTES_DEFAULT, Raft, SocketOptions, Tracing, Urls,
 };
+pub use embedded::read_embedded;
 pub use finding::{Finding, Report};
-pub use gates::{FeatureGates, GATES, Gate, Stage};
-pub use given::{Given, Origin, Setting};
-pub use help::VERSION_ETCD;
-pub use logging::{Level, NOT_SHOWN, Note};
-
-pub use value::{Kind, Value};
+pub use gates::FeatureGates;
+pub use help::{VERSION_ETCD, current_options};
+pub use logging::{Level, Note};
 
 use std::io;
 use std::net::UdpSocket;
 
 use env_file::EnvFile;
-use given::Flags;
+use given::{Flags, Given};
+use logging::NOT_SHOWN;
 
 /// Input besides the arguments.
 pub struct Env<'a> {
@@ -61,7 +63,7 @@ pub struct Env<'a> {
     pub env: Vec<(String, String)>,
     /// Reads a file.
     pub read_file: &'a dyn Fn(&str) -> io::Result<Vec<u8>>,
-    /// Returns this machine's address as seen by others, if there is one. See [`default_host`].
+    /// Returns this machine's address as seen by others, if there is one.
     pub default_host: &'a dyn Fn() -> Option<String>,
 }
 
@@ -73,6 +75,16 @@ impl Env<'_> {
 }
 
 impl Env<'static> {
+    /// Files and addresses of this machine, without the name and the variables of this process.
+    pub fn without_variables() -> Self {
+        Env {
+            program: String::new(),
+            env: Vec::new(),
+            read_file: &read_small_file,
+            default_host: &default_host,
+        }
+    }
+
     /// Input of this process. Invalid UTF-8 is replaced by replacement characters.
     pub fn of_this_process() -> Self {
         let text = |os: std::ffi::OsString| os.to_string_lossy().into_owned();
@@ -81,8 +93,7 @@ impl Env<'static> {
             env: std::env::vars_os()
                 .map(|(key, value)| (text(key), text(value)))
                 .collect(),
-            read_file: &read_small_file,
-            default_host: &default_host,
+            ..Env::without_variables()
         }
     }
 }
@@ -179,7 +190,10 @@ pub fn read(args: &[String], env: &Env<'_>) -> Outcome {
     let running = Note::new(Level::Info, "Running: ").with("args", command_line);
     report.notes.push(running.routine());
     match load(flags, env, &EnvFile::find(env), &mut report) {
-        Some(config) => Outcome::Run(Box::new(config), report.notes),
+        Some(mut config) => {
+            config.command_line = [std::slice::from_ref(&env.program), args].concat();
+            Outcome::Run(Box::new(config), report.notes)
+        }
         None => failed(report.notes, report.mistakes),
     }
 }
@@ -187,6 +201,12 @@ pub fn read(args: &[String], env: &Env<'_>) -> Outcome {
 /// Makes the configuration from the flags and the variables, or from the file that they name.
 /// `file` is where the variables came from. `None`: `report` has the mistakes.
 fn load(flags: Given, env: &Env<'_>, file: &EnvFile, report: &mut Report) -> Option<Config> {
+    let given = gather(flags, env, file, report)?;
+    Config::new(given, env.default_host, report)
+}
+
+/// The first half of [`load`]: the options, not yet checked against each other.
+fn gather(flags: Given, env: &Env<'_>, file: &EnvFile, report: &mut Report) -> Option<Given> {
     if let Some(why) = &file.refusal {
         report.stop(why.clone());
         return None;
@@ -205,17 +225,14 @@ fn load(flags: Given, env: &Env<'_>, file: &EnvFile, report: &mut Report) -> Opt
             given
         }
     };
-    if !report.mistakes.is_empty() {
-        return None;
-    }
-    Config::new(given, env.default_host, report)
+    report.mistakes.is_empty().then_some(given)
 }
 
 /// Address of the interface with the default route, for [`Env::default_host`].
 ///
 /// Sends no packet: "connecting" a UDP socket to an address reserved for documentation is enough to
 /// make the system choose the local address.
-pub fn default_host() -> Option<String> {
+fn default_host() -> Option<String> {
     let socket = UdpSocket::bind("0.0.0.0:0").ok()?;
     socket.connect("192.0.2.1:9").ok()?;
     let address = socket.local_addr().ok()?.ip();

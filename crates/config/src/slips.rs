@@ -41,11 +41,11 @@ pub(super) enum Slip {
 
 impl Slip {
     /// Whether other variables are missing because of it.
-    pub fn takes_lines(&self) -> bool {
+    pub(crate) fn takes_lines(&self) -> bool {
         matches!(self, Slip::OpenQuote | Slip::JoinedLines)
     }
 
-    pub fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         let text = match self {
             Slip::OpenQuote => "a quote is missing, so the next lines became part of the value",
             Slip::JoinedLines => "the backslash made the next line part of the value; remove it",

@@ -43,19 +43,19 @@ pub(super) enum Quoting {
 
 impl Statement {
     /// The name, if the service gets a variable of this statement.
-    pub fn variable(&self) -> Option<&str> {
+    pub(crate) fn variable(&self) -> Option<&str> {
         let name = std::str::from_utf8(self.name.as_ref()?).ok()?;
         let is_valid = name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_');
         (is_valid && !name.starts_with(|c: char| c.is_ascii_digit())).then_some(name)
     }
 
     /// The bytes of the value.
-    pub fn bytes(&self) -> Vec<u8> {
+    pub(crate) fn bytes(&self) -> Vec<u8> {
         self.value.iter().map(|letter| letter.byte).collect()
     }
 
     /// Offset of a byte in the name or the value for which systemd refuses the whole file.
-    pub fn invalid_byte(&self) -> Option<usize> {
+    pub(crate) fn invalid_byte(&self) -> Option<usize> {
         let in_name = not_utf8(self.name.as_ref()?).map(|at| self.span.start + at);
         in_name.or_else(|| Some(self.value[not_utf8(&self.bytes())?].offset))
     }

@@ -15,7 +15,7 @@ use super::value::Kind;
 
 /// One option: `--name`, `ETCD_NAME` and a key of the configuration file.
 #[derive(Debug)]
-pub struct Row {
+pub(crate) struct Row {
     /// Name of the flag, without dashes.
     pub name: &'static str,
     /// Kind of the value.
@@ -39,7 +39,7 @@ pub struct Row {
 /// Effect of an option. When it becomes available, only its status must change, to
 /// [`Status::Works`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Status {
+pub(crate) enum Status {
     /// Same effect as in etcd.
     Works,
     /// No effect yet, although it is read and checked. The member logs this at start. The text
@@ -55,7 +55,7 @@ pub enum Status {
 
 /// A heading of `--help`, and the options below it.
 #[derive(Debug)]
-pub struct Section {
+pub(crate) struct Section {
     /// Text of the heading.
     pub title: &'static str,
     /// Options in the order of the help.
@@ -63,7 +63,7 @@ pub struct Section {
 }
 
 /// All options by section.
-pub const SECTIONS: &[Section] = &[
+pub(crate) const SECTIONS: &[Section] = &[
     Section {
         title: "Member",
         rows: serving::MEMBER,
@@ -119,17 +119,17 @@ pub const SECTIONS: &[Section] = &[
 ];
 
 /// All options in the order of [`SECTIONS`].
-pub fn rows() -> impl Iterator<Item = &'static Row> {
+pub(crate) fn rows() -> impl Iterator<Item = &'static Row> {
     SECTIONS.iter().flat_map(|section| section.rows)
 }
 
 /// Returns the row of a flag. `None`: no such flag.
-pub fn find(name: &str) -> Option<&'static Row> {
+pub(crate) fn find(name: &str) -> Option<&'static Row> {
     rows().find(|row| row.name == name)
 }
 
 /// Returns the row of an environment variable. `None`: no such variable.
-pub fn find_variable(name: &str) -> Option<&'static Row> {
+pub(crate) fn find_variable(name: &str) -> Option<&'static Row> {
     let flag = name
         .strip_prefix("ETCD_")?
         .to_ascii_lowercase()
@@ -139,7 +139,7 @@ pub fn find_variable(name: &str) -> Option<&'static Row> {
 
 impl Row {
     /// Name of the environment variable.
-    pub fn env(&self) -> String {
+    pub(crate) fn env(&self) -> String {
         format!("ETCD_{}", self.name.to_ascii_uppercase().replace('-', "_"))
     }
 

@@ -7,7 +7,7 @@ use transport::url::{self, Url};
 
 /// Kind of an option's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub(crate) enum Kind {
     /// Any text.
     Text,
     /// `1 t T TRUE true True` or `0 f F FALSE false False`. A flag may omit the value.
@@ -38,7 +38,7 @@ pub enum Kind {
 
 /// Value of an option. Rules between options are not checked yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Value {
+pub(crate) enum Value {
     /// Of [`Kind::Text`], [`Kind::Choice`], [`Kind::Gates`] and [`Kind::Any`].
     Text(String),
     /// Of [`Kind::Bool`].
@@ -57,13 +57,13 @@ pub enum Value {
 
 impl Kind {
     /// Whether a flag of this kind may omit its value.
-    pub fn is_switch(self) -> bool {
+    pub(crate) fn is_switch(self) -> bool {
         matches!(self, Kind::Bool | Kind::Any)
     }
 
     /// Parses the value of a flag or variable. The error is the part that Go adds after `invalid
     /// value "…" for …: `.
-    pub fn read(self, text: &str) -> Result<Value, String> {
+    pub(crate) fn read(self, text: &str) -> Result<Value, String> {
         match self {
             Kind::Text | Kind::Any => Ok(Value::Text(text.to_owned())),
             Kind::Bool => read_bool(text)
@@ -93,7 +93,8 @@ impl Kind {
     }
 
     /// Name of the kind in the documentation.
-    pub fn title(self) -> String {
+    #[cfg(test)]
+    pub(crate) fn title(self) -> String {
         match self {
             Kind::Text => "text".into(),
             Kind::Bool => "bool".into(),
@@ -151,7 +152,7 @@ fn read_origins(text: &str) -> Result<Value, String> {
 }
 
 /// Splits a text at commas. An empty text has no parts.
-pub fn split(text: &str) -> Vec<String> {
+pub(crate) fn split(text: &str) -> Vec<String> {
     if text.is_empty() {
         return Vec::new();
     }

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use super::super::gates::GATES;
 use super::super::table::{self, Status};
-use super::super::{GATES, Given, Outcome, help};
+use super::super::{Given, Outcome, help};
 use super::{exit, read_in};
 
 /// All flags of etcd 3.7, 3.6, 3.5 and 3.2, except those that begin with `experimental-`.

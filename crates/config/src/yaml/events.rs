@@ -53,7 +53,7 @@ pub(super) struct Parser<'a> {
 }
 
 impl<'a> Parser<'a> {
-    pub fn new(input: &'a str) -> Self {
+    pub(crate) fn new(input: &'a str) -> Self {
         let state = Box::into_raw(Box::<sys::yaml_parser_t>::new_uninit()).cast();
         // SAFETY: the first call initializes `state`. It can't fail, because the library ends the
         // process when memory runs out. `input` outlives the parser.
@@ -68,7 +68,7 @@ impl<'a> Parser<'a> {
     }
 
     /// The next event. After the end or an error it is [`Kind::StreamEnd`].
-    pub fn event(&mut self) -> Result<Event, Invalid> {
+    pub(crate) fn event(&mut self) -> Result<Event, Invalid> {
         let mut raw = MaybeUninit::<sys::yaml_event_t>::uninit();
         // SAFETY: `state` is initialized. A call that succeeds initializes `raw`, which is copied
         // before it is freed. One that fails leaves static texts or null in the parser.
