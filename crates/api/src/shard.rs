@@ -48,7 +48,7 @@ impl Shard {
     ) -> Rc<Self> {
         Rc::new(Shard {
             metrics: member.metrics.of_thread(),
-            audit: member.audit.map(audit::Batch::new),
+            audit: member.audit.clone().map(audit::Batch::new),
             member,
             calls: Calls::new(number),
             watches: Streams::new(number, hubs),

@@ -160,6 +160,26 @@ impl Channel {
         })
     }
 
+    /// A channel to a server in this process, without limits of its own. The server gets one end of a
+    /// pair of sockets for each connection.
+    ///
+    /// # Errors
+    /// As [`Channel::new`].
+    pub fn local(
+        server: mpsc::Sender<std::os::unix::net::UnixStream>,
+        credentials: Credentials,
+    ) -> Result<Self, String> {
+        let mut channel = Channel::new(Options {
+            credentials,
+            dial_timeout: Duration::ZERO,
+            keepalive: (Duration::ZERO, Duration::ZERO),
+            message_bytes_max: (i32::MAX as usize, i32::MAX as usize),
+            ..Options::to(vec![Endpoint::in_list("unix://member")])
+        })?;
+        channel.connections.local = Some(server);
+        Ok(channel)
+    }
+
     /// Gets a token for the user, if one is given. Later calls use it, and renew it when it has
     /// expired.
     ///

@@ -3,9 +3,11 @@
 use std::fmt;
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
+use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use go::quote;
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use transport::dial::{Dialer, Stream};
 use transport::tls::{Connector, ToolOptions};
@@ -167,6 +169,9 @@ pub struct Connections {
     connector: Connector,
     /// Whether endpoints without a scheme use TLS.
     prefers_tls: bool,
+    /// A server in this process, which stands in for all endpoints. It gets one end of each pair of
+    /// sockets.
+    pub(crate) local: Option<mpsc::Sender<UnixStream>>,
 }
 
 impl Connections {
@@ -187,6 +192,7 @@ impl Connections {
             dialer: Dialer::new(timeout.unwrap_or(CONNECT_MAX), None, connector.clone()),
             connector,
             prefers_tls: tls.is_some(),
+            local: None,
         })
     }
 
@@ -195,6 +201,14 @@ impl Connections {
     /// # Errors
     /// Nobody listens there, it took too long, or its certificate is not good.
     pub async fn connect(&self, endpoint: &Endpoint) -> io::Result<Stream> {
+        if let Some(server) = &self.local {
+            let (own, other) = tokio::net::UnixStream::pair()?;
+            server
+                .send(other.into_std()?)
+                .await
+                .map_err(io::Error::other)?;
+            return Ok(Box::new(own));
+        }
         let address = endpoint.address.as_ref();
         let address = address.map_err(|why| io::Error::new(io::ErrorKind::Unsupported, &**why))?;
         let stream = address.dial(&self.dialer).await?;

@@ -41,6 +41,18 @@ impl<'a> Watch<'a> {
     /// The server refuses to watch, and will go on to refuse.
     pub async fn next(&mut self) -> Result<WatchResponse, Error> {
         loop {
+            if let Some(answer) = self.next_or_created().await? {
+                return Ok(answer);
+            }
+        }
+    }
+
+    /// Like [`Watch::next`], but returns `None` when a server has created the watch.
+    ///
+    /// # Errors
+    /// As [`Watch::next`].
+    pub async fn next_or_created(&mut self) -> Result<Option<WatchResponse>, Error> {
+        loop {
             match self.receive().await {
                 // The server has forgotten the token since the last time.
                 Ok(answer)
@@ -57,9 +69,7 @@ impl<'a> Watch<'a> {
                 Ok(answer) => {
                     self.remember(&answer);
                     let is_news = !answer.created || answer.canceled || !answer.events.is_empty();
-                    if is_news {
-                        return Ok(answer);
-                    }
+                    return Ok(is_news.then_some(answer));
                 }
                 Err(why) if may_resume(&why) => {
                     self.stream = None;

@@ -168,6 +168,15 @@ impl Note {
         self.fields.push((name, value.into()));
         self
     }
+
+    /// The fields as the content of a JSON object.
+    fn fields_text(&self) -> String {
+        let mut fields = String::new();
+        for (name, value) in &self.fields {
+            push_field(&mut fields, name, |out| push_value(out, value));
+        }
+        fields
+    }
 }
 
 impl Level {
@@ -307,10 +316,7 @@ impl Logger {
         if note.level < self.level() {
             return;
         }
-        let mut fields = String::new();
-        for (name, value) in &note.fields {
-            push_field(&mut fields, name, |out| push_value(out, value));
-        }
+        let fields = note.fields_text();
         let is_shown = |shape: &Shape| !note.is_routine || !matches!(shape, Shape::Terminal(_));
         self.write(note.level, caller, &note.message, &fields, is_shown);
     }
@@ -338,13 +344,20 @@ impl Logger {
     }
 }
 
-/// Writes a note to the log of the process. If there is none yet, writes to standard error in the
-/// default format.
+/// Writes a note to the log of the process. If that is not a [`Logger`], its subscriber gets an event
+/// with the note's fields as one JSON object.
 #[track_caller]
 pub fn note(note: &Note) {
-    match INSTALLED.get() {
-        Some(logger) => logger.note(note),
-        None => print_notes(std::slice::from_ref(note)),
+    if let Some(logger) = INSTALLED.get() {
+        return logger.note(note);
+    }
+    let fields = (!note.fields.is_empty()).then(|| format!("{{{}}}", note.fields_text()));
+    let (fields, message) = (fields.map(tracing::field::display), &note.message);
+    match note.level {
+        Level::Debug => tracing::debug!(fields, "{message}"),
+        Level::Info => tracing::info!(fields, "{message}"),
+        Level::Warn => tracing::warn!(fields, "{message}"),
+        Level::Error | Level::Panic | Level::Fatal => tracing::error!(fields, "{message}"),
     }
 }
 

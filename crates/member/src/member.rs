@@ -164,7 +164,7 @@ pub struct Parts {
     pub core: Arc<dyn ReplicaPort>,
     pub peer_client: PeerClient,
     pub tls: Arc<TlsIdentities>,
-    pub audit: Option<&'static AuditLog>,
+    pub audit: Option<Arc<AuditLog>>,
     pub traces: Option<Traces>,
 }
 
@@ -215,7 +215,7 @@ pub struct Member {
     /// answer is [`Input::PriorMembership`].
     pub prior_membership_wanted: Notify,
     /// Log of the clients' calls. `None`: none is wanted.
-    pub audit: Option<&'static AuditLog>,
+    pub audit: Option<Arc<AuditLog>>,
     /// Spans of the clients' calls. `None`: none are wanted.
     pub traces: Option<Traces>,
     /// Times of the newest log entries, which explain slow requests.
@@ -352,7 +352,7 @@ impl Member {
 
     /// Completes the audit log and the traces. Takes at most two seconds.
     pub fn close_records(&self) {
-        self.audit.inspect(|audit| audit.close());
+        self.audit.as_ref().inspect(|audit| audit.close());
         if let Some(traces) = &self.traces {
             traces.close();
         }

@@ -32,6 +32,7 @@ mod handle;
 pub mod metered;
 pub mod snapshots;
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
@@ -46,7 +47,6 @@ use replica::workers::{
 use replica::{Input, MemberId, Now, Replica};
 use state::{HashJob, ReadView};
 use storage::datadir::Layout;
-use storage::disk::Disk;
 use storage::fault::Fault;
 use storage::wal::{Spare, SpareJob};
 use tokio::sync::oneshot;
@@ -58,7 +58,7 @@ use crate::calls::watching;
 use crate::metrics::Heartbeats;
 use crate::stages::Stage;
 use crate::{Member, ReplicaPort};
-use metered::Spent;
+use metered::{MeteredDisk, Spent};
 use proto::error::RpcError;
 
 use apply::{Applier, ApplyHandle, ApplyInput, Outlets};
@@ -145,23 +145,26 @@ pub struct ThreadContext {
     pub watch_sink: watching::Sink,
     pub watch_limits: watch::Limits,
     pub tick: Duration,
+    /// The disk of the workers.
+    pub disk: Arc<MeteredDisk>,
 }
 
-/// The running threads.
+/// The running threads. Dropping it ends them, and waits for that without a time limit.
 pub struct Threads {
     apply: Arc<ApplyHandle>,
     replica: Arc<ReplicaHandle>,
     alarm: Alarm,
     log: Arc<Inbox<LogInput>>,
     hubs: Vec<Arc<Inbox<HubInput>>>,
-    faults: Receiver<Fault>,
+    disk: Arc<MeteredDisk>,
     handles: Vec<JoinHandle<()>>,
 }
 
 /// Reports a fault from any thread, which stops the member.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 struct Alarm {
-    faults: Sender<Fault>,
+    /// The text of the first fault. Later ones are not reported.
+    fault: tokio::sync::watch::Sender<Option<String>>,
     stopping: Arc<AtomicBool>,
     ending: Arc<Ending>,
 }
@@ -178,11 +181,12 @@ struct Ending {
 }
 
 impl Alarm {
-    fn raise(&self, fault: Fault) {
+    fn raise(&self, fault: impl ToString) {
         self.stopping.store(true, Ordering::Release);
         let _ = self.ending.no_checkpoint.set(fault.to_string());
-        // The channel has room for the first fault. Later ones are not reported.
-        let _ = self.faults.try_send(fault);
+        self.fault.send_modify(|first| {
+            first.get_or_insert_with(|| fault.to_string());
+        });
     }
 
     fn is_stopping(&self) -> bool {
@@ -206,12 +210,7 @@ impl Threads {
             apply: worker,
             store,
         } = workers;
-        let (faults, fault_receiver) = bounded(1);
-        let alarm = Alarm {
-            faults,
-            stopping: Arc::default(),
-            ending: Arc::default(),
-        };
+        let alarm = Alarm::default();
         let log_inbox = Arc::new(Inbox::new(1));
         let (store_sender, store_inbox) = unbounded();
         let (hash_sender, hash_inbox) = unbounded();
@@ -226,7 +225,7 @@ impl Threads {
             alarm: alarm.clone(),
             log: log_inbox.clone(),
             hubs: inboxes.hubs.clone(),
-            faults: fault_receiver,
+            disk: around.disk,
             handles: Vec::new(),
         };
 
@@ -301,20 +300,34 @@ impl Threads {
         name: &'static str,
         body: impl FnOnce() + Send + 'static,
     ) -> std::io::Result<()> {
-        let handle = std::thread::Builder::new().name(name.into()).spawn(body)?;
+        let alarm = self.alarm.clone();
+        // Our program aborts at a panic. One that embeds a member may unwind.
+        let watched = move || {
+            if catch_unwind(AssertUnwindSafe(body)).is_err() {
+                alarm.raise(format_args!(
+                    "the thread {name:?} of the member has panicked"
+                ));
+            }
+        };
+        let handle = std::thread::Builder::new()
+            .name(name.into())
+            .spawn(watched)?;
         self.handles.push(handle);
         Ok(())
     }
 
-    /// Receives the fault that stops the member, should there be one.
-    pub fn faults(&self) -> Receiver<Fault> {
-        self.faults.clone()
+    /// Waits for a fault that stops the member. Returns its text for the operator.
+    pub async fn fault(&self) -> String {
+        let mut faults = self.alarm.fault.subscribe();
+        let fault = faults.wait_for(Option::is_some).await;
+        let text = fault.ok().and_then(|fault| fault.clone());
+        text.expect("the alarm holds the sender")
     }
 
     /// Receives snapshots from other members. Stores incomplete ones in the member's directory.
-    pub fn snapshot_receiver(&self, disk: Arc<dyn Disk>, layout: Layout) -> SnapshotReceiver {
+    pub fn snapshot_receiver(&self, layout: Layout) -> SnapshotReceiver {
         let inside = (self.apply.clone(), self.replica.clone(), self.alarm.clone());
-        SnapshotReceiver::new(inside, (disk, layout))
+        SnapshotReceiver::new(inside, (self.disk.clone(), layout))
     }
 
     /// True while the log waits for room on the disk.
@@ -324,31 +337,39 @@ impl Threads {
 
     /// Writes a last checkpoint, so that the next start has little to replay, and ends the threads.
     /// Everything that was acknowledged is durable already, so the checkpoint is left out if it
-    /// can't be written or takes longer than `timeout`.
-    pub fn stop(self, timeout: Duration) -> Stopped {
+    /// can't be written or takes longer than `timeout`. Returns the reason then.
+    pub fn stop(&self, timeout: Duration) -> Option<String> {
         let (done, written) = bounded(1);
         self.alarm.ending.has_begun.store(true, Ordering::Release);
         self.apply.send(ApplyInput::Stop(done));
         let left_out = self.wait_for_checkpoint(&written, timeout).err();
+        self.abort();
+        let deadline = Instant::now() + END_TIMEOUT;
+        while !self.have_ended() && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_millis(2));
+        }
+        left_out
+    }
+
+    /// Lets the threads end without a checkpoint, and does not wait for them.
+    pub fn abort(&self) {
         self.alarm.stopping.store(true, Ordering::Release);
+        self.replica.close();
         self.apply.send(ApplyInput::Wake);
         self.log.push(LogInput::Stop);
         self.hubs.iter().for_each(|hub| hub.close());
-        let deadline = Instant::now() + END_TIMEOUT;
-        while self.handles.iter().any(|handle| !handle.is_finished()) && Instant::now() < deadline {
-            std::thread::sleep(Duration::from_millis(2));
-        }
-        Stopped {
-            left_out,
-            has_threads_left: self.handles.iter().any(|handle| !handle.is_finished()),
-        }
+    }
+
+    /// If not after a stop, some hang, most likely in a call to the disk.
+    pub fn have_ended(&self) -> bool {
+        self.handles.iter().all(JoinHandle::is_finished)
     }
 
     /// Waits for the last checkpoint while the disk makes progress, at most `timeout`. The error
     /// is the reason for leaving the checkpoint out.
     fn wait_for_checkpoint(&self, written: &Receiver<()>, timeout: Duration) -> Result<(), String> {
         let begun = Instant::now();
-        let (mut finished, mut moved) = (metered::finished(), begun);
+        let (mut finished, mut moved) = (self.disk.finished(), begun);
         let mut report = begun + REPORT_FIRST;
         loop {
             match written.recv_timeout(Duration::from_millis(20)) {
@@ -363,8 +384,8 @@ impl Threads {
                 }
             }
             let now = Instant::now();
-            if finished != metered::finished() {
-                (finished, moved) = (metered::finished(), now);
+            if finished != self.disk.finished() {
+                (finished, moved) = (self.disk.finished(), now);
             }
             if now - moved > DISK_TIMEOUT {
                 return Err(format!(
@@ -384,13 +405,16 @@ impl Threads {
     }
 }
 
-/// Result of [`Threads::stop`].
-#[derive(Debug, PartialEq)]
-pub struct Stopped {
-    /// The reason why the last checkpoint was not written.
-    pub left_out: Option<String>,
-    /// Some threads hang, most likely in a call to the disk.
-    pub has_threads_left: bool,
+impl Drop for Threads {
+    fn drop(&mut self) {
+        self.abort();
+        // A thread that has panicked, or was never started, has not done this.
+        self.replica.uninstall();
+        self.apply.uninstall();
+        for handle in self.handles.drain(..) {
+            let _ = handle.join();
+        }
+    }
 }
 
 /// Inboxes of the replica and the apply thread.

@@ -10,7 +10,7 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -50,7 +50,7 @@ pub struct Listener {
 #[derive(Debug)]
 enum Socket {
     Tcp(TcpListener),
-    Unix(UnixListener, SocketFile),
+    Unix(UnixListener, Arc<SocketFile>),
 }
 
 /// Security that a listener requires of its connections.
@@ -209,9 +209,34 @@ impl Listener {
             Socket::Unix(_, file) => file.path.display().to_string(),
         }
     }
+
+    /// The bound port. `None` for a Unix socket.
+    pub fn port(&self) -> Option<u16> {
+        match &self.socket {
+            Socket::Tcp(listener) => Some(listener.local_addr().ok()?.port()),
+            Socket::Unix(..) => None,
+        }
+    }
+
+    /// The file of a Unix socket, for exits that drop no listener.
+    pub fn file(&self) -> Option<Weak<SocketFile>> {
+        match &self.socket {
+            Socket::Tcp(_) => None,
+            Socket::Unix(_, file) => Some(Arc::downgrade(file)),
+        }
+    }
 }
 
 impl Accepted {
+    /// A connection from this process: one end of a pair of sockets that do not block.
+    pub fn local(stream: std::os::unix::net::UnixStream) -> Self {
+        Accepted {
+            socket: AcceptedSocket::Unix(stream),
+            from: None,
+            secured: None,
+        }
+    }
+
     /// Opens the connection on the thread that serves it, with a TLS handshake if required. Ends
     /// within [`TIMEOUT`] after the connection was accepted.
     ///
@@ -387,8 +412,8 @@ fn bind_one(address: SocketAddr, options: SocketOptions) -> io::Result<TcpListen
 fn bind_file(path: &Path) -> io::Result<Socket> {
     remove_left_over(path)?;
     let listener = UnixListener::bind(path)?;
-    let file = SocketFile::of(path)?;
-    Ok(Socket::Unix(listener, file))
+    let (path, id) = (path.to_owned(), file_id(path)?);
+    Ok(Socket::Unix(listener, Arc::new(SocketFile { path, id })))
 }
 
 /// Removes the socket of a process that has ended.
@@ -419,40 +444,19 @@ pub struct SocketFile {
     id: (u64, u64),
 }
 
-/// Files of all sockets on which this process listens, for [`remove_socket_files`].
-static SOCKET_FILES: Mutex<Vec<(PathBuf, (u64, u64))>> = Mutex::new(Vec::new());
-
-fn socket_files() -> MutexGuard<'static, Vec<(PathBuf, (u64, u64))>> {
-    SOCKET_FILES.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Removes the files of all Unix sockets of this process. For exits that drop no [`Listener`].
-pub fn remove_socket_files() {
-    for (path, id) in socket_files().drain(..) {
-        remove_own(&path, id);
-    }
-}
-
 impl SocketFile {
-    fn of(path: &Path) -> io::Result<Self> {
-        let (path, id) = (path.to_owned(), file_id(path)?);
-        socket_files().push((path.clone(), id));
-        Ok(SocketFile { path, id })
+    /// Removes the file unless another process has replaced it.
+    pub fn remove(&self) {
+        if file_id(&self.path).is_ok_and(|found| found == self.id) {
+            // Ignore errors: the next start removes the file.
+            let _ = std::fs::remove_file(&self.path);
+        }
     }
 }
 
 impl Drop for SocketFile {
     fn drop(&mut self) {
-        socket_files().retain(|(_, id)| *id != self.id);
-        remove_own(&self.path, self.id);
-    }
-}
-
-/// Removes the file unless another process has replaced it.
-fn remove_own(path: &Path, id: (u64, u64)) {
-    if file_id(path).is_ok_and(|found| found == id) {
-        // Ignore errors: the next start removes the file.
-        let _ = std::fs::remove_file(path);
+        self.remove();
     }
 }
 

@@ -311,7 +311,7 @@ const TABLE: &[Row] = &[
             lines.put(&[("reason", why.label())], now.metrics.refused[why as usize].get());
         }),
     row("quorate_audit_log_dropped_lines_total", "counter", "Lines of the audit log that were not written, because the file was too slow or failed.",
-        |lines, now| if let Some(audit) = now.member.audit {
+        |lines, now| if let Some(audit) = &now.member.audit {
             lines.put(&[], audit.dropped.get());
         }),
 ];

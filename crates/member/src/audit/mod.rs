@@ -14,6 +14,8 @@ mod writer;
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::rc::Rc;
+use std::sync::Arc;
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
@@ -45,7 +47,8 @@ pub struct AuditLog {
     /// Empty memory for batches.
     spare: Receiver<Notes>,
     /// Lines that were not written: the file was too slow, or writing failed.
-    pub dropped: Counter,
+    pub dropped: Arc<Counter>,
+    writer: Option<JoinHandle<()>>,
 }
 
 enum Message {
@@ -59,27 +62,27 @@ impl AuditLog {
     ///
     /// # Errors
     /// The file can't be opened, or there is no thread. The text names the option.
-    pub fn start(output: &Output) -> Result<&'static Self, String> {
+    pub fn start(output: &Output) -> Result<Arc<Self>, String> {
         let failed = |why: io::Error| format!("--audit-log: {why}");
         let destination = Destination::open(output).map_err(failed)?;
-        let (log, writer) = AuditLog::new();
+        let (mut log, writer) = AuditLog::new();
         let thread = std::thread::Builder::new().name("audit".into());
         let thread = thread.spawn(move || writer.run(destination));
-        thread.map_err(failed)?;
-        Ok(log)
+        log.writer = Some(thread.map_err(failed)?);
+        Ok(Arc::new(log))
     }
 
-    fn new() -> (&'static Self, Writer) {
+    fn new() -> (Self, Writer) {
         let (sender, messages) = bounded(BATCHES_MAX);
         let (giver, spare) = bounded(SPARE_MAX);
-        // A process has at most one.
-        let log: &Self = Box::leak(Box::new(AuditLog {
+        let log = AuditLog {
             messages: sender,
             spare,
-            dropped: Counter::default(),
-        }));
+            dropped: Arc::default(),
+            writer: None,
+        };
         let writer = Writer {
-            log,
+            dropped: log.dropped.clone(),
             messages,
             spare: giver,
         };
@@ -98,9 +101,20 @@ impl AuditLog {
     }
 }
 
+impl Drop for AuditLog {
+    /// Waits for the thread, without a time limit.
+    fn drop(&mut self) {
+        if let Some(writer) = self.writer.take() {
+            // Fails if it has ended already.
+            let _ = self.messages.send(Message::Close(bounded(1).0));
+            let _ = writer.join();
+        }
+    }
+}
+
 /// Notes of one thread that answers clients.
 pub struct Batch {
-    log: &'static AuditLog,
+    log: Arc<AuditLog>,
     notes: RefCell<Notes>,
     /// The client of the last note.
     client: RefCell<Option<Rc<Caller>>>,
@@ -122,7 +136,7 @@ struct Clock {
 }
 
 impl Batch {
-    pub fn new(log: &'static AuditLog) -> Rc<Self> {
+    pub fn new(log: Arc<AuditLog>) -> Rc<Self> {
         Rc::new(Batch {
             log,
             notes: RefCell::default(),
@@ -231,7 +245,7 @@ mod tests {
 
     fn batch() -> (Rc<Batch>, Writer) {
         let (log, writer) = AuditLog::new();
-        (Batch::new(log), writer)
+        (Batch::new(Arc::new(log)), writer)
     }
 
     fn caller(address: &str) -> Rc<Caller> {
@@ -247,7 +261,7 @@ mod tests {
         let Ok(Message::Notes(notes)) = writer.messages.try_recv() else {
             panic!("no notes");
         };
-        let mut lines = Lines::new(Destination::Stderr, batch.log);
+        let mut lines = Lines::new(Destination::Stderr, writer.dropped.clone());
         lines.push(&notes);
         lines.text()
     }
@@ -307,8 +321,8 @@ mod tests {
     #[test]
     fn lines_without_room_are_dropped_and_counted_where_they_are_missing() {
         let file = tempfile::NamedTempFile::new().expect("a file");
-        let (log, writer) = AuditLog::new();
-        let (batch, caller) = (Batch::new(log), caller("10.0.0.1:1"));
+        let ((batch, writer), caller) = (batch(), caller("10.0.0.1:1"));
+        let log = &batch.log;
         let call = || Line::new(&batch, PUT, &caller).end("OK", Instant::now());
         let room = BATCHES_MAX * NOTES_MAX;
         (0..room + 3).for_each(|_| call());
@@ -372,7 +386,7 @@ mod tests {
         std::fs::create_dir(folder.path().join("a")).expect("a folder");
         let destination = Destination::open(&Output::File(path.clone())).expect("a file");
         let ((batch, writer), caller) = (batch(), caller("10.0.0.1:1"));
-        let mut lines = Lines::new(destination, batch.log);
+        let mut lines = Lines::new(destination, writer.dropped.clone());
         let mut write = |calls| {
             for _ in 0..calls {
                 Line::new(&batch, PUT, &caller).end("OK", Instant::now());
@@ -403,7 +417,7 @@ mod tests {
         let path = folder.path().join("audit");
         let destination = Destination::open(&Output::File(path.clone())).expect("a file");
         let ((batch, writer), caller) = (batch(), caller("10.0.0.1:1"));
-        let mut lines = Lines::new(destination, batch.log);
+        let mut lines = Lines::new(destination, writer.dropped.clone());
         let mut number = 0;
         for calls in [1, 5_000, 10_000, 3, 7_000] {
             for _ in 0..calls {

@@ -1,14 +1,16 @@
 //! The thread that makes lines of what other threads noted, and writes them.
 
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use crossbeam_channel::{Receiver, Sender};
 use logging::timestamp;
+use transport::counters::Counter;
 
+use super::Message;
 use super::file::{BLOCK, Destination};
 use super::line::OPERATIONS_MAX;
 use super::notes::{Note, Notes};
-use super::{AuditLog, Message};
 
 /// Time between two writes. A few large ones take less of the processor than many small ones.
 const WRITE_TIME: Duration = Duration::from_millis(20);
@@ -26,9 +28,9 @@ const HEAD: usize = BEGIN.len() + STAMP + METHOD.len();
 /// Place of the microseconds there.
 const MICROS: usize = BEGIN.len() + 20;
 
-/// The receiver of what an [`AuditLog`] gets.
+/// The receiver of what an [`super::AuditLog`] gets.
 pub struct Writer {
-    pub log: &'static AuditLog,
+    pub dropped: Arc<Counter>,
     pub messages: Receiver<Message>,
     /// Takes back empty memory.
     pub spare: Sender<Notes>,
@@ -36,7 +38,7 @@ pub struct Writer {
 
 impl Writer {
     pub fn run(self, destination: Destination) {
-        let mut lines = Lines::new(destination, self.log);
+        let mut lines = Lines::new(destination, self.dropped);
         while let Ok(first) = self.messages.recv() {
             for message in std::iter::once(first).chain(self.messages.try_iter()) {
                 match message {
@@ -61,7 +63,7 @@ impl Writer {
 /// Lines on their way to the file.
 pub struct Lines {
     destination: Destination,
-    log: &'static AuditLog,
+    dropped: Arc<Counter>,
     text: Vec<u8>,
     /// The lines' place in `text`. Before it is nothing of interest: see [`Destination::end_in_block`].
     begin: usize,
@@ -78,10 +80,10 @@ pub struct Lines {
 }
 
 impl Lines {
-    pub fn new(destination: Destination, log: &'static AuditLog) -> Self {
+    pub fn new(destination: Destination, dropped: Arc<Counter>) -> Self {
         Lines {
             destination,
-            log,
+            dropped,
             text: Vec::new(),
             begin: 0,
             count: 0,
@@ -132,7 +134,7 @@ impl Lines {
 
     pub fn write(&mut self) {
         if self.text.len() > self.begin && !self.destination.write(&self.text[self.begin..]) {
-            self.log.dropped.add(self.count);
+            self.dropped.add(self.count);
             self.untold = self.told + self.count;
         }
         self.text.clear();

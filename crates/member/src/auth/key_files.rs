@@ -5,9 +5,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, Guard};
 
 use super::jwt::{self, Jwt};
 
@@ -16,24 +18,55 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Shortest new key. A script that fails may leave a newline or `null`, which anyone could guess.
 const KEY_BYTES_MIN: usize = 16;
 
-/// Reads the keys that `--auth-token` names. A thread keeps them current until they are dropped.
-///
-/// # Errors
-/// As [`Jwt::read`], or there is no thread.
-pub fn follow(option: &str) -> Result<Arc<ArcSwap<Jwt>>, String> {
-    // Before the keys, so that a change in between is noticed.
-    let mut files = KeyFiles::new(option);
-    let keys = Arc::new(ArcSwap::from_pointee(Jwt::read(option)?));
-    let followed = Arc::downgrade(&keys);
-    let thread = std::thread::Builder::new().name("token-keys".into());
-    let thread = thread.spawn(move || {
-        while let Some(keys) = followed.upgrade() {
-            files.look(&keys);
-            std::thread::sleep(LOOK_EVERY);
+/// The keys of signed tokens. A thread keeps them current until they are dropped.
+#[derive(Debug)]
+pub struct Keys {
+    current: Arc<ArcSwap<Jwt>>,
+    /// The thread ends when the sender is dropped.
+    follower: Option<(Sender<()>, JoinHandle<()>)>,
+}
+
+impl Keys {
+    /// Reads the keys that `--auth-token` names.
+    ///
+    /// # Errors
+    /// As [`Jwt::read`], or there is no thread.
+    pub fn follow(option: &str) -> Result<Keys, String> {
+        // Before the keys, so that a change in between is noticed.
+        let mut files = KeyFiles::new(option);
+        let current = Arc::new(ArcSwap::from_pointee(Jwt::read(option)?));
+        let (keys, (stop, stopped)) = (current.clone(), channel());
+        let thread = std::thread::Builder::new().name("token-keys".into());
+        let thread = thread.spawn(move || {
+            while stopped.recv_timeout(LOOK_EVERY) == Err(RecvTimeoutError::Timeout) {
+                files.look(&keys);
+            }
+        });
+        let thread = thread.map_err(|why| format!("auth: cannot follow the key files: {why}"))?;
+        let follower = Some((stop, thread));
+        Ok(Keys { current, follower })
+    }
+
+    #[cfg(test)]
+    pub fn fixed(jwt: Arc<Jwt>) -> Keys {
+        Keys {
+            current: Arc::new(ArcSwap::new(jwt)),
+            follower: None,
         }
-    });
-    thread.map_err(|why| format!("auth: cannot follow the key files: {why}"))?;
-    Ok(keys)
+    }
+
+    pub fn load(&self) -> Guard<Arc<Jwt>> {
+        self.current.load()
+    }
+}
+
+impl Drop for Keys {
+    fn drop(&mut self) {
+        if let Some((stop, thread)) = self.follower.take() {
+            drop(stop);
+            let _ = thread.join();
+        }
+    }
 }
 
 /// By path: the content of each file, or the reason why it can't be used.

@@ -14,7 +14,6 @@ mod tokens;
 use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use proto::error::{self, RpcError};
 use replica::Input;
 use state::auth::{Caller, Store};
@@ -22,7 +21,7 @@ use state::{Fact, ReadView};
 use tokio::sync::watch;
 use transport::listen::Remote;
 
-use jwt::Jwt;
+use key_files::Keys;
 use passwords::Passwords;
 use tokens::Tokens;
 
@@ -43,7 +42,7 @@ pub enum TokenKind {
     /// Random texts that the members remember, for this long after their last use.
     Simple(Duration),
     /// Signed texts that need no memory.
-    Jwt(Arc<ArcSwap<Jwt>>),
+    Jwt(Arc<Keys>),
     /// None: only certificates count.
     None,
 }
@@ -68,7 +67,7 @@ impl TokenKind {
     /// A missing or wrong key, or an unknown method. The texts are etcd's.
     pub fn read(option: &str, ttl_s: u64) -> Result<Self, String> {
         Ok(match option.split(',').next() {
-            Some("jwt") => TokenKind::Jwt(key_files::follow(option)?),
+            Some("jwt") => TokenKind::Jwt(Arc::new(Keys::follow(option)?)),
             Some("simple") if ttl_s == 0 => TokenKind::Simple(TTL_DEFAULT),
             Some("simple") => TokenKind::Simple(Duration::from_secs(ttl_s)),
             _ => TokenKind::None,
@@ -343,7 +342,7 @@ mod tests {
                 "HS256" => Ok(b"key".to_vec()),
                 _ => Ok(key.serialize_pem().into_bytes()),
             };
-            let jwt = Jwt::read_with(&option, file).expect("a key");
+            let jwt = jwt::Jwt::read_with(&option, file).expect("a key");
             let token = jwt.sign("ann", 7).expect("a token");
             fuzz::target(name, &[token.as_bytes()], |changed| {
                 let user = jwt.verify(&String::from_utf8_lossy(changed));
@@ -356,7 +355,7 @@ mod tests {
     fn a_signed_token_from_a_later_revision_is_newer_than_the_state() {
         let jwt = Arc::new(jwt::tests::secret(b"key"));
         let credentials = Credentials::new(&Options {
-            tokens: TokenKind::Jwt(Arc::new(ArcSwap::new(jwt.clone()))),
+            tokens: TokenKind::Jwt(Arc::new(Keys::fixed(jwt.clone()))),
             ..Options::default()
         });
         let auth = Store::default();

@@ -62,6 +62,11 @@ impl Ports {
         Ok(Ports { runtime, listeners })
     }
 
+    /// The listeners, in the order of the configured URLs.
+    pub fn listeners(&self) -> impl Iterator<Item = &(Listener, Url)> {
+        self.listeners.iter()
+    }
+
     /// Enables TLS for the listeners with an `https` URL.
     ///
     /// # Errors

@@ -4,7 +4,7 @@
 //! applies a small batch itself; [`super::handle`] has the reason, and the rule that keeps the
 //! order.
 
-use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::{Duration, Instant, SystemTime};
 
 use crossbeam_channel::Sender;
@@ -108,6 +108,11 @@ impl ApplyHandle {
         *self.lock() = Some(applier);
     }
 
+    /// Drops the worker, also after a panic.
+    pub fn uninstall(&self) {
+        *self.applier.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    }
+
     /// Works until the member stops.
     pub fn run(&self) {
         self.work();
@@ -121,7 +126,7 @@ impl ApplyHandle {
                 return;
             };
             let outcome = applier.turn(&self.inbox);
-            if outcome.is_err() || applier.is_over {
+            if outcome.is_err() || applier.is_over || applier.alarm.is_stopping() {
                 if let Err(fault) = outcome {
                     applier.alarm.raise(fault);
                 }
@@ -230,8 +235,6 @@ impl Applier {
             self.compaction_log.swept(began, &self.to.member);
             self.perform_here();
         }
-        // If all threads must end, leave the last checkpoint out.
-        self.is_over |= self.stopping.is_some() && self.alarm.is_stopping();
         self.compaction_log
             .report(&self.to.member, self.scheduler.worker());
         Ok(())

@@ -12,7 +12,7 @@
 //! too, in the order of their steps.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::{Duration, Instant};
 
 use proto::error::{self, RpcError};
@@ -161,10 +161,19 @@ impl ReplicaHandle {
             }
             wake = self.turn(&mut inputs);
         }
-        // Drop the driver: it holds an `Arc<Member>`, which holds this handle.
-        // Otherwise neither is freed.
-        *self.lock() = None;
+        self.uninstall();
+        self.close();
+    }
+
+    /// Refuses all further inputs, and wakes the replica's thread.
+    pub(super) fn close(&self) {
         self.inbox.close();
+    }
+
+    /// Drops the driver: it holds an `Arc<Member>`, which holds this handle. Otherwise neither is
+    /// freed.
+    pub(super) fn uninstall(&self) {
+        *self.driver.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
     /// Stops the member if a read has found damaged data. Threads that read can't do that.

@@ -22,14 +22,6 @@ pub struct Spent {
     pub syncing: Duration,
 }
 
-/// Finished writes and syncs of all threads.
-static FINISHED: AtomicU64 = AtomicU64::new(0);
-
-/// Number of writes and syncs that all threads have finished. While it grows, the disk works.
-pub fn finished() -> u64 {
-    FINISHED.load(Ordering::Relaxed)
-}
-
 thread_local! {
     static SPENT: Cell<Spent> = Cell::default();
 }
@@ -39,73 +31,99 @@ pub fn take_spent() -> Spent {
     SPENT.take()
 }
 
-fn spend(add: impl FnOnce(&mut Spent)) {
-    FINISHED.fetch_add(1, Ordering::Relaxed);
-    let mut spent = SPENT.get();
-    add(&mut spent);
-    SPENT.set(spent);
+/// A disk whose writes and syncs are measured.
+pub struct MeteredDisk {
+    disk: Arc<dyn Disk>,
+    /// Finished writes and syncs of all threads. Each open file shares it.
+    finished: Arc<AtomicU64>,
 }
 
-/// A disk whose writes and syncs are measured.
-pub struct MeteredDisk(pub Arc<dyn Disk>);
+impl MeteredDisk {
+    pub fn new(disk: Arc<dyn Disk>) -> Arc<Self> {
+        let finished = Arc::default();
+        Arc::new(MeteredDisk { disk, finished })
+    }
 
-struct MeteredFile(Arc<dyn File>);
+    /// Number of writes and syncs that all threads have finished. While it grows, the disk works.
+    pub fn finished(&self) -> u64 {
+        self.finished.load(Ordering::Relaxed)
+    }
+
+    pub fn has_open_files(&self) -> bool {
+        Arc::strong_count(&self.finished) > 1
+    }
+}
+
+struct MeteredFile {
+    file: Arc<dyn File>,
+    finished: Arc<AtomicU64>,
+}
+
+impl MeteredFile {
+    fn spend(&self, add: impl FnOnce(&mut Spent)) {
+        self.finished.fetch_add(1, Ordering::Relaxed);
+        let mut spent = SPENT.get();
+        add(&mut spent);
+        SPENT.set(spent);
+    }
+}
 
 impl Disk for MeteredDisk {
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.0.create_dir_all(path)
+        self.disk.create_dir_all(path)
     }
 
     fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn File>> {
-        Ok(Arc::new(MeteredFile(self.0.open(path, how)?)))
+        let (file, finished) = (self.disk.open(path, how)?, self.finished.clone());
+        Ok(Arc::new(MeteredFile { file, finished }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.0.rename(from, to)
+        self.disk.rename(from, to)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.0.remove(path)
+        self.disk.remove(path)
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        self.0.list(dir)
+        self.disk.list(dir)
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
-        self.0.exists(path)
+        self.disk.exists(path)
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.0.sync_dir(dir)
+        self.disk.sync_dir(dir)
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {
-        self.0.lock(path)
+        self.disk.lock(path)
     }
 
     fn free_space(&self, path: &Path) -> io::Result<u64> {
-        self.0.free_space(path)
+        self.disk.free_space(path)
     }
 
     fn mode(&self, path: &Path) -> io::Result<u32> {
-        self.0.mode(path)
+        self.disk.mode(path)
     }
 
     fn is_dir(&self, path: &Path) -> io::Result<bool> {
-        self.0.is_dir(path)
+        self.disk.is_dir(path)
     }
 }
 
 impl File for MeteredFile {
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        self.0.read_at(offset, buffer)
+        self.file.read_at(offset, buffer)
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let began = Instant::now();
-        let written = self.0.write_at(offset, bytes);
-        spend(|spent| {
+        let written = self.file.write_at(offset, bytes);
+        self.spend(|spent| {
             spent.written_bytes += bytes.len() as u64;
             spent.writes += 1;
             spent.writing += began.elapsed();
@@ -114,17 +132,17 @@ impl File for MeteredFile {
     }
 
     fn len(&self) -> io::Result<u64> {
-        self.0.len()
+        self.file.len()
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.0.set_len(len)
+        self.file.set_len(len)
     }
 
     fn sync(&self) -> io::Result<()> {
         let began = Instant::now();
-        let synced = self.0.sync();
-        spend(|spent| {
+        let synced = self.file.sync();
+        self.spend(|spent| {
             spent.syncs += 1;
             spent.syncing += began.elapsed();
         });
@@ -139,7 +157,7 @@ mod tests {
 
     #[test]
     fn each_thread_is_told_what_it_has_spent_itself_and_once() {
-        let disk = MeteredDisk(Arc::new(MemDisk::new()));
+        let disk = MeteredDisk::new(Arc::new(MemDisk::new()));
         let file = disk
             .open(Path::new("/f"), Open::CreateNew)
             .expect("a new file");
@@ -154,5 +172,8 @@ mod tests {
         let spent = take_spent();
         assert_eq!((spent.written_bytes, spent.writes, spent.syncs), (3, 1, 1));
         assert_eq!(take_spent(), Spent::default());
+        assert_eq!((disk.finished(), disk.has_open_files()), (3, true));
+        drop(file);
+        assert!(!disk.has_open_files());
     }
 }

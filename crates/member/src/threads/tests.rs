@@ -41,6 +41,7 @@ fn start(callers: usize) -> Running {
         watch_sink: Arc::new(|_| {}),
         watch_limits: watch::Limits::default(),
         tick: Duration::from_millis(5),
+        disk: MeteredDisk::new(Arc::new(storage::disk::MemDisk::new())),
     };
     let threads = Threads::start(core, inboxes, around).expect("threads");
     Running {
@@ -127,7 +128,7 @@ fn callers_from_many_threads_get_one_answer_each_and_their_own_order() {
     let all = CALLERS as i64 * PUTS as i64;
     assert_eq!(seen.len() as i64, all, "no revision was given twice");
     assert_eq!((seen.first(), seen.last()), (Some(&2), Some(&(all + 1))));
-    assert!(running.threads.faults().is_empty());
+    assert_eq!(*running.threads.alarm.fault.borrow(), None);
     running.threads.stop(TIMEOUT);
 }
 
@@ -146,6 +147,19 @@ fn what_comes_after_the_end_is_told_that_the_member_has_stopped() {
         member.defragment().blocking_recv().is_err(),
         "nobody is left to do it"
     );
+}
+
+#[tokio::test]
+async fn a_panic_of_a_thread_is_a_fault_and_the_member_is_freed() {
+    let mut running = start(1);
+    running
+        .threads
+        .spawn("log", || panic!("on purpose"))
+        .expect("a thread");
+    let fault = running.threads.fault().await;
+    assert_eq!(fault, "the thread \"log\" of the member has panicked");
+    drop(running.threads);
+    assert_eq!(Arc::strong_count(&running.member), 1);
 }
 
 #[test]

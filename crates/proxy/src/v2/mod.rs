@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use tokio::signal::unix::{SignalKind, signal};
 use transport::dial::Dialer;
-use transport::listen::{self, Listener, Security, SocketOptions};
+use transport::listen::{Listener, Security, SocketOptions};
 use transport::service_manager;
 use transport::tls::{Acceptor, Address, Connector, Setup, TlsIdentities};
 use transport::url::Url;
@@ -94,7 +94,6 @@ pub fn run(options: &Options) -> Result<i32, String> {
     let ended = runtime.block_on(serve(options));
     // Open requests end with the process, as in etcd.
     runtime.shutdown_background();
-    listen::remove_socket_files();
     ended
 }
 
