@@ -1,4 +1,4 @@
-//! Log lines of the start, and the notice to the service manager.
+//! Log lines of the start and the stop.
 
 use config::{Config, InitialCheck};
 use go::show_duration;
@@ -6,15 +6,14 @@ use logging::{Level, Note};
 use state::membership::id_to_hex;
 use storage::wal::Identity;
 use transport::Protocols;
-use transport::service_manager;
 use transport::url::Url;
 
+use super::REMOVED;
 use super::listeners::Listening;
 
 /// Logs etcd's line about the start, with the same field names. Fields without a
 /// meaning here are left out.
 pub(super) fn log_start(config: &Config) {
-    let urls = |urls: &[Url]| urls.iter().map(ToString::to_string).collect::<Vec<_>>();
     let milliseconds = |ms: u64| show_duration(ms as i64 * 1_000_000);
     let member_dir = config.data_dir.join("member");
     let note = Note::new(Level::Info, "starting an etcd server")
@@ -95,27 +94,25 @@ pub(super) fn log_ready<'a>(listeners: impl Iterator<Item = &'a Listening>) {
             }
         }
     }
-    service_manager::tell_ready();
 }
 
-/// Lines for a new user, shown once the member serves.
-pub(super) fn greeting(config: &Config) -> Vec<(&'static str, String)> {
-    let urls = &config.urls.advertise_client;
-    let shown: Vec<_> = urls.iter().map(ToString::to_string).collect();
-    let mut command = "etcdctl".to_owned();
-    if let Some(url) = urls.first() {
-        if shown != ["http://localhost:2379"] {
-            command += &format!(" --endpoints={url}");
-        }
-        if url.is_tls() {
-            command += " --cacert=CA-FILE";
-        }
-    }
-    let data_dir = std::path::absolute(&config.data_dir);
-    let data_dir = data_dir.as_deref().unwrap_or(&config.data_dir);
-    vec![
-        ("Clients connect to", shown.join(", ")),
-        ("Data is kept in", data_dir.display().to_string()),
-        ("Try it", format!("{command} put hello world")),
-    ]
+pub(super) fn log_removed(config: &Config) {
+    tracing::warn!(error = REMOVED, "server error");
+    tracing::warn!(
+        "data-dir" = %config.data_dir.display(),
+        "data-dir used by this member must be removed"
+    );
+}
+
+/// Logs one of the two lines around a stop.
+pub(super) fn log_closing(config: &Config, message: &str) {
+    let note = Note::new(Level::Info, message)
+        .with("name", config.name.as_str())
+        .with("data-dir", config.data_dir.display().to_string())
+        .with("advertise-client-urls", urls(&config.urls.advertise_client));
+    logging::note(&note);
+}
+
+pub(super) fn urls(urls: &[Url]) -> Vec<String> {
+    urls.iter().map(ToString::to_string).collect()
 }

@@ -1,14 +1,103 @@
-//! Sockets for clients: binding, TLS, and handing accepted connections to the threads.
+//! The sockets of a member: binding, TLS, and handing the connections of clients to the threads.
 
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use config::Config;
-use transport::listen::{Listener, Security, SocketOptions};
-use transport::tls::{self, Acceptor, Address};
+use member::peer::Ports;
+use tokio::runtime::Runtime;
+use tokio::sync::mpsc;
+use transport::listen::{Accepted, Listener, Security, SocketOptions};
+use transport::tls::{Acceptor, Address, Role, TlsIdentities};
 use transport::url::Url;
 use transport::{Protocols, Transport};
 
 use super::settings::connections_max;
+use super::{Control, StartError, certificates};
+
+/// All listeners of a member.
+pub(super) struct Sockets {
+    pub peers: Ports,
+    pub clients: Vec<Listening>,
+}
+
+impl Sockets {
+    /// Binds the configured URLs. Connections wait until they are accepted.
+    pub(super) fn bind(
+        config: &Config,
+        runtime: &Runtime,
+        control: &Control,
+    ) -> Result<Self, StartError> {
+        let peers = Ports::bind(config).map_err(StartError::Listen)?;
+        peers
+            .listeners()
+            .for_each(|(listener, _)| control.track(listener));
+        let clients = control.unless_stopped(runtime, bind_all(config))?;
+        let clients = clients.map_err(StartError::Listen)?;
+        clients
+            .iter()
+            .for_each(|listening| control.track(&listening.listener));
+        Ok(Sockets { peers, clients })
+    }
+
+    /// Replaces the port 0 in the URLs of `config`. One that is advertised gets the port of a listener
+    /// that had 0, too: of the one with its host, or else of the first one.
+    pub(super) fn name_ports(&self, config: &mut Config) {
+        let peers: Vec<_> = self
+            .peers
+            .listeners()
+            .map(|(listener, url)| (listener, url))
+            .collect();
+        let of = |protocols: &[Protocols]| -> Vec<_> {
+            let all = self.clients.iter();
+            let wanted = all.filter(|listening| protocols.contains(&listening.protocols));
+            wanted
+                .map(|listening| (&listening.listener, &listening.urls[0]))
+                .collect()
+        };
+        let (urls, clients) = (&mut config.urls, of(&[Protocols::Both, Protocols::Grpc]));
+        let own = config.bootstrap.initial_cluster.get_mut(&config.name);
+        name_ports(own.map_or(&mut [], Vec::as_mut_slice), &peers);
+        name_ports(&mut urls.listen_peer, &peers);
+        name_ports(&mut urls.advertise_peer, &peers);
+        name_ports(&mut urls.listen_client, &clients);
+        name_ports(&mut urls.advertise_client, &clients);
+        name_ports(&mut urls.listen_client_http, &of(&[Protocols::Http]));
+        name_ports(&mut urls.listen_metrics, &of(&[Protocols::Metrics]));
+    }
+
+    /// Loads the TLS files, and enables TLS for the listeners whose URLs ask for it.
+    pub(super) fn secure(
+        &mut self,
+        config: &Config,
+        files: u64,
+    ) -> Result<Arc<TlsIdentities>, String> {
+        let (clients, members) = (config.tls(Role::Clients), config.tls(Role::Members));
+        let (tls, notes) = certificates::load(config, &clients, &members)?;
+        notes.iter().for_each(logging::note);
+        for listening in &mut self.clients {
+            listening.secure(&tls, files)?;
+        }
+        self.peers.secure(&tls.members)?;
+        Ok(tls)
+    }
+}
+
+fn name_ports(urls: &mut [Url], listeners: &[(&Listener, &Url)]) {
+    let is_open = |url: &Url| !url.is_socket() && url.port() == Some(0);
+    let chosen = || listeners.iter().filter(|(_, url)| is_open(url));
+    for url in urls.iter_mut().filter(|url| is_open(url)) {
+        let same = chosen().find(|(_, other)| other.names_place_of(url));
+        if let Some(port) = same
+            .or(chosen().next())
+            .and_then(|(listener, _)| listener.port())
+        {
+            let host = url.host_port().trim_end_matches(|c| c != ':');
+            *url = url.with_host(format!("{host}{port}"));
+        }
+    }
+}
 
 /// A listener for clients, its protocols, and its URLs: two if an `http` and an `https` URL have
 /// the same address.
@@ -18,7 +107,7 @@ pub(super) struct Listening {
     pub urls: Vec<Url>,
 }
 
-pub(super) async fn bind_all(config: &Config) -> Result<Vec<Listening>, String> {
+async fn bind_all(config: &Config) -> Result<Vec<Listening>, String> {
     let options = SocketOptions {
         reuse_port: config.socket.reuse_port,
     };
@@ -54,7 +143,7 @@ impl Listening {
     }
 
     /// Enables TLS if one of the URLs is `https`.
-    pub(super) fn secure(&mut self, tls: &tls::TlsIdentities, files: u64) -> Result<(), String> {
+    fn secure(&mut self, tls: &TlsIdentities, files: u64) -> Result<(), String> {
         let (is_tls, is_plain) = (
             self.urls.iter().any(Url::is_tls),
             self.urls.iter().any(|url| !url.is_tls()),
@@ -81,7 +170,7 @@ impl Listening {
 
 /// Accepts connections for ever. If one fails (too many open files, client
 /// gone), continues after 5 ms.
-pub(super) async fn accept_all(listeners: &[Listening], transport: &Transport) {
+pub(super) async fn accept_all(listeners: &[&Listening], transport: &Transport) {
     let accepting = listeners
         .iter()
         .map(|listening| accept_one(&listening.listener, listening.protocols, transport));
@@ -90,7 +179,18 @@ pub(super) async fn accept_all(listeners: &[Listening], transport: &Transport) {
     std::future::pending().await
 }
 
-pub(super) async fn accept_one(listener: &Listener, protocols: Protocols, transport: &Transport) {
+/// Accepts connections from this process while a sender is left.
+pub(super) async fn accept_local(local: Option<mpsc::Receiver<UnixStream>>, transport: &Transport) {
+    let Some(mut local) = local else { return };
+    while let Some(stream) = local.recv().await {
+        // The client sees the end of the connection.
+        let _ = transport
+            .accept(Accepted::local(stream), Protocols::Grpc)
+            .await;
+    }
+}
+
+async fn accept_one(listener: &Listener, protocols: Protocols, transport: &Transport) {
     let mut reported = Instant::now() - Duration::from_secs(60);
     loop {
         let accepted = match listener.accept().await {

@@ -19,52 +19,33 @@ use transport::tls::{Acceptor, Address, Role, Setup};
 use transport::url::Url;
 
 use super::untouched::Untouched;
-use super::{certificates, settings};
+use super::{certificates, is_proxy, settings};
 
 /// Adds to `report` what the start of a member, or of a v2 proxy, would meet on this machine.
 /// The service manager makes `directories` before the start.
-pub fn rehearse(config: &Config, is_proxy: bool, directories: &[PathBuf], report: &mut Report) {
+pub fn rehearse(config: &Config, directories: &[PathBuf], report: &mut Report) {
     let mut rehearsal = Rehearsal {
         config,
-        disk: Untouched::new(directories),
+        disk: Arc::new(Untouched::new(directories)),
         report,
+    };
+    let Some(is_proxy) = rehearsal.check("data-dir", is_proxy(config)) else {
+        return;
     };
     for output in &config.log.outputs {
         rehearsal.log_file("log-outputs", output);
     }
     rehearsal.certificates();
-    let urls = &config.urls;
-    if is_proxy {
+    match is_proxy {
         // A proxy holds no lock by which to know that it runs.
-        return rehearsal.listen("listen-client-urls", &urls.listen_client, true);
+        true => rehearsal.listen("listen-client-urls", &config.urls.listen_client, true),
+        false => rehearsal.member(),
     }
-    if let Err(why) = settings::file_limit() {
-        rehearsal.report.stop(why);
-    }
-    if let Err(why) = TokenKind::read(&config.auth.token, config.auth.token_ttl_s) {
-        rehearsal.stop(Finding::new("auth-token", why));
-    }
-    if let Some(output) = &config.audit_log {
-        rehearsal.log_file("audit-log", output);
-    }
-    if let Err(why) = Traces::start(&config.tracing) {
-        rehearsal.stop(Finding::new("distributed-tracing-address", why));
-    }
-    let disk = Arc::new(Untouched::new(directories));
-    if let Some(state) = rehearsal.data_dir(&disk) {
-        rehearsal.founding(state);
-    }
-    let runs = disk.is_in_use();
-    rehearsal.listen("listen-peer-urls", &urls.listen_peer, runs);
-    rehearsal.listen("listen-client-urls", &urls.listen_client, runs);
-    rehearsal.listen("listen-client-http-urls", &urls.listen_client_http, runs);
-    rehearsal.listen("listen-metrics-urls", &urls.listen_metrics, runs);
 }
 
 struct Rehearsal<'a> {
     config: &'a Config,
-    /// The disk before the data directory is made. A start opens logs and sockets then.
-    disk: Untouched,
+    disk: Arc<Untouched>,
     report: &'a mut Report,
 }
 
@@ -73,11 +54,41 @@ impl Rehearsal<'_> {
         self.report.stop(self.config.explain(&finding));
     }
 
+    /// Reports the failure of a step as one of `option`.
+    fn check<T>(&mut self, option: &str, step: Result<T, String>) -> Option<T> {
+        step.map_err(|why| self.stop(Finding::new(option, why)))
+            .ok()
+    }
+
+    fn member(&mut self) {
+        let config = self.config;
+        if let Err(why) = settings::file_limit() {
+            self.report.stop(why);
+        }
+        self.check(
+            "auth-token",
+            TokenKind::read(&config.auth.token, config.auth.token_ttl_s),
+        );
+        if let Some(output) = &config.audit_log {
+            self.log_file("audit-log", output);
+        }
+        self.check(
+            "distributed-tracing-address",
+            Traces::start(&config.tracing),
+        );
+        if let Some(state) = self.data_dir() {
+            self.founding(state);
+        }
+        for (option, urls) in config.urls.listening() {
+            self.listen(option, urls, self.disk.is_in_use());
+        }
+    }
+
     fn log_file(&mut self, option: &str, output: &Output) {
         let Output::File(path) = output else { return };
         let opened = match path.is_dir() {
             true => Err(io::ErrorKind::IsADirectory.into()),
-            false => self.disk.may_write(path),
+            false => self.disk.may_write_at_first(path),
         };
         if let Err(why) = opened {
             let text = format!("cannot open the log file {}: {why}", path.display());
@@ -117,8 +128,8 @@ impl Rehearsal<'_> {
         }
     }
 
-    fn data_dir(&mut self, disk: &Arc<Untouched>) -> Option<State> {
-        let config = self.config;
+    fn data_dir(&mut self) -> Option<State> {
+        let (config, disk) = (self.config, self.disk.clone());
         let acquire = |wal_dir| {
             let layout = Layout::new(&config.data_dir, wal_dir);
             DataDir::acquire(disk.clone(), layout, Permissions::Warn)
@@ -226,6 +237,6 @@ fn may_bind_file(disk: &Untouched, path: &Path) -> io::Result<()> {
     match std::fs::symlink_metadata(path) {
         Ok(found) if found.file_type().is_socket() => Ok(()),
         Ok(_) => Err(io::ErrorKind::AddrInUse.into()),
-        Err(_) => disk.may_write(path),
+        Err(_) => disk.may_write_at_first(path),
     }
 }

@@ -141,7 +141,7 @@ pub(super) fn settings(config: &Config, tokens: TokenKind, memory: Arc<Memory>) 
             client_cert_auth: config.client_tls.client_cert_auth,
         },
         member_dir: config.data_dir.join("member"),
-        command_line: std::env::args().collect(),
+        command_line: config.command_line.clone(),
     }
 }
 

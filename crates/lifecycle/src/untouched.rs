@@ -12,7 +12,9 @@ use rustix::fs::{Access, AtFlags, CWD, accessat};
 use storage::disk::{Disk, File, Lock, Open, OsDisk, parent_of};
 
 pub(super) struct Untouched {
-    /// Directories that a start would have made.
+    /// Directories that the service manager would have made before the start.
+    prepared: Vec<PathBuf>,
+    /// These, and those that a start would have made.
     made: Mutex<Vec<PathBuf>>,
     is_in_use: AtomicBool,
 }
@@ -34,8 +36,10 @@ impl Untouched {
     /// A disk on which `directories` exist, if only in pretence.
     pub fn new(directories: &[PathBuf]) -> Self {
         let missing = directories.iter().filter(|path| !path.exists());
+        let prepared: Vec<_> = missing.cloned().collect();
         Untouched {
-            made: Mutex::new(missing.cloned().collect()),
+            made: Mutex::new(prepared.clone()),
+            prepared,
             is_in_use: AtomicBool::new(false),
         }
     }
@@ -48,6 +52,14 @@ impl Untouched {
     /// Like [`may_write`], once the directories are made.
     pub fn may_write(&self, path: &Path) -> io::Result<()> {
         match self.is_made(parent_of(path)) {
+            true => Ok(()),
+            false => may_write(path),
+        }
+    }
+
+    /// The same before the data directory is made. A start opens logs and sockets then.
+    pub fn may_write_at_first(&self, path: &Path) -> io::Result<()> {
+        match self.prepared.iter().any(|made| made == parent_of(path)) {
             true => Ok(()),
             false => may_write(path),
         }

@@ -17,7 +17,7 @@ const ALIGNED_ANYWAY: usize = 16;
 /// Asks for an alignment only where it needs one. A request with one, be it of 8 bytes, gets a larger
 /// block than it needs if it is longer than 1 KiB, takes a slower way, and makes it slower to free
 /// all blocks near it.
-pub struct Mimalloc;
+pub(crate) struct Mimalloc;
 
 fn is_aligned_anyway(size: usize, align: usize) -> bool {
     align <= ALIGNED_ANYWAY && align <= size

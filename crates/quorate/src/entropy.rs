@@ -50,7 +50,7 @@ unsafe extern "C" {
 }
 
 /// Call it before another thread starts.
-pub fn use_kernel() {
+pub(crate) fn use_kernel() {
     // The library keeps its own source where the call is missing or forbidden.
     if !is_filled(&mut [0; 48]) {
         return;

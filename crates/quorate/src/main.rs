@@ -1,18 +1,21 @@
 //! The binary `quorate`: the server, or a tool if the first argument or the program's own name says
 //! so.
 
+#![warn(unreachable_pub)]
+
 use std::ffi::OsString;
 use std::process::ExitCode;
 use std::time::Duration;
 
 mod allocator;
+mod daemon;
 #[cfg(any(bundled_aws_lc, test))]
 mod entropy;
+mod signals;
 mod unit;
 mod v2_proxy;
 
 use config::{Env, Outcome};
-use lifecycle::{self as run, Next};
 
 #[global_allocator]
 static ALLOCATOR: api::heap::Allocator<allocator::Mimalloc> =
@@ -21,7 +24,7 @@ static ALLOCATOR: api::heap::Allocator<allocator::Mimalloc> =
 fn main() -> ExitCode {
     return_memory_soon();
     transport::open_files::raise_limit();
-    lifecycle::signals::ignore_unused();
+    signals::ignore_unused();
     #[cfg(bundled_aws_lc)]
     entropy::use_kernel();
     let mut args = std::env::args_os();
@@ -111,15 +114,14 @@ fn tool(name: &str, args: &mut Vec<OsString>) -> Option<ctl::Persona> {
     Some(persona)
 }
 
-/// The server's options, for completion and the manual page. Old names are left out.
+/// The server's options, for completion and the manual page.
 fn options() -> Vec<ctl::ServerOption> {
-    let current = config::table::rows().filter(|row| row.releases.contains('7'));
-    let option = |row: &config::table::Row| ctl::ServerOption {
-        name: row.name,
-        help: row.help,
-        takes_value: row.kind != config::Kind::Bool,
+    let option = |(name, help, takes_value)| ctl::ServerOption {
+        name,
+        help,
+        takes_value,
     };
-    current.map(option).collect()
+    config::current_options().map(option).collect()
 }
 
 /// Opens the log, logs the notes about the configuration, and runs the member or the v2 proxy.
@@ -138,17 +140,18 @@ fn serve(config: config::Config, notes: &[config::Note]) -> ExitCode {
     for line in config.not_yet() {
         log.note(&config::Note::new(config::Level::Warn, line));
     }
-    match v2_proxy::is_wanted(&config) {
-        Ok(false) => match run::run(&config) {
-            Next::Exit(code) => code,
-            Next::BecomeProxy => v2_proxy::run(&config),
-        },
+    match lifecycle::is_proxy(&config) {
+        Ok(false) => daemon::run(&config),
         Ok(true) => v2_proxy::run(&config),
-        Err(why) => {
-            logging::note(&config::Note::new(config::Level::Fatal, why));
-            ExitCode::FAILURE
-        }
+        Err(why) => fatal(why),
     }
+}
+
+/// Logs the reason for the end of the process.
+#[track_caller]
+fn fatal(why: String) -> ExitCode {
+    logging::note(&config::Note::new(config::Level::Fatal, why));
+    ExitCode::FAILURE
 }
 
 /// Takes the steps of [`serve`] that change nothing.
@@ -158,10 +161,7 @@ fn rehearse(path: &str, config: &config::Config, report: &mut config::Report) {
         report.warn(format!("checked as {user}, the user of etcd.service"));
     }
     let directories = unit.map(|unit| unit.directories()).unwrap_or_default();
-    match v2_proxy::is_wanted(config) {
-        Ok(is_proxy) => run::rehearse(config, is_proxy, &directories, report),
-        Err(why) => report.stop(config.explain(&config::Finding::new("data-dir", why))),
-    }
+    lifecycle::rehearse(config, &directories, report);
 }
 
 #[cfg(test)]

@@ -20,11 +20,11 @@ const DIRECTORIES: [(&str, &str); 3] = [
 ];
 
 /// The settings of the service, as `systemctl show` prints them.
-pub struct Unit(String);
+pub(crate) struct Unit(String);
 
 impl Unit {
     /// The service, if systemd runs and the service reads the file `path`.
-    pub fn reading(path: &str) -> Option<Unit> {
+    pub(crate) fn reading(path: &str) -> Option<Unit> {
         let path = std::path::absolute(path).ok()?;
         if !Path::new("/run/systemd/system").is_dir() {
             return None;
@@ -40,7 +40,7 @@ impl Unit {
     }
 
     /// The directories that systemd makes for the service.
-    pub fn directories(&self) -> Vec<PathBuf> {
+    pub(crate) fn directories(&self) -> Vec<PathBuf> {
         let below = |(setting, top)| {
             self.words(setting)
                 .map(move |name| Path::new(top).join(name))
@@ -50,7 +50,7 @@ impl Unit {
 
     /// Changes to the service's working directory. Root also gives this thread the service's user.
     /// Returns the user if it did.
-    pub fn enter(&self) -> Option<&str> {
+    pub(crate) fn enter(&self) -> Option<&str> {
         let directory = self.words("WorkingDirectory").next().unwrap_or("/");
         // If it is missing, systemd makes it, or names it in its own error.
         let _ = std::env::set_current_dir(directory.trim_start_matches(['-', '!']));

@@ -1,40 +1,18 @@
 //! The v2 proxy, as the options of a member describe it.
-//!
-//! A data directory belongs to a member or to a proxy, and decides before any flag: a member that
-//! fell back to a proxy is one also after a restart. Source: upstream 3.4 `etcdmain/etcd.go`.
 
 use std::process::ExitCode;
 
-use config::{Config, Discovery, Level, Note, ProxyMode};
-use lifecycle::signals;
+use config::{Config, Discovery, ProxyMode};
 use proxy::v2::{Options, Source, Timing};
 use transport::tls::{Role, Setup};
 
-/// Whether to run a proxy instead of a member.
-///
-/// # Errors
-/// The data directory has both.
-pub fn is_wanted(config: &Config) -> Result<bool, String> {
-    let has = |name: &str| config.data_dir.join(name).exists();
-    match (has("member"), has("proxy")) {
-        (true, true) => Err(format!(
-            "invalid datadir; both member and proxy directories exist in {}",
-            config.data_dir.display()
-        )),
-        (true, false) => Ok(false),
-        (false, true) => Ok(true),
-        (false, false) => Ok(config.proxy.mode != ProxyMode::Off),
-    }
-}
+use crate::{fatal, signals};
 
 /// Runs the proxy until a signal ends it.
-pub fn run(config: &Config) -> ExitCode {
+pub(crate) fn run(config: &Config) -> ExitCode {
     match proxy::v2::run(&options(config)) {
         Ok(signal) => signals::die_by(signal),
-        Err(why) => {
-            logging::note(&Note::new(Level::Fatal, why));
-            ExitCode::FAILURE
-        }
+        Err(why) => fatal(why),
     }
 }
 

@@ -1,7 +1,16 @@
-//! Tests the built binary. Because this test exists, cargo builds the binary before it runs the
-//! tests of `conformance`.
+//! Tests the built binary and the library. Because this test exists, cargo builds the binary before it
+//! runs the tests of `conformance`.
+
+#[path = "../examples/embedded.rs"]
+mod example;
+mod library;
 
 use std::process::Command;
+
+#[test]
+fn the_example_runs() {
+    example::main().expect("no error");
+}
 
 #[test]
 fn it_says_which_etcd_it_implements() {

@@ -1,0 +1,71 @@
+//! Lets other threads stop a member, also while it starts.
+
+use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
+
+use tokio::runtime::Runtime;
+use tokio::sync::watch;
+use transport::listen::{Listener, SocketFile};
+
+use super::StartError;
+
+/// Shared by the thread that runs a member and those that may stop it.
+#[derive(Debug, Default)]
+pub struct Control {
+    is_stopping: watch::Sender<bool>,
+    socket_files: Mutex<Vec<Weak<SocketFile>>>,
+}
+
+impl Control {
+    /// Ends the start, or the serving.
+    pub fn request_stop(&self) {
+        self.is_stopping.send_replace(true);
+    }
+
+    /// Removes the files of the member's Unix sockets. For a process that ends while they are open.
+    pub fn remove_socket_files(&self) {
+        for file in self
+            .socket_files()
+            .drain(..)
+            .filter_map(|file| file.upgrade())
+        {
+            file.remove();
+        }
+    }
+
+    pub(super) fn track(&self, listener: &Listener) {
+        self.socket_files().extend(listener.file());
+    }
+
+    pub(super) async fn stop_requested(&self) {
+        // Fails only if the sender is dropped.
+        let _ = self.is_stopping.subscribe().wait_for(|is| *is).await;
+    }
+
+    /// Runs one step of a start, which ends early at a request to stop.
+    pub(super) fn unless_stopped<F: Future>(
+        &self,
+        runtime: &Runtime,
+        step: F,
+    ) -> Result<F::Output, StartError> {
+        runtime.block_on(async {
+            tokio::select! {
+                done = step => Ok(done),
+                () = self.stop_requested() => Err(StartError::Stopped),
+            }
+        })
+    }
+
+    /// Ends a start between two steps if that was requested.
+    pub(super) fn check(&self) -> Result<(), StartError> {
+        match *self.is_stopping.borrow() {
+            true => Err(StartError::Stopped),
+            false => Ok(()),
+        }
+    }
+
+    fn socket_files(&self) -> MutexGuard<'_, Vec<Weak<SocketFile>>> {
+        self.socket_files
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,187 @@
+//! A member that has started: it serves, and stops.
+
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use config::Config;
+use member::Member;
+use member::peer::Peers;
+use member::threads::Threads;
+use member::threads::metered::MeteredDisk;
+use storage::datadir::DataDir;
+use tokio::runtime::Runtime;
+use tokio::sync::mpsc;
+use transport::{Protocols, Transport};
+
+use super::Control;
+use super::leadership::{hand_over, until_published};
+use super::lines::{log_closing, log_ready, log_removed, urls};
+use super::listeners::{Listening, accept_all, accept_local};
+
+/// Time limits of a graceful stop: for open calls, then for the last checkpoint.
+const DRAIN: Duration = Duration::from_secs(5);
+const LAST_CHECKPOINT: Duration = Duration::from_secs(30);
+/// Time limit for open calls while the disk is full. Those that write can't finish.
+const DRAIN_FULL: Duration = Duration::from_millis(500);
+/// Time limit for threads that nothing joins, such as those of snapshots, to release the data.
+const RELEASE: Duration = Duration::from_secs(30);
+
+/// Reasons why a member serves no more.
+#[derive(Clone, Debug)]
+pub enum End {
+    /// See [`Control::request_stop`].
+    Requested,
+    /// The member was removed from its cluster.
+    Removed,
+    /// The fault's text for the operator.
+    Fault(String),
+}
+
+/// A member that has started. The fields are dropped in their order, the data last.
+pub struct Running {
+    pub(super) config: Config,
+    pub(super) control: Arc<Control>,
+    pub(super) runtime: Runtime,
+    pub(super) listeners: Vec<Listening>,
+    pub(super) transport: Transport,
+    pub(super) peers: Peers,
+    pub(super) threads: Threads,
+    pub(super) data: Data,
+}
+
+impl Running {
+    /// The configuration in effect: see [`Config::names_bound_ports`].
+    pub fn config(&self) -> &Config {
+        &self.config
+    }
+
+    /// Serves until a request to stop, a removal or a fault. Calls `ready` before it accepts the first
+    /// client. `local` has connections of clients in this process.
+    pub fn serve(&self, local: Option<mpsc::Receiver<UnixStream>>, ready: impl FnOnce()) -> End {
+        let (config, member, transport) = (&self.config, self.data.member(), &self.transport);
+        let (metrics, clients): (Vec<_>, Vec<_>) = self
+            .listeners
+            .iter()
+            .partition(|listening| listening.protocols == Protocols::Metrics);
+        // Serve metrics from the start, so that monitoring sees a member that still waits for the
+        // others.
+        let serve_metrics = accept_all(&metrics, transport);
+        let serve_clients = async {
+            until_published(member, &config.name, &urls(&config.urls.advertise_client)).await;
+            log_ready(clients.iter().chain(&metrics).copied());
+            ready();
+            tokio::join!(
+                accept_all(&clients, transport),
+                accept_local(local, transport)
+            );
+        };
+        self.runtime.block_on(async {
+            tokio::select! {
+                () = self.control.stop_requested() => End::Requested,
+                () = member.removed.notified() => End::Removed,
+                fault = self.threads.fault() => End::Fault(fault),
+                _ = futures_util::future::join(serve_clients, serve_metrics) => {
+                    End::Fault("the listeners ended without an error".to_owned())
+                }
+                () = member.tls.watch() => {
+                    End::Fault("the task that reloads TLS files has ended".to_owned())
+                }
+            }
+        })
+    }
+
+    /// Stops the member. Each step has a time limit, so threads may be left.
+    pub fn stop(self, end: &End) -> Remains {
+        let (config, threads, data) = (self.config, self.threads, self.data);
+        let member = data.member();
+        match end {
+            End::Requested => {}
+            End::Removed => log_removed(&config),
+            // The data can't be trusted any more. Answer and write nothing more.
+            End::Fault(_) => {
+                threads.abort();
+                member.close_records();
+                return Remains { threads, data };
+            }
+        }
+        log_closing(&config, "closing etcd server");
+        if matches!(end, End::Requested) {
+            // Do this first, so that the other members go on while this one finishes its open calls.
+            self.runtime.block_on(hand_over(member));
+        }
+        drop(self.listeners);
+        member.end_watches();
+        let drain = if threads.is_disk_full() {
+            DRAIN_FULL
+        } else {
+            DRAIN
+        };
+        self.transport.stop(drain);
+        self.peers.stop();
+        if let Some(why) = threads.stop(LAST_CHECKPOINT) {
+            tracing::warn!(
+                error = why,
+                "left out the last checkpoint; the log has all of it, and the next start reads it from there"
+            );
+        }
+        member.close_records();
+        log_closing(&config, "closed etcd server");
+        Remains { threads, data }
+    }
+}
+
+/// The rest of a stopped member. Dropping it waits for all threads, frees the memory, and unlocks the
+/// data directory.
+pub struct Remains {
+    threads: Threads,
+    data: Data,
+}
+
+impl Remains {
+    /// Waits for nothing and frees nothing, because the process ends.
+    pub fn leave(mut self) {
+        // Threads that are left may still write, and then the directory stays locked.
+        if self.threads.have_ended() {
+            self.data.dir = None;
+        }
+        std::mem::forget(self);
+    }
+}
+
+/// Keeps the data directory locked until no thread has the member or one of its files.
+pub(super) struct Data {
+    /// Both are `None` only at the end.
+    member: Option<Arc<Member>>,
+    dir: Option<DataDir>,
+    disk: Arc<MeteredDisk>,
+}
+
+impl Data {
+    pub(super) fn new(member: Arc<Member>, disk: Arc<MeteredDisk>, dir: DataDir) -> Self {
+        let (member, dir) = (Some(member), Some(dir));
+        Data { member, dir, disk }
+    }
+
+    pub(super) fn member(&self) -> &Arc<Member> {
+        self.member.as_ref().expect("it is there until the drop")
+    }
+}
+
+impl Drop for Data {
+    fn drop(&mut self) {
+        let deadline = Instant::now() + RELEASE;
+        loop {
+            // This thread drops it, which joins the threads of the audit log and of the token keys.
+            self.member.take_if(|member| Arc::strong_count(member) == 1);
+            if self.member.is_none() && !self.disk.has_open_files() {
+                return;
+            }
+            if Instant::now() > deadline {
+                tracing::error!("a thread of the member hangs: the data directory stays locked");
+                return std::mem::forget(self.dir.take());
+            }
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+}

@@ -1,0 +1,308 @@
+//! The steps of a start. `rehearsal` takes those that change nothing, so a new step belongs there, too.
+//!
+//! The order: bind the sockets first, because a port in use is the most common mistake, and finding
+//! it costs nothing. Then open the data, then start the threads. Accept client connections only when
+//! the member can serve.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::{Api, heap};
+use config::{Config, InitialCheck};
+use member::audit::AuditLog;
+use member::auth::TokenKind;
+use member::calls;
+use member::calls::watching::{self, Hubs};
+use member::cluster::bootstrap::{self, BootstrapError, Bootstrapped};
+use member::cluster::{corruption, monitor};
+use member::memory::Memory;
+use member::peer::client::PeerClient;
+use member::peer::dial;
+use member::peer::{self, Peers};
+use member::threads::metered::MeteredDisk;
+use member::threads::{Inboxes, NO_SPACE_RETRY, ThreadContext, Threads, Workers};
+use member::traces::Traces;
+use member::{Limits, Member, defragment};
+use replica::boot::{self, Booted};
+use state::membership;
+use storage::datadir::Layout;
+use storage::disk::{Disk, OsDisk, OsDiskUnsynced};
+use storage::fault::FaultKind;
+use tokio::runtime::Runtime;
+use transport::Transport;
+
+use super::Control;
+use super::leadership::elect_early;
+use super::lines::{log_identity, log_start};
+use super::listeners::Sockets;
+use super::running::{Data, Running};
+use super::settings::{boot_params, file_limit, settings, transport_options, watch_limits};
+
+/// Reasons for giving up a start. The texts are for the operator.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// See [`Control::request_stop`].
+    #[error("the member was stopped while it started")]
+    Stopped,
+    /// A file that an option names can't be used.
+    #[error("{0}")]
+    Config(String),
+    #[error("{0}")]
+    Listen(String),
+    #[error("{0}")]
+    Data(String),
+    /// The cluster can't be founded or joined.
+    #[error("{0}")]
+    Cluster(String),
+    /// The cluster behind the discovery URL has all its members. This one may be a proxy instead.
+    #[error("{0}")]
+    ClusterFull(String),
+    /// The operating system has refused a thread or a file descriptor.
+    #[error("{0}")]
+    System(String),
+}
+
+impl From<BootstrapError> for StartError {
+    fn from(why: BootstrapError) -> Self {
+        match why {
+            BootstrapError::Failed(why) => StartError::Cluster(why),
+            BootstrapError::ClusterFull(why) => StartError::ClusterFull(why),
+        }
+    }
+}
+
+/// Starts a member. It takes part in its cluster at once, and serves clients in [`Running::serve`].
+///
+/// # Errors
+/// No thread, socket or lock is left then.
+pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, StartError> {
+    let files = file_limit().map_err(StartError::System)?;
+    let tokens = TokenKind::read(&config.auth.token, config.auth.token_ttl_s);
+    let tokens = tokens.map_err(StartError::Config)?;
+    if config.monitoring.pprof {
+        heap::start();
+    }
+    let audit = config.audit_log.as_ref().map(AuditLog::start).transpose();
+    let audit = audit.map_err(StartError::Config)?;
+    let traces = Traces::start(&config.tracing).map_err(StartError::System)?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    let runtime = runtime.map_err(|why| StartError::System(format!("no event loop: {why}")))?;
+    let mut sockets = Sockets::bind(&config, &runtime, &control)?;
+    if config.names_bound_ports {
+        sockets.name_ports(&mut config);
+    }
+    log_start(&config);
+    let tls = sockets.secure(&config, files).map_err(StartError::Config)?;
+    let disk = disk(&config);
+    let dialer = dial::to_members(&config, tls.members.clone());
+    let peer_client = PeerClient::new(dialer.clone());
+    let memory = Arc::new(Memory::new(config.memory_limit));
+    let (beginning, booted) = open_data(&config, &disk, &peer_client, &memory, &runtime, &control)?;
+
+    let cores = std::thread::available_parallelism()
+        .map_or(1, usize::from)
+        .min(64);
+    let inboxes = Inboxes::new(cores.div_ceil(4));
+    let member = Member::new(member::Parts {
+        cluster_id: beginning.identity.cluster_id,
+        member_id: beginning.identity.member_id,
+        ids: booted.ids.clone(),
+        limits: Limits {
+            request_bytes_max: config.limits.request_bytes_max,
+            txn_ops_max: config.limits.txn_ops_max,
+            quota_bytes: config.quota_bytes,
+        },
+        settings: settings(&config, tokens, memory.clone()),
+        view: booted.apply.published().view,
+        core: inboxes.core(),
+        peer_client,
+        tls,
+        audit,
+        traces,
+    });
+    let peer_options = peer::Options::new(&config, dialer, beginning.remotes.clone());
+    let (is_new, queues) = (booted.is_new, Queues::new(cores, &inboxes));
+    let (data, threads) =
+        start_workers(&config, member, booted, inboxes, &queues, disk).map_err(no_thread)?;
+    let member = data.member();
+    let snapshots =
+        threads.snapshot_receiver(Layout::new(&config.data_dir, config.wal_dir.clone()));
+    let peers =
+        Peers::start(peer_options, member.clone(), snapshots, sockets.peers).map_err(no_thread)?;
+    let options = transport_options(&config, cores, files, &memory);
+    let transport = start_shards(&options, member.clone(), queues).map_err(no_thread)?;
+    spawn_tasks(&runtime, &config, member, is_new, beginning.remotes);
+    Ok(Running {
+        config,
+        control,
+        runtime,
+        listeners: sockets.clients,
+        transport,
+        peers,
+        threads,
+        data,
+    })
+}
+
+fn no_thread(why: io::Error) -> StartError {
+    StartError::System(format!("cannot start a thread: {why}"))
+}
+
+fn disk(config: &Config) -> Arc<MeteredDisk> {
+    if config.unsafe_no_fsync {
+        tracing::warn!("--unsafe-no-fsync is set: a power cut loses acknowledged writes");
+        MeteredDisk::new(Arc::new(OsDiskUnsynced))
+    } else {
+        MeteredDisk::new(Arc::new(OsDisk))
+    }
+}
+
+/// Finds the member's identity, and opens or creates its data.
+fn open_data(
+    config: &Config,
+    disk: &Arc<MeteredDisk>,
+    peer_client: &PeerClient,
+    memory: &Memory,
+    runtime: &Runtime,
+    control: &Control,
+) -> Result<(Bootstrapped, Booted), StartError> {
+    let begin = bootstrap::begin(config, &**disk, peer_client);
+    let mut beginning = control.unless_stopped(runtime, begin)??;
+    let params = || boot_params(config, &beginning, memory);
+    let booted = boot_when_there_is_room(disk, params, control)?;
+    control.check()?;
+    if booted.is_blank && !booted.is_new {
+        let cluster = bootstrap::cluster_to_join(config, peer_client);
+        beginning.remotes = control.unless_stopped(runtime, cluster)??;
+    }
+    for warning in booted.data_dir.warnings() {
+        tracing::warn!("{warning}");
+    }
+    log_identity(config, beginning.identity, booted.is_new);
+    if config.checks.initial_corrupt == InitialCheck::Before && !booted.is_new {
+        let (identity, timeout) = (beginning.identity, config.raft.request_timeout());
+        let view = booted.apply.published().view;
+        let check = corruption::check_start(&view, identity, peer_client, timeout);
+        control
+            .unless_stopped(runtime, check)?
+            .map_err(StartError::Data)?;
+    }
+    Ok((beginning, booted))
+}
+
+/// Opens the member's data. A start writes the ends of its files again, and a file system that copies
+/// on write needs room for that.
+fn boot_when_there_is_room(
+    disk: &Arc<MeteredDisk>,
+    params: impl Fn() -> boot::Params,
+    control: &Control,
+) -> Result<Booted, StartError> {
+    let has_data = disk.exists(&params().layout.member_dir()).unwrap_or(false);
+    let mut is_reported = false;
+    loop {
+        match boot::start(disk.clone(), params()) {
+            Err(fault) if has_data && fault.kind() == FaultKind::NoSpace => {
+                if !std::mem::replace(&mut is_reported, true) {
+                    tracing::error!(error = %fault, "the disk is full: the start waits until there is room");
+                }
+                std::thread::sleep(NO_SPACE_RETRY);
+                control.check()?;
+            }
+            booted => return booted.map_err(|fault| StartError::Data(fault.to_string())),
+        }
+    }
+}
+
+/// The queues between the workers and the connection threads.
+struct Queues {
+    /// One for each connection thread.
+    answers: Vec<Arc<calls::Mailbox>>,
+    deliveries: Vec<Arc<watching::Mailbox>>,
+    hubs: Arc<Hubs>,
+}
+
+impl Queues {
+    fn new(shards: usize, inboxes: &Inboxes) -> Self {
+        Queues {
+            answers: (0..shards).map(|_| Arc::default()).collect(),
+            deliveries: (0..shards).map(|_| Arc::default()).collect(),
+            hubs: Arc::new(Hubs {
+                inboxes: inboxes.hubs(),
+            }),
+        }
+    }
+}
+
+/// Starts the threads that own the data.
+fn start_workers(
+    config: &Config,
+    member: Arc<Member>,
+    booted: Booted,
+    inboxes: Inboxes,
+    queues: &Queues,
+    disk: Arc<MeteredDisk>,
+) -> io::Result<(Data, Threads)> {
+    let workers = Workers {
+        replica: booted.replica,
+        log: booted.log,
+        apply: booted.apply,
+        store: booted.store,
+    };
+    let context = ThreadContext {
+        member: member.clone(),
+        mailboxes: queues.answers.clone(),
+        watch_sink: watching::sink(queues.deliveries.clone()),
+        watch_limits: watch_limits(config, &member.settings().memory),
+        tick: Duration::from_millis(config.raft.heartbeat_ms),
+        disk: disk.clone(),
+    };
+    let threads = Threads::start(workers, inboxes, context)?;
+    Ok((Data::new(member, disk, booted.data_dir), threads))
+}
+
+/// Starts the connection threads.
+fn start_shards(
+    options: &transport::Options,
+    member: Arc<Member>,
+    queues: Queues,
+) -> io::Result<Transport> {
+    let api = Api::new(member, queues.hubs, options.threads);
+    Transport::start(options, move |shard| {
+        api.serve(
+            shard,
+            queues.answers[shard].clone(),
+            queues.deliveries[shard].clone(),
+        )
+    })
+}
+
+/// Adds the tasks that run while the member serves. `remotes` are the members of the cluster that this
+/// one joins, as one of them listed them.
+fn spawn_tasks(
+    runtime: &Runtime,
+    config: &Config,
+    member: &Arc<Member>,
+    is_new: bool,
+    remotes: Vec<membership::Member>,
+) {
+    let mut checks = config.checks.clone();
+    if is_new {
+        // No data has been on its disk while it was stopped.
+        checks.initial_corrupt = InitialCheck::Off;
+    }
+    let early_ticks = match config.raft.initial_election_tick_advance {
+        true => config.raft.election_ticks() as u64 - 2,
+        false => 0,
+    };
+    runtime.spawn(monitor::run(member.clone()));
+    runtime.spawn(corruption::run(member.clone(), checks));
+    runtime.spawn(bootstrap::answer_prior_membership(member.clone(), remotes));
+    runtime.spawn(defragment::at_start(
+        member.clone(),
+        config.monitoring.bootstrap_defrag,
+    ));
+    runtime.spawn(elect_early(member.clone(), early_ticks));
+}

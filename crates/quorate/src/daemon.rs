@@ -1,0 +1,75 @@
+//! Runs a member as the whole process: signals stop it, the service manager learns that it is ready,
+//! and its end decides the exit code.
+
+use std::process::ExitCode;
+
+use config::Config;
+use lifecycle::{End, StartError};
+use transport::service_manager;
+
+use crate::signals::{self, Signals};
+use crate::{fatal, v2_proxy};
+
+/// Runs a member until a signal, its removal or a fault ends it.
+pub(crate) fn run(config: &Config) -> ExitCode {
+    let signals = match Signals::handle() {
+        Ok(signals) => signals,
+        Err(why) => return fatal(format!("cannot handle signals: {why}")),
+    };
+    let name = || signals::name(signals.first());
+    let running = match lifecycle::start(config.clone(), signals.control.clone()) {
+        Ok(running) => running,
+        Err(StartError::Stopped) => {
+            tracing::info!(
+                signal = name(),
+                "received signal while starting; shutting down"
+            );
+            return signals::die_by(signals.first());
+        }
+        Err(StartError::ClusterFull(error)) => {
+            tracing::warn!(error, "discovery cluster is full, falling back to proxy");
+            return v2_proxy::run(config);
+        }
+        Err(why) => return fatal(why.to_string()),
+    };
+    signals.serving();
+    let end = running.serve(None, || {
+        service_manager::tell_ready();
+        greet(config);
+    });
+    if matches!(end, End::Requested) {
+        tracing::info!(signal = name(), "received signal; shutting down");
+    }
+    running.stop(&end).leave();
+    // After a fault, threads may still hold the sockets.
+    signals.control.remove_socket_files();
+    match end {
+        End::Requested => signals::die_by(signals.first()),
+        End::Removed => ExitCode::SUCCESS,
+        End::Fault(why) => fatal(why),
+    }
+}
+
+/// Shows a new user on a terminal how to go on.
+fn greet(config: &Config) {
+    let urls = &config.urls.advertise_client;
+    let shown: Vec<_> = urls.iter().map(ToString::to_string).collect();
+    let mut command = "etcdctl".to_owned();
+    if let Some(url) = urls.first() {
+        if shown != ["http://localhost:2379"] {
+            command += &format!(" --endpoints={url}");
+        }
+        if url.is_tls() {
+            command += " --cacert=CA-FILE";
+        }
+    }
+    let data_dir = std::path::absolute(&config.data_dir);
+    let data_dir = data_dir.as_deref().unwrap_or(&config.data_dir);
+    let rows = [
+        ("Clients connect to", shown.join(", ")),
+        ("Data is kept in", data_dir.display().to_string()),
+        ("Try it", format!("{command} put hello world")),
+    ];
+    let title = concat!("Quorate ", env!("CARGO_PKG_VERSION"), " is ready.");
+    logging::greet(title, &rows);
+}
