@@ -7,6 +7,8 @@
 //! the function behind each method, `http::routes` for plain HTTP, and `admission` for all limits on
 //! clients.
 
+#![warn(unreachable_pub)]
+
 mod access;
 mod admission;
 mod call;

@@ -9,6 +9,8 @@
 //! first two through a [`Control`]. Nothing here handles signals or ends the process, and members in
 //! one process share no state.
 
+#![warn(unreachable_pub)]
+
 mod certificates;
 mod control;
 mod leadership;

@@ -6,6 +6,8 @@
 //! Start with [`Member`] for what the connection threads see, and with [`threads`] for the work of
 //! each thread.
 
+#![warn(unreachable_pub)]
+
 pub mod allocator_trim;
 pub mod audit;
 pub mod auth;
@@ -14,13 +16,13 @@ pub mod calls;
 pub mod cluster;
 pub mod defragment;
 mod error;
-pub mod events;
-pub mod marks;
+mod events;
+mod marks;
 mod member;
 pub mod memory;
 pub mod metrics;
 pub mod peer;
-pub mod programs;
+mod programs;
 pub mod reads;
 pub mod stages;
 #[cfg(any(test, feature = "testing"))]

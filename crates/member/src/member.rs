@@ -25,7 +25,7 @@ use transport::tls::TlsIdentities;
 
 use crate::audit::AuditLog;
 use crate::auth::{self, Credentials};
-use crate::calls::Answer;
+use crate::calls::Outcome;
 use crate::calls::internal_calls::InternalCalls;
 use crate::calls::long_calls::LongCalls;
 use crate::marks::Marks;
@@ -395,14 +395,14 @@ impl Member {
     }
 
     /// Sends a request to the replica and waits for the answer. Works on every thread.
-    pub async fn ask(&self, request: Request) -> Answer {
+    pub async fn ask(&self, request: Request) -> Outcome {
         let question = self.internal_calls.open()?;
         self.send(Input::Client(question.ticket(), request))?;
         question.answer().await
     }
 
     /// Puts a request of the member itself into the log, and waits until it is applied.
-    pub async fn propose(&self, request: InternalRaftRequest) -> Answer {
+    pub async fn propose(&self, request: InternalRaftRequest) -> Outcome {
         let calls = &self.metrics.own_calls;
         let counted = calls.proposal(RequestType::of(&request), self.raft.has_leader());
         let (id, data) = self.proposal(request, Caller::NOBODY);

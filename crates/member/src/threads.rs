@@ -30,7 +30,7 @@ mod apply;
 mod compaction_log;
 mod handle;
 pub mod metered;
-pub mod snapshots;
+pub(crate) mod snapshots;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -38,7 +38,7 @@ enum Urgency {
 
 /// Reason why an item was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refused {
+pub enum OfferError {
     /// The queue has reached its bound.
     Full,
     /// The owner is gone.
@@ -65,7 +65,7 @@ impl<T> Inbox<T> {
     ///
     /// # Errors
     /// The queue is full, or the owner is gone. The item is dropped.
-    pub fn offer(&self, item: T) -> Result<(), Refused> {
+    pub fn offer(&self, item: T) -> Result<(), OfferError> {
         self.offer_with(item, Urgency::Usual)
     }
 
@@ -73,14 +73,14 @@ impl<T> Inbox<T> {
     ///
     /// # Errors
     /// As [`Inbox::offer`].
-    pub fn offer_quietly(&self, item: T) -> Result<(), Refused> {
+    pub fn offer_quietly(&self, item: T) -> Result<(), OfferError> {
         self.offer_with(item, Urgency::Low)
     }
 
-    fn offer_with(&self, item: T, urgency: Urgency) -> Result<(), Refused> {
+    fn offer_with(&self, item: T, urgency: Urgency) -> Result<(), OfferError> {
         let state = self.lock();
         if state.items.len() >= self.bound && !state.is_closed {
-            return Err(Refused::Full);
+            return Err(OfferError::Full);
         }
         self.add(state, item, urgency)
     }
@@ -96,9 +96,9 @@ impl<T> Inbox<T> {
         mut state: MutexGuard<'_, State<T>>,
         item: T,
         urgency: Urgency,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), OfferError> {
         if state.is_closed {
-            return Err(Refused::Closed);
+            return Err(OfferError::Closed);
         }
         state.items.push_back(item);
         let wake = state.wakes_for.take_if(|least| urgency >= *least).is_some();
@@ -230,7 +230,7 @@ mod tests {
         let inbox = Inbox::new(1);
         assert_eq!(inbox.offer('a'), Ok(()));
         assert!(!inbox.has_capacity());
-        assert_eq!(inbox.offer('b'), Err(Refused::Full));
+        assert_eq!(inbox.offer('b'), Err(OfferError::Full));
         inbox.push('c');
         let mut taken = Vec::new();
         inbox.take(9, &mut taken);
@@ -243,7 +243,7 @@ mod tests {
         items.push(reported.clone());
         items.close();
         assert_eq!(Arc::strong_count(&reported), 1);
-        assert_eq!(items.offer(reported.clone()), Err(Refused::Closed));
+        assert_eq!(items.offer(reported.clone()), Err(OfferError::Closed));
         items.push(reported.clone());
         assert_eq!(Arc::strong_count(&reported), 1);
     }

@@ -11,7 +11,7 @@ use replica::Ticket;
 use slab::Slab;
 use tokio::sync::oneshot;
 
-use super::Answer;
+use super::Outcome;
 
 /// Number in tickets of internal calls, instead of a connection thread's.
 pub const SHARD: usize = 255;
@@ -27,7 +27,7 @@ pub struct InternalCalls {
 
 #[derive(Default)]
 struct Waiting {
-    slots: Slab<(Ticket, oneshot::Sender<Answer>)>,
+    slots: Slab<(Ticket, oneshot::Sender<Outcome>)>,
     uses: u64,
 }
 
@@ -35,7 +35,7 @@ struct Waiting {
 pub struct InternalCall<'a> {
     internal_calls: &'a InternalCalls,
     ticket: Ticket,
-    answer: oneshot::Receiver<Answer>,
+    answer: oneshot::Receiver<Outcome>,
 }
 
 impl InternalCalls {
@@ -62,13 +62,13 @@ impl InternalCalls {
     }
 
     /// Delivers an answer. Drops it if its caller has given up.
-    pub fn deliver(&self, ticket: Ticket, answer: Answer) {
+    pub fn deliver(&self, ticket: Ticket, answer: Outcome) {
         if let Some(sender) = self.take(ticket) {
             let _ = sender.send(answer);
         }
     }
 
-    fn take(&self, ticket: Ticket) -> Option<oneshot::Sender<Answer>> {
+    fn take(&self, ticket: Ticket) -> Option<oneshot::Sender<Outcome>> {
         let mut waiting = self.lock();
         let slot = (ticket.0 & 0xffff_ffff) as usize;
         let is_his = waiting.slots.get(slot).is_some_and(|s| s.0 == ticket);
@@ -89,7 +89,7 @@ impl InternalCall<'_> {
 
     /// Waits for the answer. It comes within the request timeout, or fails because the member has
     /// stopped.
-    pub async fn answer(mut self) -> Answer {
+    pub async fn answer(mut self) -> Outcome {
         let answer = (&mut self.answer).await;
         answer.unwrap_or(Err(&error::STOPPED))
     }

@@ -13,10 +13,10 @@
 //! ```
 
 pub mod fair_budget;
-pub mod inbox;
-pub mod internal_calls;
+pub(crate) mod inbox;
+pub(crate) mod internal_calls;
 pub mod long_calls;
-pub mod mailbox;
+pub(crate) mod mailbox;
 pub mod watching;
 
 use std::cell::RefCell;
@@ -30,10 +30,10 @@ use replica::{Reply, Ticket};
 use slab::Slab;
 
 /// Answer of the replica to a request.
-pub type Answer = Result<Reply, &'static RpcError>;
+pub type Outcome = Result<Reply, &'static RpcError>;
 
 /// Answers for one connection thread.
-pub type Mailbox = mailbox::Mailbox<(Ticket, Answer)>;
+pub type Mailbox = mailbox::Mailbox<(Ticket, Outcome)>;
 
 /// Number of the thread that a ticket belongs to.
 pub fn shard_of(ticket: Ticket) -> usize {
@@ -55,7 +55,7 @@ struct State {
 
 struct Slot {
     ticket: Ticket,
-    answer: Option<Answer>,
+    answer: Option<Outcome>,
     waker: Option<Waker>,
 }
 
@@ -89,7 +89,7 @@ impl Calls {
     }
 
     /// Passes answers to the tasks that wait for them.
-    pub fn deliver(&self, answers: Vec<(Ticket, Answer)>) {
+    pub fn deliver(&self, answers: Vec<(Ticket, Outcome)>) {
         let state = &mut *self.state.borrow_mut();
         for (ticket, answer) in answers {
             let slot = (ticket.0 & 0xffff_ffff) as usize;
@@ -123,9 +123,9 @@ impl Call {
 }
 
 impl Future for Call {
-    type Output = Answer;
+    type Output = Outcome;
 
-    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Answer> {
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Outcome> {
         let state = &mut *self.calls.state.borrow_mut();
         let slot = &mut state.slots[self.slot];
         match slot.answer.take() {

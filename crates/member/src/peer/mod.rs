@@ -13,11 +13,11 @@
 //! `server` accepts the connections of the peer port.
 
 pub mod client;
-pub mod codec;
+pub(crate) mod codec;
 pub mod dial;
 mod handlers;
 pub mod metrics;
-pub mod queues;
+pub(crate) mod queues;
 mod rafthttp;
 mod response;
 mod server;

@@ -22,7 +22,7 @@ use super::handle::Answers;
 use super::{Alarm, HubInput, ReplicaHandle};
 use crate::Member;
 use crate::calls::Mailbox;
-use crate::calls::inbox::{Inbox, Refused};
+use crate::calls::inbox::{Inbox, OfferError};
 use crate::events;
 use crate::stages::Stage;
 
@@ -322,7 +322,7 @@ impl Applier {
                 }
                 Effect::Completion(answers) => self.to.answer(answers),
                 Effect::Feed(hub, input) => {
-                    if self.to.hubs[hub].offer_quietly(input) == Err(Refused::Full) {
+                    if self.to.hubs[hub].offer_quietly(input) == Err(OfferError::Full) {
                         self.scheduler.hub_was_full(hub);
                     }
                 }

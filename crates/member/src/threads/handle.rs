@@ -25,7 +25,7 @@ use super::apply::{ApplyHandle, ApplyInput};
 use super::{Alarm, DRAIN_MAX, INBOX_MAX, LogInput, now_since};
 use crate::Member;
 use crate::allocator_trim::{self, Burst};
-use crate::calls::inbox::{Inbox, Refused};
+use crate::calls::inbox::{Inbox, OfferError};
 use crate::calls::internal_calls::{self, InternalCalls};
 use crate::calls::{self, Mailbox, shard_of};
 use crate::events;
@@ -64,8 +64,8 @@ impl ReplicaHandle {
     /// Too many inputs wait, or the member has stopped.
     pub fn enqueue(&self, input: Input) -> Result<(), &'static RpcError> {
         self.inbox.offer_quietly(input).map_err(|why| match why {
-            Refused::Full => &error::TOO_MANY_REQUESTS,
-            Refused::Closed => &error::STOPPED,
+            OfferError::Full => &error::TOO_MANY_REQUESTS,
+            OfferError::Closed => &error::STOPPED,
         })
     }
 
@@ -408,8 +408,8 @@ fn warn_if_late(member: &Member, heartbeats: &mut Heartbeats, heartbeat: &Messag
 /// Answers, sorted by the thread that sends them, so that each thread is woken once.
 pub(super) struct Answers {
     /// One list for each connection thread. `others` is for internal calls.
-    shards: Vec<Vec<(Ticket, calls::Answer)>>,
-    others: Vec<(Ticket, calls::Answer)>,
+    shards: Vec<Vec<(Ticket, calls::Outcome)>>,
+    others: Vec<(Ticket, calls::Outcome)>,
 }
 
 impl Answers {
@@ -420,7 +420,7 @@ impl Answers {
         }
     }
 
-    pub fn add(&mut self, ticket: Ticket, answer: calls::Answer) {
+    pub fn add(&mut self, ticket: Ticket, answer: calls::Outcome) {
         match shard_of(ticket) {
             internal_calls::SHARD => self.others.push((ticket, answer)),
             shard => self.shards[shard].push((ticket, answer)),

@@ -34,7 +34,7 @@ pub enum NotTaken {
     Stopping,
     /// The snapshot is not as announced, or the disk has no room for it.
     #[error("{0}")]
-    Refused(Fault),
+    OfferError(Fault),
 }
 
 /// Takes bucket, key and value of a row. Returns `Break` if it wants no more rows.
@@ -180,7 +180,7 @@ impl SnapshotReceiver {
         if ends_member(&fault) && fault.kind() != FaultKind::ReadFailed {
             self.alarm.raise(fault.clone());
         }
-        NotTaken::Refused(fault)
+        NotTaken::OfferError(fault)
     }
 }
 
