@@ -24,7 +24,7 @@ const OUT_OF_SERVICE: &str = "there is no connection available";
 
 /// Rejects a call if this member must not serve clients, because its data differs from that of a
 /// majority.
-pub fn need_service(member: &Member) -> Result<(), Error> {
+pub(crate) fn need_service(member: &Member) -> Result<(), Error> {
     if member.raft.is_quarantined() {
         return Err(Error::new(Code::Unavailable, OUT_OF_SERVICE));
     }
@@ -40,7 +40,7 @@ fn is_for_operators(method: Method) -> bool {
 }
 
 /// Rejects a call that this member does not answer now.
-pub fn check(call: &Call) -> Result<(), Error> {
+pub(crate) fn check(call: &Call) -> Result<(), Error> {
     let (member, method) = (call.member(), call.method.info());
     if !is_for_operators(call.method) {
         need_service(member)?;
@@ -60,7 +60,7 @@ pub fn check(call: &Call) -> Result<(), Error> {
 
 /// Whether the user of the call may make it, as far as this member knows without waiting. Otherwise
 /// [`authorize`] decides.
-pub fn is_authorized(call: &Call) -> bool {
+pub(crate) fn is_authorized(call: &Call) -> bool {
     let access = call.method.info().access;
     let view = call.member().view.load();
     match access {
@@ -72,7 +72,7 @@ pub fn is_authorized(call: &Call) -> bool {
 }
 
 /// Rejects a call without a user, or without the role root if its method needs that.
-pub async fn authorize(call: &Call) -> Result<(), Error> {
+pub(crate) async fn authorize(call: &Call) -> Result<(), Error> {
     let member = call.member();
     let is_behind = {
         let view = member.view.load();
@@ -95,7 +95,7 @@ pub async fn authorize(call: &Call) -> Result<(), Error> {
 }
 
 /// Checks that the call's user has the role root.
-pub async fn need_root(call: &Call) -> Result<(), Error> {
+pub(crate) async fn need_root(call: &Call) -> Result<(), Error> {
     let check = || call.permit(&call.member().view.load(), Store::may_administer);
     let Err(why) = check() else {
         return Ok(());
@@ -108,7 +108,7 @@ pub async fn need_root(call: &Call) -> Result<(), Error> {
 }
 
 #[cfg(test)]
-pub mod tests {
+pub(crate) mod tests {
     use std::sync::Arc;
     use std::task::{Context, Waker};
 
@@ -197,7 +197,7 @@ pub mod tests {
 
     /// A view with the users root and ann, who has no role, while authentication is enabled; and the
     /// report of their logins. Their tokens are `r.4` and `a.5`. The users `later` came after that.
-    pub fn with_authentication(later: &[&str]) -> (Arc<ReadView>, Input) {
+    pub(crate) fn with_authentication(later: &[&str]) -> (Arc<ReadView>, Input) {
         let add = |name: &str| pb::AuthUserAddRequest {
             name: name.into(),
             hashed_password: "YQ==".into(),

@@ -32,7 +32,7 @@ use crate::observe::spans::Trace;
 use crate::shard::Shard;
 
 /// Context of a call. Handlers get it together with the decoded request.
-pub struct Call {
+pub(crate) struct Call {
     /// The connection thread's access to the member.
     pub shard: Rc<Shard>,
     /// The client's address and certificate. All calls of a connection share them.
@@ -59,7 +59,7 @@ pub struct Call {
 
 /// The work of a call, as far as it explains its duration.
 #[derive(Clone, Copy, Debug, Default)]
-pub enum Work {
+pub(crate) enum Work {
     #[default]
     Other,
     /// An entry of the log.
@@ -74,7 +74,12 @@ pub enum Work {
 }
 
 impl Call {
-    pub fn new(shard: Rc<Shard>, caller: Rc<Caller>, method: Method, metadata: Metadata) -> Self {
+    pub(crate) fn new(
+        shard: Rc<Shard>,
+        caller: Rc<Caller>,
+        method: Method,
+        metadata: Metadata,
+    ) -> Self {
         let now = tokio::time::Instant::now;
         let deadline = metadata.timeout.and_then(|time| now().checked_add(time));
         Call {
@@ -94,35 +99,38 @@ impl Call {
     }
 
     /// Begins the call's span, if the trace that these headers name is sampled.
-    pub fn traced(mut self, headers: &HeaderMap) -> Self {
+    pub(crate) fn traced(mut self, headers: &HeaderMap) -> Self {
         self.trace = Trace::begin(self.member(), self.method, headers);
         self
     }
 
-    pub fn member(&self) -> &Arc<Member> {
+    pub(crate) fn member(&self) -> &Arc<Member> {
         &self.shard.member
     }
 
     /// Counters of the call's method.
-    pub fn metrics(&self) -> &MethodMetrics {
+    pub(crate) fn metrics(&self) -> &MethodMetrics {
         &self.shard.metrics.methods[self.method as usize]
     }
 
     /// Counts a message of the client.
-    pub fn received(&self, message: &[u8]) {
+    pub(crate) fn received(&self, message: &[u8]) {
         self.metrics().received.inc();
         let received_bytes = &self.shard.metrics.received_bytes;
         received_bytes.add(message.len() as u64);
     }
 
     /// Whether the client's deadline has passed.
-    pub fn is_overdue(&self) -> bool {
+    pub(crate) fn is_overdue(&self) -> bool {
         let now = tokio::time::Instant::now;
         self.deadline.is_some_and(|deadline| deadline <= now())
     }
 
     /// Returns the request of a method whose client sends only one and receives a stream.
-    pub async fn only<M: Message + Default>(&self, mut requests: Requests) -> Result<M, Error> {
+    pub(crate) async fn only<M: Message + Default>(
+        &self,
+        mut requests: Requests,
+    ) -> Result<M, Error> {
         let message = requests.next().await.transpose()?.unwrap_or_default();
         self.received(&message);
         self.admit_request(&message)?;
@@ -134,7 +142,7 @@ impl Call {
     }
 
     /// Runs `work` until the deadline. Work that finishes at once needs no timer.
-    pub async fn in_time<T>(
+    pub(crate) async fn in_time<T>(
         &self,
         work: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
@@ -148,7 +156,7 @@ impl Call {
     }
 
     /// Admits the only request of a call.
-    pub fn admit_request(&self, message: &[u8]) -> Result<(), Error> {
+    pub(crate) fn admit_request(&self, message: &[u8]) -> Result<(), Error> {
         self.request_bytes
             .set(message.len().try_into().unwrap_or(u32::MAX));
         drop(admit_now(self, Cost::Received(message.len()))?);
@@ -156,7 +164,7 @@ impl Call {
     }
 
     /// A view of the data; see [`Shard::view`].
-    pub fn view(
+    pub(crate) fn view(
         &self,
         serializable: bool,
     ) -> impl Future<Output = Result<Guard<Arc<ReadView>>, Error>> {
@@ -164,7 +172,7 @@ impl Call {
     }
 
     /// The token that the client sent.
-    pub fn token(&self) -> Option<&[u8]> {
+    pub(crate) fn token(&self) -> Option<&[u8]> {
         self.metadata.token.as_ref().map(HeaderValue::as_bytes)
     }
 
@@ -173,7 +181,7 @@ impl Call {
     ///
     /// # Errors
     /// The token is not valid.
-    pub fn user(&self, view: &ReadView) -> Result<Option<auth::User>, &'static RpcError> {
+    pub(crate) fn user(&self, view: &ReadView) -> Result<Option<auth::User>, &'static RpcError> {
         if !view.auth().is_enabled() {
             return Ok(None);
         }
@@ -200,7 +208,7 @@ impl Call {
     ///
     /// # Errors
     /// There is no user, or the token is not valid.
-    pub fn need_user(&self, view: &ReadView) -> Result<(), &'static RpcError> {
+    pub(crate) fn need_user(&self, view: &ReadView) -> Result<(), &'static RpcError> {
         if view.auth().is_enabled() && self.user(view)?.is_none() {
             return Err(&error::USER_EMPTY);
         }
@@ -212,7 +220,7 @@ impl Call {
     ///
     /// # Errors
     /// The result of `check`, or the token is not valid.
-    pub fn permit(
+    pub(crate) fn permit(
         &self,
         view: &ReadView,
         check: impl FnOnce(&Store, User<'_>) -> Result<(), Rejected>,
@@ -229,7 +237,7 @@ impl Call {
 
     /// Puts a request through the log and waits until this member has applied it. The entry names
     /// the user, whose permissions every member checks then.
-    pub fn propose(
+    pub(crate) fn propose(
         &self,
         permit: Permit,
         request: InternalRaftRequest,
@@ -255,7 +263,7 @@ impl Call {
 
     /// Like [`Call::propose`], for requests with a response. A rejection by the replicated state
     /// becomes the status of the call.
-    pub async fn response(
+    pub(crate) async fn response(
         &self,
         cost: Cost,
         request: InternalRaftRequest,
@@ -302,7 +310,7 @@ impl Client for Call {
 }
 
 #[cfg(test)]
-pub mod tests {
+pub(crate) mod tests {
     use http::HeaderName;
 
     use super::*;
@@ -310,7 +318,7 @@ pub mod tests {
     use transport::Protocols;
 
     /// Makes a call to a member that has no leader and whose threads do not run.
-    pub fn call(method: Method, headers: &[(&'static str, &str)]) -> Call {
+    pub(crate) fn call(method: Method, headers: &[(&'static str, &str)]) -> Call {
         let parts = member::testing::parts();
         let hubs = Arc::new(Hubs {
             inboxes: parts.inboxes.hubs(),

@@ -27,7 +27,10 @@ use crate::route;
 use crate::services::lock;
 
 /// Calls a unary method, and decodes its response.
-pub async fn typed<R: Message + Default>(call: &Call, request: &impl Message) -> Result<R, Error> {
+pub(crate) async fn typed<R: Message + Default>(
+    call: &Call,
+    request: &impl Message,
+) -> Result<R, Error> {
     unary(call, request.encode_to_vec().into())
         .await?
         .decode()
@@ -35,7 +38,7 @@ pub async fn typed<R: Message + Default>(call: &Call, request: &impl Message) ->
 }
 
 /// Answers a unary method.
-pub async fn unary(call: &Call, message: Bytes) -> Result<Response, Error> {
+pub(crate) async fn unary(call: &Call, message: Bytes) -> Result<Response, Error> {
     let recorder = CallRecorder::begin(call);
     recorder.received(&message);
     audit::begin(call, Some(&message));
@@ -66,7 +69,7 @@ pub async fn unary(call: &Call, message: Bytes) -> Result<Response, Error> {
 }
 
 /// Opens a streaming method.
-pub async fn stream(call: Call, requests: Requests) -> Result<Responses, Error> {
+pub(crate) async fn stream(call: Call, requests: Requests) -> Result<Responses, Error> {
     let call = Rc::new(call);
     let recorder = CallRecorder::begin(call.clone());
     let opened = match access::check(&call) {

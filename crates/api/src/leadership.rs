@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 
 /// The streams of one connection thread that require a leader.
 #[derive(Default)]
-pub struct Leadership {
+pub(crate) struct Leadership {
     waiting: RefCell<Slab<Option<Waker>>>,
     /// Number of times that the leader was missing for too long.
     losses: Cell<u64>,
@@ -22,7 +22,7 @@ pub struct Leadership {
 }
 
 /// One stream that requires a leader.
-pub struct LeaderRequired {
+pub(crate) struct LeaderRequired {
     leadership: Rc<Leadership>,
     slot: usize,
     losses: u64,
@@ -30,7 +30,7 @@ pub struct LeaderRequired {
 
 impl Leadership {
     /// Adds a stream whose client requires a leader.
-    pub fn require(self: &Rc<Self>) -> LeaderRequired {
+    pub(crate) fn require(self: &Rc<Self>) -> LeaderRequired {
         let slot = self.waiting.borrow_mut().insert(None);
         self.added.notify_one();
         LeaderRequired {
@@ -41,7 +41,7 @@ impl Leadership {
     }
 
     /// Checks at each election timeout whether there is a leader, while any stream requires one.
-    pub async fn run(&self, member: &Member) {
+    pub(crate) async fn run(&self, member: &Member) {
         let election = member
             .settings()
             .election_timeout
@@ -76,7 +76,7 @@ impl Leadership {
 
 impl LeaderRequired {
     /// Ready when the leader is lost.
-    pub fn poll_lost(&self, cx: &mut Context<'_>) -> Poll<()> {
+    pub(crate) fn poll_lost(&self, cx: &mut Context<'_>) -> Poll<()> {
         if self.leadership.losses.get() != self.losses {
             return Poll::Ready(());
         }

@@ -23,7 +23,7 @@ use crate::{grpc, message, route};
 
 /// Makes calls for the client of another call.
 #[derive(Clone)]
-pub struct LocalClient {
+pub(crate) struct LocalClient {
     shard: Rc<Shard>,
     caller: Rc<Caller>,
     metadata: Metadata,
@@ -33,7 +33,7 @@ pub struct LocalClient {
 
 impl LocalClient {
     /// The deadline of `call` does not hold here: who runs the handler keeps it.
-    pub fn of(call: &Call) -> Self {
+    pub(crate) fn of(call: &Call) -> Self {
         let mut metadata = call.metadata.clone();
         metadata.timeout = None;
         LocalClient {
@@ -55,7 +55,7 @@ impl LocalClient {
     }
 
     /// Makes a call whose answer nobody waits for.
-    pub fn leave_behind<Q: Message>(&self, method: Method, request: &Q) {
+    pub(crate) fn leave_behind<Q: Message>(&self, method: Method, request: &Q) {
         let (mut call, message) = (self.begin(method), request.encode_to_vec());
         call.user = self.user.as_ref().map(User::lasting);
         // Not of the connection, so it gets its turn also if the client is behind.
@@ -102,7 +102,7 @@ impl Cluster for LocalClient {
 }
 
 /// A watch of this member.
-pub struct Watch(Pin<Box<dyn Stream<Item = Result<WatchResponse, member::Error>>>>);
+pub(crate) struct Watch(Pin<Box<dyn Stream<Item = Result<WatchResponse, member::Error>>>>);
 
 impl Events for Watch {
     async fn next(&mut self) -> Result<WatchResponse, Error> {

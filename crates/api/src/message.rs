@@ -13,32 +13,32 @@ use prost::Message;
 use transport::grpc::frame::{self, PREFIX_BYTES};
 
 /// The messages of a client.
-pub type Requests = Pin<Box<dyn Stream<Item = Result<Bytes, Error>>>>;
+pub(crate) type Requests = Pin<Box<dyn Stream<Item = Result<Bytes, Error>>>>;
 /// The messages for a client, made while it reads.
-pub type Responses = Pin<Box<dyn Stream<Item = Result<Encoded, Error>>>>;
+pub(crate) type Responses = Pin<Box<dyn Stream<Item = Result<Encoded, Error>>>>;
 /// The pieces of one message, made while the client reads. Each ends behind a field, or behind the
 /// length of an inner message.
-pub type Pieces = Pin<Box<dyn Stream<Item = Result<Bytes, Error>>>>;
+pub(crate) type Pieces = Pin<Box<dyn Stream<Item = Result<Bytes, Error>>>>;
 
 /// The requests of a client that has only one.
-pub fn only(message: Bytes) -> Requests {
+pub(crate) fn only(message: Bytes) -> Requests {
     Box::pin(stream::iter([Ok(message)]))
 }
 
 /// Decodes a request, with the error texts of grpc-go.
-pub fn decode<M: Message + Default>(message: Bytes) -> Result<M, Error> {
+pub(crate) fn decode<M: Message + Default>(message: Bytes) -> Result<M, Error> {
     frame::decode(message).map_err(|why| Error::new(why.code, why.message))
 }
 
 /// The response of a unary method.
-pub enum Response {
+pub(crate) enum Response {
     Whole(Encoded),
     /// Its length, and its pieces.
     Large(usize, Pieces),
 }
 
 impl Response {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         match self {
             Response::Whole(message) => message.len(),
             Response::Large(length, _) => *length,
@@ -46,7 +46,7 @@ impl Response {
     }
 
     /// Decodes all of it at once.
-    pub async fn decode<M: Message + Default>(self) -> Result<M, Error> {
+    pub(crate) async fn decode<M: Message + Default>(self) -> Result<M, Error> {
         let (length, mut pieces) = match self {
             Response::Whole(encoded) => {
                 let (message, hold) = encoded.into_message();
@@ -64,15 +64,15 @@ impl Response {
 
 /// Keeps memory counted against its limit until the bytes that it stands for have left the member.
 #[derive(Clone, Default)]
-pub struct Hold(Option<Arc<dyn Send + Sync>>);
+pub(crate) struct Hold(Option<Arc<dyn Send + Sync>>);
 
 impl Hold {
-    pub fn of(counted: Option<impl Send + Sync + 'static>) -> Hold {
+    pub(crate) fn of(counted: Option<impl Send + Sync + 'static>) -> Hold {
         Hold(counted.map(|counted| Arc::new(counted) as _))
     }
 
     /// Holds on until `data` is dropped. Attach it to the last form that a message takes.
-    pub fn attach(self, data: impl Into<Bytes>) -> Bytes {
+    pub(crate) fn attach(self, data: impl Into<Bytes>) -> Bytes {
         struct Held(Bytes, #[expect(dead_code, reason = "only dropped")] Hold);
         impl AsRef<[u8]> for Held {
             fn as_ref(&self) -> &[u8] {
@@ -87,7 +87,7 @@ impl Hold {
 }
 
 /// One or more messages.
-pub struct Encoded {
+pub(crate) struct Encoded {
     frames: Bytes,
     /// The end of the last message, if other clients get the same bytes.
     shared: Bytes,
@@ -96,14 +96,14 @@ pub struct Encoded {
 }
 
 impl Encoded {
-    pub fn of(message: &impl Message) -> Encoded {
+    pub(crate) fn of(message: &impl Message) -> Encoded {
         let mut encoder = Encoder::default();
         encoder.push(message, &[]);
         encoder.finish()
     }
 
     /// A message of `length` bytes, which `write` appends.
-    pub fn written(length: usize, write: impl FnOnce(&mut BytesMut)) -> Encoded {
+    pub(crate) fn written(length: usize, write: impl FnOnce(&mut BytesMut)) -> Encoded {
         let mut encoder = Encoder::default();
         write(encoder.begin(length, length));
         assert_eq!(
@@ -114,27 +114,27 @@ impl Encoded {
         encoder.finish()
     }
 
-    pub fn holding(self, hold: Hold) -> Encoded {
+    pub(crate) fn holding(self, hold: Hold) -> Encoded {
         Encoded { hold, ..self }
     }
 
     /// Number of messages.
-    pub fn messages(&self) -> usize {
+    pub(crate) fn messages(&self) -> usize {
         self.count
     }
 
     /// Bytes of all messages.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.frames.len() + self.shared.len() - self.count * PREFIX_BYTES
     }
 
     /// The frames for gRPC, in two parts.
-    pub fn into_frames(self) -> ([Bytes; 2], Hold) {
+    pub(crate) fn into_frames(self) -> ([Bytes; 2], Hold) {
         ([self.frames, self.shared], self.hold)
     }
 
     /// The only message.
-    pub fn into_message(mut self) -> (Bytes, Hold) {
+    pub(crate) fn into_message(mut self) -> (Bytes, Hold) {
         assert_eq!(self.count, 1, "a unary method has one response");
         self.next().expect("one message")
     }
@@ -163,7 +163,9 @@ impl Iterator for Encoded {
 }
 
 /// The messages of a stream, one by one.
-pub fn each(responses: Responses) -> impl Stream<Item = Result<(Bytes, Hold), Error>> + Unpin {
+pub(crate) fn each(
+    responses: Responses,
+) -> impl Stream<Item = Result<(Bytes, Hold), Error>> + Unpin {
     responses.flat_map(|response| {
         let (encoded, error) = response.map_or_else(
             |why| (None, Some(Err(why))),
@@ -175,14 +177,14 @@ pub fn each(responses: Responses) -> impl Stream<Item = Result<(Bytes, Hold), Er
 
 /// Collects messages.
 #[derive(Default)]
-pub struct Encoder {
+pub(crate) struct Encoder {
     frames: BytesMut,
     count: usize,
 }
 
 impl Encoder {
     /// Adds a message, with further `fields` that are encoded already.
-    pub fn push(&mut self, message: &impl Message, fields: &[u8]) {
+    pub(crate) fn push(&mut self, message: &impl Message, fields: &[u8]) {
         let length = message.encoded_len() + fields.len();
         let frames = self.begin(length, length);
         message.encode(frames).expect("there is room for it");
@@ -190,7 +192,7 @@ impl Encoder {
     }
 
     /// Adds a last message, without copying its further `fields`.
-    pub fn finish_with(mut self, message: &impl Message, fields: Bytes) -> Encoded {
+    pub(crate) fn finish_with(mut self, message: &impl Message, fields: Bytes) -> Encoded {
         let length = message.encoded_len();
         let frames = self.begin(length + fields.len(), length);
         message.encode(frames).expect("there is room for it");
@@ -200,7 +202,7 @@ impl Encoder {
         }
     }
 
-    pub fn finish(self) -> Encoded {
+    pub(crate) fn finish(self) -> Encoded {
         Encoded {
             frames: self.frames.freeze(),
             shared: Bytes::new(),
@@ -209,12 +211,12 @@ impl Encoder {
         }
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.count == 0
     }
 
     /// Bytes of all messages.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.frames.len() - self.count * PREFIX_BYTES
     }
 

@@ -22,10 +22,10 @@ use crate::services::{range, read_only_txn};
 
 /// The answer of a method. It is on the heap, so that a call is as large as its own method needs, and
 /// does not grow with the largest.
-pub type Answering<'a> = Pin<Box<dyn Future<Output = Result<Response, Error>> + 'a>>;
+pub(crate) type Answering<'a> = Pin<Box<dyn Future<Output = Result<Response, Error>> + 'a>>;
 
 /// Answers a unary method.
-pub fn unary<'a>(call: &'a Call, message: Bytes) -> Answering<'a> {
+pub(crate) fn unary<'a>(call: &'a Call, message: Bytes) -> Answering<'a> {
     match call.method {
         Method::Range => {
             Box::pin(async move { range::range(call, message::decode(message)?).await })
@@ -91,7 +91,7 @@ pub fn unary<'a>(call: &'a Call, message: Bytes) -> Answering<'a> {
 }
 
 /// Opens a streaming method.
-pub async fn stream(call: Rc<Call>, requests: Requests) -> Result<Responses, Error> {
+pub(crate) async fn stream(call: Rc<Call>, requests: Requests) -> Result<Responses, Error> {
     match call.method {
         Method::Watch => Ok(watch::watch(call, requests)),
         Method::LeaseKeepAlive => Ok(keepalive::keep_alive(call, requests)),
@@ -132,7 +132,7 @@ where
 }
 
 /// Error for a method of etcd that this version does not support. `docs/compat.md` lists them.
-pub fn not_yet(method: Method) -> Error {
+pub(crate) fn not_yet(method: Method) -> Error {
     let name = method.info().name;
     Error::new(
         Code::Unimplemented,

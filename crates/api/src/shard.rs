@@ -23,7 +23,7 @@ use crate::leadership::Leadership;
 use crate::users::Users;
 
 /// Access of one connection thread to the member.
-pub struct Shard {
+pub(crate) struct Shard {
     pub member: Arc<Member>,
     calls: Rc<Calls>,
     pub watches: Rc<Streams>,
@@ -40,7 +40,7 @@ pub struct Shard {
 
 impl Shard {
     /// `number` is that of the thread and of its mailboxes.
-    pub fn new(
+    pub(crate) fn new(
         member: Arc<Member>,
         number: usize,
         hubs: Arc<watching::Hubs>,
@@ -63,7 +63,7 @@ impl Shard {
     /// messages, returns credit to the hubs, passes on lines for the audit log, ends streams that
     /// require a leader when it is lost, and lets streams check their watchers when permissions
     /// change or the member goes out of service.
-    pub async fn run(
+    pub(crate) async fn run(
         self: Rc<Self>,
         answers: Arc<calls::Mailbox>,
         deliveries: Arc<watching::Mailbox>,
@@ -122,7 +122,7 @@ impl Shard {
     }
 
     /// Sends a request to the replica and waits for the answer.
-    pub async fn ask(&self, client: &impl Client, request: Request) -> Result<Reply, Error> {
+    pub(crate) async fn ask(&self, client: &impl Client, request: Request) -> Result<Reply, Error> {
         let permit = admit(client, Cost::Request).await?;
         let call = self.send(&permit, request);
         permit
@@ -134,7 +134,11 @@ impl Shard {
 
     /// Sends a request to the replica, together with the others that this thread has read by now.
     /// Keep the permit until the answer is there.
-    pub fn send(&self, _: &Permit, request: Request) -> Result<calls::Call, &'static RpcError> {
+    pub(crate) fn send(
+        &self,
+        _: &Permit,
+        request: Request,
+    ) -> Result<calls::Call, &'static RpcError> {
         let call = self.calls.open();
         self.member.enqueue(Input::Client(call.ticket(), request))?;
         self.enqueued.notify_one();
@@ -143,7 +147,7 @@ impl Shard {
 
     /// Puts a request of `user` through the log, and waits until this member has applied it. The
     /// request, a large value, is sent before the future is made.
-    pub fn propose<'a, C: Client>(
+    pub(crate) fn propose<'a, C: Client>(
         &'a self,
         client: &'a C,
         permit: Permit,
@@ -176,13 +180,13 @@ impl Shard {
     }
 
     /// Begins to count a range.
-    pub fn count_range(&self) -> CountedRange<'_> {
+    pub(crate) fn count_range(&self) -> CountedRange<'_> {
         self.metrics.range(self.member.settings().warning_apply)
     }
 
     /// Returns a view that contains everything acknowledged before the call. For a serializable
     /// read, any recent view. Clone the view to keep it for longer than an answer takes.
-    pub async fn view(
+    pub(crate) async fn view(
         &self,
         client: &impl Client,
         serializable: bool,

@@ -17,7 +17,7 @@ const TOKENS_MAX: usize = 1_000;
 
 /// The users of one connection thread.
 #[derive(Default)]
-pub struct Users {
+pub(crate) struct Users {
     by_token: RefCell<HashMap<Rc<[u8]>, Rc<Known>>>,
     /// The one asked for last. A call asks more than once, and so do the next calls of its client.
     last: RefCell<Option<Rc<Known>>>,
@@ -33,7 +33,7 @@ struct Known {
 
 impl Users {
     /// The user of a token that was valid a moment ago, with the same users and permissions.
-    pub fn find(&self, token: &[u8], auth: &Store) -> Option<User> {
+    pub(crate) fn find(&self, token: &[u8], auth: &Store) -> Option<User> {
         let mut last = self.last.borrow_mut();
         let known = match &mut *last {
             Some(known) if *known.token == *token => known,
@@ -42,7 +42,7 @@ impl Users {
         (known.version == version(auth)).then(|| known.user.clone())
     }
 
-    pub fn remember(&self, token: &[u8], user: &User, auth: &Store) {
+    pub(crate) fn remember(&self, token: &[u8], user: &User, auth: &Store) {
         let mut by_token = self.by_token.borrow_mut();
         if by_token.len() >= TOKENS_MAX {
             by_token.clear();
@@ -59,7 +59,7 @@ impl Users {
     }
 
     /// Forgets all users from time to time, while there are any.
-    pub async fn run(&self) {
+    pub(crate) async fn run(&self) {
         loop {
             self.added.notified().await;
             tokio::time::sleep(KEPT).await;

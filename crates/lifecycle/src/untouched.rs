@@ -34,7 +34,7 @@ fn may_write(path: &Path) -> io::Result<()> {
 
 impl Untouched {
     /// A disk on which `directories` exist, if only in pretence.
-    pub fn new(directories: &[PathBuf]) -> Self {
+    pub(crate) fn new(directories: &[PathBuf]) -> Self {
         let missing = directories.iter().filter(|path| !path.exists());
         let prepared: Vec<_> = missing.cloned().collect();
         Untouched {
@@ -45,12 +45,12 @@ impl Untouched {
     }
 
     /// Whether another process holds a lock that was asked for.
-    pub fn is_in_use(&self) -> bool {
+    pub(crate) fn is_in_use(&self) -> bool {
         self.is_in_use.load(Ordering::Relaxed)
     }
 
     /// Like [`may_write`], once the directories are made.
-    pub fn may_write(&self, path: &Path) -> io::Result<()> {
+    pub(crate) fn may_write(&self, path: &Path) -> io::Result<()> {
         match self.is_made(parent_of(path)) {
             true => Ok(()),
             false => may_write(path),
@@ -58,7 +58,7 @@ impl Untouched {
     }
 
     /// The same before the data directory is made. A start opens logs and sockets then.
-    pub fn may_write_at_first(&self, path: &Path) -> io::Result<()> {
+    pub(crate) fn may_write_at_first(&self, path: &Path) -> io::Result<()> {
         match self.prepared.iter().any(|made| made == parent_of(path)) {
             true => Ok(()),
             false => may_write(path),

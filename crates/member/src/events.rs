@@ -21,7 +21,7 @@ use crate::metrics::Metrics;
 
 /// Logs changes of this member's role in raft, and of the leader. Call it before `now` is stored in
 /// [`Member::raft`].
-pub fn log_role_change(member: &Member, now: &Status) {
+pub(crate) fn log_role_change(member: &Member, now: &Status) {
     let (me, before) = (member.member_id, member.raft.get());
     // A term has at most one leader. So a leader that becomes a follower in the same term has
     // stepped down by itself.
@@ -63,7 +63,7 @@ fn role_lines(me: u64, before: &Status, now: &Status) -> Vec<String> {
 }
 
 /// Logs changes of the cluster in a batch that was applied, and counts its leases. `before` is the view before the batch.
-pub fn log_applied(member: &Member, before: &ReadView, facts: &[Fact]) {
+pub(crate) fn log_applied(member: &Member, before: &ReadView, facts: &[Fact]) {
     let mut version = before.cluster_version().version;
     let note = |text: &str| {
         Note::new(Level::Info, text)
@@ -190,7 +190,7 @@ const REPLACE: &str = "remove it (member remove), add it again (member add), and
 /// Writes a debug line for each expired lease whose revocation is in `entries`, which are about to
 /// be applied. Only the leader that proposed the revocation writes it: no call waits for such a
 /// proposal.
-pub fn log_expiring(member: &Member, entries: &[(Entry, Option<Ticket>)]) {
+pub(crate) fn log_expiring(member: &Member, entries: &[(Entry, Option<Ticket>)]) {
     if !tracing::enabled!(tracing::Level::DEBUG) || !member.raft.get().is_leader {
         return;
     }

@@ -24,7 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const STEP: usize = 256 << 10;
 
 /// Time and memory of one body.
-pub struct BodyLimiter {
+pub(crate) struct BodyLimiter {
     timeout: Duration,
     /// Runs while a body arrives.
     timer: Option<Pin<Box<Sleep>>>,
@@ -47,7 +47,7 @@ impl BodyLimiter {
     ///
     /// # Errors
     /// The client's bodies take too much already.
-    pub fn hold(&mut self, client: &impl Client, bytes: usize) -> Result<(), Error> {
+    pub(crate) fn hold(&mut self, client: &impl Client, bytes: usize) -> Result<(), Error> {
         if self
             .counted
             .as_ref()
@@ -62,7 +62,7 @@ impl BodyLimiter {
     }
 
     /// Waits until a body that arrives since the first call has taken too long.
-    pub fn poll_late(&mut self, cx: &mut Context<'_>) -> Poll<Error> {
+    pub(crate) fn poll_late(&mut self, cx: &mut Context<'_>) -> Poll<Error> {
         let timeout = self.timeout;
         let timer = self
             .timer
@@ -73,7 +73,7 @@ impl BodyLimiter {
     }
 
     /// The body has ended.
-    pub fn end(&mut self) {
+    pub(crate) fn end(&mut self) {
         self.timer = None;
         self.counted = None;
     }
@@ -83,7 +83,7 @@ impl BodyLimiter {
 ///
 /// # Errors
 /// It stops halfway or takes too long, or the client sends too many at once.
-pub async fn read(
+pub(crate) async fn read(
     body: &mut Incoming,
     client: &impl Client,
     bytes_max: usize,
@@ -104,7 +104,7 @@ pub async fn read(
 ///
 /// # Errors
 /// It stops halfway or takes too long.
-pub async fn skip(body: &mut Incoming) -> Result<(), Error> {
+pub(crate) async fn skip(body: &mut Incoming) -> Result<(), Error> {
     let mut limiter = BodyLimiter::default();
     while next(body, &mut limiter).await?.is_some() {}
     Ok(())
@@ -124,11 +124,11 @@ async fn next(body: &mut Incoming, limiter: &mut BodyLimiter) -> Result<Option<B
 }
 
 #[cfg(test)]
-pub mod tests {
+pub(crate) mod tests {
     use super::*;
 
     /// A limiter whose time is up at once.
-    pub fn impatient() -> BodyLimiter {
+    pub(crate) fn impatient() -> BodyLimiter {
         BodyLimiter {
             timeout: Duration::ZERO,
             ..BodyLimiter::default()

@@ -8,7 +8,7 @@ use transport::client_id::ClientId;
 use crate::shard::Shard;
 
 /// A request of any API, as admission sees it.
-pub trait Client: Sized {
+pub(crate) trait Client: Sized {
     fn shard(&self) -> &Rc<Shard>;
 
     fn caller(&self) -> &Rc<Caller>;
@@ -42,7 +42,7 @@ pub trait Client: Sized {
 
 /// A client without a user.
 #[derive(Clone)]
-pub struct Anonymous {
+pub(crate) struct Anonymous {
     pub shard: Rc<Shard>,
     pub caller: Rc<Caller>,
     pub what: &'static str,
@@ -50,7 +50,7 @@ pub struct Anonymous {
 
 impl Anonymous {
     /// For a response that outlives its request.
-    pub fn of(client: &impl Client) -> Anonymous {
+    pub(crate) fn of(client: &impl Client) -> Anonymous {
         Anonymous {
             shard: client.shard().clone(),
             caller: client.caller().clone(),

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use transport::client_id::ClientId;
 
 /// Queues of one thread.
-pub struct FairQueue {
+pub(crate) struct FairQueue {
     /// No further call passes while those under way cost at least this. So one call may cost more.
     weight_max: usize,
     /// Calls that may wait. A client that takes more places than it leaves free is refused.
@@ -59,13 +59,13 @@ struct Waiting {
 }
 
 /// Permission to go on. The next call passes when this is dropped.
-pub struct Turn {
+pub(crate) struct Turn {
     turns: Rc<FairQueue>,
     weight: usize,
 }
 
 impl FairQueue {
-    pub fn new(weight_max: usize, waiting_max: usize) -> Rc<Self> {
+    pub(crate) fn new(weight_max: usize, waiting_max: usize) -> Rc<Self> {
         Rc::new(FairQueue {
             weight_max,
             waiting_max,
@@ -75,7 +75,7 @@ impl FairQueue {
 
     /// Waits until a call may go on. Its client is asked for only if it must wait. `None`: too many
     /// calls of this client wait already.
-    pub async fn take(
+    pub(crate) async fn take(
         self: &Rc<Self>,
         weight: usize,
         client: impl FnOnce() -> ClientId,
@@ -87,12 +87,12 @@ impl FairQueue {
     }
 
     /// Weight of the calls under way.
-    pub fn weight(&self) -> usize {
+    pub(crate) fn weight(&self) -> usize {
         self.state.borrow().weight
     }
 
     /// A turn, if the call need not wait for it.
-    pub fn pass(self: &Rc<Self>, weight: usize) -> Option<Turn> {
+    pub(crate) fn pass(self: &Rc<Self>, weight: usize) -> Option<Turn> {
         let mut state = self.state.borrow_mut();
         let is_free = state.waiting.len() == 0 && state.weight < self.weight_max;
         is_free.then(|| {

@@ -25,7 +25,7 @@ const V2_SMALL_BYTES: u64 = 1 << 10;
 const V2_COPIES: u64 = 3;
 
 /// Memory that the connection threads share.
-pub struct Budgets {
+pub(crate) struct Budgets {
     /// For bodies of plain HTTP that have not ended yet. A single client gets a third.
     pub(super) bodies: Arc<FairBudget>,
     /// For large responses that are not sent yet, and for the calls that wait for it.
@@ -35,7 +35,7 @@ pub struct Budgets {
 }
 
 impl Budgets {
-    pub fn new(member: &Member) -> Arc<Budgets> {
+    pub(crate) fn new(member: &Member) -> Arc<Budgets> {
         let budgets = Budgets {
             bodies: FairBudget::new(0),
             responses: FairBudget::new(0),
@@ -47,7 +47,7 @@ impl Budgets {
     }
 
     /// Follows the member's memory limit, and never returns.
-    pub async fn follow(&self, member: &Member) {
+    pub(crate) async fn follow(&self, member: &Member) {
         let mut limits = member.settings().memory.limits();
         limits.mark_changed();
         // Fails only if the sender is dropped, and the member holds it.
@@ -69,7 +69,7 @@ impl Budgets {
 }
 
 /// The limits of one connection thread.
-pub struct Limits {
+pub(crate) struct Limits {
     pub budgets: Arc<Budgets>,
     writes: Rc<FairQueue>,
     long_ranges: Rc<FairQueue>,
@@ -81,7 +81,7 @@ pub struct Limits {
 
 impl Limits {
     /// `threads` is the number of connection threads.
-    pub fn new(budgets: Arc<Budgets>, threads: usize) -> Limits {
+    pub(crate) fn new(budgets: Arc<Budgets>, threads: usize) -> Limits {
         Limits {
             budgets,
             writes: FairQueue::new(
@@ -96,7 +96,7 @@ impl Limits {
     }
 
     /// No response counts for more bytes: a client could hardly get them.
-    pub fn response_max(&self) -> usize {
+    pub(crate) fn response_max(&self) -> usize {
         self.budgets.response_max.load(Ordering::Relaxed)
     }
 

@@ -17,23 +17,23 @@
 //! for too (`member::calls::long_calls`), and passwords. The hubs bound the events of watches
 //! (`replica::watch`), and `transport` the connections and what they buffer.
 
-pub mod body_limit;
+pub(crate) mod body_limit;
 mod client;
 mod fair_queue;
 mod limits;
 mod permit;
-pub mod quota;
+pub(crate) mod quota;
 mod refusals;
 mod waiting;
 
 use futures_util::future::Either;
 use member::{Error, Overload};
 
-pub use client::{Anonymous, Client};
-pub use limits::{Budgets, Limits};
+pub(crate) use client::{Anonymous, Client};
+pub(crate) use limits::{Budgets, Limits};
 use permit::Held;
-pub use permit::Permit;
-pub use refusals::note as refused;
+pub(crate) use permit::Permit;
+pub(crate) use refusals::note as refused;
 
 /// Bytes of a write that cost as much as the write itself.
 const WRITE_BYTES: u64 = 4 << 10;
@@ -46,7 +46,7 @@ const REQUESTS_MAX: u32 = 100_000;
 
 /// What a request is about to use.
 #[derive(Clone, Copy, Debug)]
-pub enum Cost {
+pub(crate) enum Cost {
     /// This many bytes of a request are in memory.
     Received(usize),
     /// The same for a body of plain HTTP that has not ended yet.
@@ -74,7 +74,10 @@ pub enum Cost {
 ///
 /// # Errors
 /// The limit that refuses it. The log and the metrics have it too.
-pub fn admit<C: Client>(client: &C, cost: Cost) -> impl Future<Output = Result<Permit, Overload>> {
+pub(crate) fn admit<C: Client>(
+    client: &C,
+    cost: Cost,
+) -> impl Future<Output = Result<Permit, Overload>> {
     match try_admit(client, cost).transpose() {
         Some(decided) => Either::Left(std::future::ready(decided)),
         // On the heap, because it would make every call larger.
@@ -87,12 +90,12 @@ pub fn admit<C: Client>(client: &C, cost: Cost) -> impl Future<Output = Result<P
 }
 
 /// Like [`admit`], where the call can't wait.
-pub fn admit_now(client: &impl Client, cost: Cost) -> Result<Permit, Overload> {
+pub(crate) fn admit_now(client: &impl Client, cost: Cost) -> Result<Permit, Overload> {
     try_admit(client, cost)?.ok_or_else(|| refusals::note(client, waiting::overload(cost)))
 }
 
 /// Admits `work`, and runs it; see [`Permit::run`].
-pub async fn admitted<T, E: Into<Error>>(
+pub(crate) async fn admitted<T, E: Into<Error>>(
     client: &impl Client,
     cost: Cost,
     work: impl Future<Output = Result<T, E>>,
@@ -102,7 +105,7 @@ pub async fn admitted<T, E: Into<Error>>(
 
 /// Makes a response, which `make` returns with its bytes of memory. Without a permit for them, it is
 /// dropped, and made again when there is one.
-pub async fn admit_response<T>(
+pub(crate) async fn admit_response<T>(
     client: &impl Client,
     kept: usize,
     mut make: impl AsyncFnMut() -> Result<(usize, T), Error>,

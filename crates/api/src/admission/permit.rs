@@ -13,7 +13,7 @@ use crate::message::Hold;
 
 /// Permission for one [`super::Cost`]. Dropping it lets others go on.
 #[must_use]
-pub struct Permit(pub(super) Held);
+pub(crate) struct Permit(pub(super) Held);
 
 pub(super) enum Held {
     Nothing,
@@ -29,7 +29,7 @@ pub(super) struct Request {
 }
 
 impl Held {
-    pub fn request(caller: &Rc<Caller>, is_long: bool) -> Held {
+    pub(crate) fn request(caller: &Rc<Caller>, is_long: bool) -> Held {
         caller.requests.update(|count| count + 1);
         let caller = caller.clone();
         Held::Request(Request { caller, is_long })
@@ -45,7 +45,7 @@ impl Drop for Request {
 impl Permit {
     /// Does the work that was admitted, and gives the permit back. If other clients may wait for it,
     /// the call is not paused meanwhile.
-    pub async fn run<T, E: Into<Error>>(
+    pub(crate) async fn run<T, E: Into<Error>>(
         self,
         client: &impl Client,
         work: impl Future<Output = Result<T, E>>,
@@ -65,7 +65,7 @@ impl Permit {
     }
 
     /// Keeps the memory of a response counted until it is sent.
-    pub fn into_hold(self) -> Hold {
+    pub(crate) fn into_hold(self) -> Hold {
         match self.0 {
             Held::Memory(part) => Hold::of(Some(part)),
             _ => Hold::default(),

@@ -9,7 +9,7 @@ use super::{Client, Cost, admit};
 
 /// Checks a request that adds about `bytes`. If they don't fit, it first raises the alarm NOSPACE,
 /// which makes every member reject writes.
-pub async fn check(client: &impl Client, bytes: u64) -> Result<(), Error> {
+pub(crate) async fn check(client: &impl Client, bytes: u64) -> Result<(), Error> {
     if bytes == 0 || client.shard().member.fits_quota(bytes) {
         return Ok(());
     }

@@ -12,14 +12,14 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// Refused calls of one connection thread.
 #[derive(Debug, Default)]
-pub struct Refusals {
+pub(crate) struct Refusals {
     logged: Cell<Option<Instant>>,
     /// Calls refused since the last line.
     count: Cell<u64>,
 }
 
 /// Notes a refusal. Returns the reason as this client must learn it.
-pub fn note(client: &impl Client, why: Overload) -> Overload {
+pub(crate) fn note(client: &impl Client, why: Overload) -> Overload {
     let why = if client.has_written() {
         Overload::ResponseOfWrite
     } else {

@@ -15,7 +15,7 @@ const CALL_BYTES: usize = 4 << 10;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The reason if a call with this cost can't wait, or no longer.
-pub fn overload(cost: Cost) -> Overload {
+pub(crate) fn overload(cost: Cost) -> Overload {
     match cost {
         Cost::Response { .. } => Overload::Responses,
         Cost::LongRange => Overload::LongRanges,
@@ -23,7 +23,7 @@ pub fn overload(cost: Cost) -> Overload {
     }
 }
 
-pub async fn wait(client: &impl Client, cost: Cost) -> Result<Permit, Overload> {
+pub(crate) async fn wait(client: &impl Client, cost: Cost) -> Result<Permit, Overload> {
     let held = match cost {
         Cost::Response { bytes, kept } => for_memory(client, bytes, kept).await,
         _ => for_turn(client, cost).await,

@@ -14,7 +14,7 @@ use proto::grpc::health::v1::health_check_response::ServingStatus;
 use crate::call::Call;
 use crate::message::{Encoded, Requests, Responses};
 
-pub async fn check(
+pub(crate) async fn check(
     _call: &Call,
     request: pb::HealthCheckRequest,
 ) -> Result<pb::HealthCheckResponse, Error> {
@@ -24,7 +24,7 @@ pub async fn check(
     }
 }
 
-pub async fn list(
+pub(crate) async fn list(
     _call: &Call,
     _request: pb::HealthListRequest,
 ) -> Result<pb::HealthListResponse, Error> {
@@ -33,7 +33,7 @@ pub async fn list(
 }
 
 /// Sends the status, which does not change while this process serves, and keeps the stream open.
-pub async fn watch(call: Rc<Call>, requests: Requests) -> Result<Responses, Error> {
+pub(crate) async fn watch(call: Rc<Call>, requests: Requests) -> Result<Responses, Error> {
     let request: pb::HealthCheckRequest = call.only(requests).await?;
     let first = Encoded::of(&response(status_of(&request.service)));
     Ok(Box::pin(stream::iter([Ok(first)]).chain(stream::pending())))

@@ -23,14 +23,14 @@ use crate::message::{Encoded, Requests, Response, Responses};
 const ARRIVAL: Duration = Duration::from_secs(1);
 
 /// The messages of a client, while they arrive.
-pub struct Arriving {
+pub(crate) struct Arriving {
     messages: Messages,
     /// Ready when the message that has begun must give way. Most are there at once, and need none.
     gives_way: Option<Pin<Box<dyn Future<Output = ()>>>>,
 }
 
 impl Arriving {
-    pub fn new(messages: Messages) -> Arriving {
+    pub(crate) fn new(messages: Messages) -> Arriving {
         Arriving {
             messages,
             gives_way: None,
@@ -38,13 +38,13 @@ impl Arriving {
     }
 
     /// The request of a method that has only one.
-    pub async fn only(&mut self, client: &impl Client) -> Result<Bytes, Error> {
+    pub(crate) async fn only(&mut self, client: &impl Client) -> Result<Bytes, Error> {
         let first = std::future::poll_fn(|cx| self.poll_next(client, cx)).await?;
         self.messages.end_with(first).await.map_err(error)
     }
 
     /// The requests of a method that streams.
-    pub fn into_requests(mut self, call: &Call) -> Requests {
+    pub(crate) fn into_requests(mut self, call: &Call) -> Requests {
         let client = Anonymous::of(call);
         if call.method.info().kind.client_streams() {
             Box::pin(stream::poll_fn(move |cx| {
@@ -86,7 +86,7 @@ fn error(status: Status) -> Error {
 }
 
 /// The body for the response of a unary method.
-pub fn unary(response: Response, encoding: Encoding) -> Body {
+pub(crate) fn unary(response: Response, encoding: Encoding) -> Body {
     match response {
         Response::Whole(encoded) => {
             let [frame, _] = frames(encoded, encoding);
@@ -103,7 +103,7 @@ pub fn unary(response: Response, encoding: Encoding) -> Body {
 }
 
 /// The body for the responses of a method that streams.
-pub fn streamed(mut responses: Responses, encoding: Encoding) -> Body {
+pub(crate) fn streamed(mut responses: Responses, encoding: Encoding) -> Body {
     let mut rest = Bytes::new();
     Body::Stream(Some(Box::pin(stream::poll_fn(move |cx| {
         if !rest.is_empty() {

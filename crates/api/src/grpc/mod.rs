@@ -4,9 +4,9 @@
 //! Calls that break the rules get the errors of grpc-go. Source: grpc-go `server.go`,
 //! `internal/transport/http2_server.go`.
 
-pub mod health;
+pub(crate) mod health;
 mod messages;
-pub mod reflection;
+pub(crate) mod reflection;
 
 use std::rc::Rc;
 
@@ -27,7 +27,7 @@ use crate::shard::Shard;
 use messages::Arriving;
 
 /// Whether a request is a gRPC call: HTTP/2, with gRPC's content type or a path of gRPC.
-pub fn is_grpc(head: &Parts) -> bool {
+pub(crate) fn is_grpc(head: &Parts) -> bool {
     head.version == Version::HTTP_2
         && (has_content_type(head) || methods::find(head.uri.path()).is_some())
 }
@@ -39,7 +39,7 @@ fn has_content_type(head: &Parts) -> bool {
 }
 
 /// Answers a gRPC call, valid or not.
-pub async fn serve(
+pub(crate) async fn serve(
     shard: Rc<Shard>,
     caller: Rc<Caller>,
     head: Rc<Parts>,
@@ -69,7 +69,7 @@ pub async fn serve(
 }
 
 /// An error as gRPC says it.
-pub fn status(why: member::Error) -> Status {
+pub(crate) fn status(why: member::Error) -> Status {
     Status::new(why.code(), why.message())
 }
 

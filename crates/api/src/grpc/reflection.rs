@@ -19,7 +19,7 @@ use crate::call::Call;
 use crate::message::{self, Encoded, Requests, Responses};
 
 /// Answers each request of a stream.
-pub fn reflect(call: Rc<Call>, requests: Requests) -> Responses {
+pub(crate) fn reflect(call: Rc<Call>, requests: Requests) -> Responses {
     Box::pin(requests.map(move |request| {
         let request = request.inspect(|request| call.received(request))?;
         Ok(Encoded::of(&respond(message::decode(request)?)))

@@ -8,14 +8,14 @@ use transport::origins::{Lists, OriginError};
 
 use super::{error, with_type};
 
-pub fn lists(settings: &Settings) -> Lists<'_> {
+pub(crate) fn lists(settings: &Settings) -> Lists<'_> {
     Lists {
         hosts: &settings.host_whitelist,
         origins: &settings.cors,
     }
 }
 
-pub fn refused(refusal: OriginError) -> Response<Body> {
+pub(crate) fn refused(refusal: OriginError) -> Response<Body> {
     let mut response = with_type(refusal.content_type, refusal.body.into_owned());
     *response.status_mut() = refusal.status;
     response
@@ -23,7 +23,7 @@ pub fn refused(refusal: OriginError) -> Response<Body> {
 
 /// Refuses an HTTP/1.1 request without a host name, and any request with several. Source of the
 /// texts: Go `net/http`, `server.go`.
-pub fn need_host<B>(request: &Request<B>) -> Result<(), Box<Response<Body>>> {
+pub(crate) fn need_host<B>(request: &Request<B>) -> Result<(), Box<Response<Body>>> {
     let hosts = request.headers().get_all(header::HOST).iter().count();
     let why = match hosts {
         0 if request.version() == Version::HTTP_11 => "missing required Host header",

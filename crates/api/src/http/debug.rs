@@ -24,9 +24,9 @@ use super::{Query, error, with_type, wrong_method};
 use crate::observe::audit;
 use crate::shard::Shard;
 
-pub const PROFILES: &str = "/debug/pprof";
+pub(crate) const PROFILES: &str = "/debug/pprof";
 /// Path of etcd up to 3.2.
-pub const LOG_LEVEL: &str = "/config/local/log";
+pub(crate) const LOG_LEVEL: &str = "/config/local/log";
 
 /// Duration of a profile in seconds if the request names none, and the longest one.
 const SECONDS: u64 = 30;
@@ -45,7 +45,7 @@ cmdline    the program's arguments
 ";
 
 /// Answers a request for [`LOG_LEVEL`] or a path below [`PROFILES`].
-pub async fn answer(exchange: Exchange<'_>) -> Response<Body> {
+pub(crate) async fn answer(exchange: Exchange<'_>) -> Response<Body> {
     let Exchange { request, body, .. } = exchange;
     let (shard, caller) = (&*exchange.client.shard, &exchange.client.caller);
     let (method, path) = (request.method(), &*String::from_utf8_lossy(exchange.path));

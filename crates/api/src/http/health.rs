@@ -14,7 +14,7 @@ use crate::admission::Anonymous;
 use crate::shard::Shard;
 
 /// Answers `/health`. The member is healthy if it has no alarm, a leader, and a read succeeds.
-pub async fn health(client: &Anonymous, query: &Query) -> Response<Body> {
+pub(crate) async fn health(client: &Anonymous, query: &Query) -> Response<Body> {
     let serializable = query.get("serializable") == "true";
     let timeout = client.shard.member.settings().request_timeout;
     let given_up = GivenUp::new(|| client.shard.member.metrics.health_failures.inc());
@@ -70,7 +70,7 @@ const READYZ: &[&str] = &[
 ];
 
 /// Whether a path is `/livez`, `/readyz`, or a single check below them.
-pub fn is_check(path: &str) -> bool {
+pub(crate) fn is_check(path: &str) -> bool {
     checks(path).is_some()
 }
 
@@ -93,7 +93,7 @@ fn checks(path: &str) -> Option<(Vec<&'static str>, bool)> {
 }
 
 /// Runs the checks of a path.
-pub async fn check(client: &Anonymous, path: &str, query: &Query) -> Response<Body> {
+pub(crate) async fn check(client: &Anonymous, path: &str, query: &Query) -> Response<Body> {
     let (names, is_all) = checks(path).unwrap_or_default();
     let kind = if path.starts_with("/livez") {
         "livez"

@@ -29,7 +29,7 @@ use super::process::{FileLimit, Process};
 use peers::Peer;
 
 /// Answers a request with these headers: all metrics with their current values.
-pub fn answer(member: &Member, request: &HeaderMap) -> Response<Body> {
+pub(crate) fn answer(member: &Member, request: &HeaderMap) -> Response<Body> {
     let _serving = member.metrics.pages_in_progress.begin();
     let (now, mut page) = (Now::of(member), Page::default());
     rows().for_each(|row| row.write(&now, &mut page));

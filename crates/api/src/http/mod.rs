@@ -30,7 +30,7 @@ use process::FileLimit;
 use routes::Exchange;
 
 /// Answers a request that is not gRPC.
-pub async fn answer(
+pub(crate) async fn answer(
     shard: Rc<Shard>,
     caller: Rc<Caller>,
     request: Request<()>,
@@ -98,7 +98,7 @@ fn malformed() -> Response<Body> {
 }
 
 /// Refuses plain HTTP on a port for gRPC only. Real etcd closes the connection without an answer.
-pub fn only_grpc() -> Response<Body> {
+pub(crate) fn only_grpc() -> Response<Body> {
     error(
         StatusCode::UNSUPPORTED_MEDIA_TYPE,
         "only gRPC is served here; HTTP is served at --listen-client-http-urls",

@@ -2,14 +2,14 @@
 
 /// Limit of open files, and the number of open ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct FileLimit {
+pub(crate) struct FileLimit {
     pub open: u64,
     pub max: u64,
 }
 
 impl FileLimit {
     /// Current values. Zero if the kernel does not provide them.
-    pub fn now() -> Self {
+    pub(crate) fn now() -> Self {
         let open = std::fs::read_dir("/proc/self/fd").map_or(0, |entries| entries.count() as u64);
         let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
         FileLimit {
@@ -37,7 +37,7 @@ pub(super) struct Process {
 
 impl Process {
     /// Current values. Zero if the kernel does not provide them.
-    pub fn now() -> Self {
+    pub(crate) fn now() -> Self {
         let read = |path| std::fs::read_to_string(path).unwrap_or_default();
         let boot_s = read("/proc/stat")
             .lines()

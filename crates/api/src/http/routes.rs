@@ -13,7 +13,7 @@ use crate::admission::Anonymous;
 use Path::{Below, Exact, Prefix, Verbatim};
 
 /// A request that has passed the checks of its host and origin.
-pub struct Exchange<'a> {
+pub(crate) struct Exchange<'a> {
     pub client: &'a Anonymous,
     pub request: &'a Request<()>,
     /// Decoded.
@@ -68,7 +68,7 @@ enum Served {
     Profiles,
 }
 
-pub async fn answer(exchange: Exchange<'_>) -> Response<Body> {
+pub(crate) async fn answer(exchange: Exchange<'_>) -> Response<Body> {
     let Anonymous { shard, caller, .. } = exchange.client;
     let route = find(exchange.path, shard.member.settings(), caller.protocols);
     if !matches!(route, Some((Verbatim(_), _)))

@@ -23,7 +23,7 @@ use crate::call::Call;
 use crate::shard::Shard;
 
 /// Result of a call that succeeded.
-pub const OK: &str = "OK";
+pub(crate) const OK: &str = "OK";
 
 /// Whether calls of a method get lines. The others neither read nor change anything of the cluster,
 /// and some clients make them all the time.
@@ -40,7 +40,7 @@ fn is_audited(method: Method) -> bool {
 }
 
 /// Begins the line of a call. Does nothing without an audit log, or if the line has begun.
-pub fn begin(call: &Call, message: Option<&Bytes>) {
+pub(crate) fn begin(call: &Call, message: Option<&Bytes>) {
     let Some(audit) = &call.shard.audit else {
         return;
     };
@@ -58,7 +58,7 @@ pub fn begin(call: &Call, message: Option<&Bytes>) {
 }
 
 /// Completes the line of a call that has ended `now`.
-pub fn end(call: &Call, outcome: Result<(), &Error>, now: Instant) {
+pub(crate) fn end(call: &Call, outcome: Result<(), &Error>, now: Instant) {
     if call.shard.audit.is_none() {
         return;
     }
@@ -84,7 +84,7 @@ pub fn end(call: &Call, outcome: Result<(), &Error>, now: Instant) {
 }
 
 /// Writes the line of a new watcher. Its stream has none.
-pub fn watcher(call: &Call, request: &pb::WatchCreateRequest, refusal: Option<&str>) {
+pub(crate) fn watcher(call: &Call, request: &pb::WatchCreateRequest, refusal: Option<&str>) {
     let Some(audit) = call.shard.audit.as_ref().filter(|_| !call.is_inner) else {
         return;
     };
@@ -100,7 +100,7 @@ pub fn watcher(call: &Call, request: &pb::WatchCreateRequest, refusal: Option<&s
 
 /// Begins the line of a plain HTTP request that calls no method. `api` names what it is part of.
 /// `None` without an audit log.
-pub fn begin_http(
+pub(crate) fn begin_http(
     shard: &Shard,
     caller: &Rc<Caller>,
     api: Api,

@@ -1,6 +1,6 @@
 //! Records a call: its metrics, its line in the audit log, its span, and a line if it is slow.
 
-pub mod audit;
-pub mod recorder;
-pub mod spans;
-pub mod stats;
+pub(crate) mod audit;
+pub(crate) mod recorder;
+pub(crate) mod spans;
+pub(crate) mod stats;

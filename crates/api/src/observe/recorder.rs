@@ -21,7 +21,7 @@ use crate::call::{Call, Work};
 use crate::message::Pieces;
 
 /// Records one call. If it is dropped before [`CallRecorder::end`], the client has cancelled the call.
-pub struct CallRecorder<C: Deref<Target = Call>> {
+pub(crate) struct CallRecorder<C: Deref<Target = Call>> {
     call: C,
     code: Cell<Code>,
     /// Start of the work. `None` for streams unless their times are needed.
@@ -37,7 +37,7 @@ pub struct CallRecorder<C: Deref<Target = Call>> {
 impl<C: Deref<Target = Call>> CallRecorder<C> {
     /// Starts recording. Unary calls start when their message has arrived, so that a slow client
     /// does not count as slow work.
-    pub fn begin(call: C) -> Self {
+    pub(crate) fn begin(call: C) -> Self {
         call.metrics().started.inc();
         let is_timed = is_unary(&call)
             || call.member().settings().extensive
@@ -55,7 +55,7 @@ impl<C: Deref<Target = Call>> CallRecorder<C> {
     }
 
     /// Records the request of a unary call.
-    pub fn received(&self, message: &Bytes) {
+    pub(crate) fn received(&self, message: &Bytes) {
         let bytes = message.len();
         if stats::are_wanted() {
             let content = stats::content(self.call.method, message);
@@ -68,7 +68,7 @@ impl<C: Deref<Target = Call>> CallRecorder<C> {
         self.received_bytes.set(bytes);
     }
 
-    pub fn sent(&self, messages: usize, bytes: usize) {
+    pub(crate) fn sent(&self, messages: usize, bytes: usize) {
         if !is_unary(&self.call) {
             self.call.metrics().sent.add(messages as u64);
         }
@@ -78,7 +78,7 @@ impl<C: Deref<Target = Call>> CallRecorder<C> {
     }
 
     /// Logs a large answer if it takes too long to send.
-    pub fn sending(&self, mut pieces: Pieces) -> Pieces {
+    pub(crate) fn sending(&self, mut pieces: Pieces) -> Pieces {
         let now = Instant::now();
         let mut sending = Sending {
             caller: self.call.caller.clone(),
@@ -95,7 +95,7 @@ impl<C: Deref<Target = Call>> CallRecorder<C> {
     }
 
     /// Returns the time of the end.
-    pub fn end(&self, outcome: Result<(), &Error>) -> Instant {
+    pub(crate) fn end(&self, outcome: Result<(), &Error>) -> Instant {
         let now = Instant::now();
         self.ended.set(Some(now));
         self.code
@@ -259,7 +259,7 @@ fn log_slow(call: &Call, code: Code, (begun, took): (Instant, Duration), receive
 }
 
 /// The stages of a slow write. `None`: the call was none, or has failed.
-pub fn split(call: &Call, begun: Instant) -> Option<Split> {
+pub(crate) fn split(call: &Call, begun: Instant) -> Option<Split> {
     let Work::Write { index } = call.work.get() else {
         return None;
     };

@@ -29,7 +29,7 @@ use crate::call::{Call, Work};
 const TEXT_MAX: usize = 1 << 10;
 
 /// The span of a call that is under way.
-pub struct Trace {
+pub(crate) struct Trace {
     context: Context,
     /// The request, which the attributes are made of.
     request: OnceCell<Bytes>,
@@ -37,7 +37,7 @@ pub struct Trace {
 
 impl Trace {
     /// Begins the span of a call. `None` if none is wanted.
-    pub fn begin(member: &Member, method: Method, headers: &HeaderMap) -> Option<Box<Self>> {
+    pub(crate) fn begin(member: &Member, method: Method, headers: &HeaderMap) -> Option<Box<Self>> {
         let name = &method.info().path[1..];
         let context = member.traces.as_ref()?.begin(name, headers)?;
         Some(Box::new(Trace {
@@ -47,12 +47,12 @@ impl Trace {
     }
 
     /// Keeps the request until the end.
-    pub fn request(&self, message: &Bytes) {
+    pub(crate) fn request(&self, message: &Bytes) {
         let _ = self.request.set(message.clone());
     }
 
     /// Notes why the call has failed. Mistakes of the client are no errors of the server.
-    pub fn fail(&self, status: &Error) {
+    pub(crate) fn fail(&self, status: &Error) {
         use Code::{DataLoss, DeadlineExceeded, Internal, Unavailable, Unimplemented, Unknown};
         if matches!(
             status.code(),
@@ -65,7 +65,7 @@ impl Trace {
 }
 
 /// Ends the span of a call, and adds those of its work, which began at `begun`.
-pub fn end(call: &Call, code: Code, begun: Instant) {
+pub(crate) fn end(call: &Call, code: Code, begun: Instant) {
     let (Some(trace), Some(traces)) = (&call.trace, &call.member().traces) else {
         return;
     };
@@ -116,7 +116,7 @@ fn add_stages(
 }
 
 /// Adds the span of a new watcher to that of its stream.
-pub fn watcher(call: &Call, request: &pb::WatchCreateRequest) {
+pub(crate) fn watcher(call: &Call, request: &pb::WatchCreateRequest) {
     let (Some(trace), Some(traces)) = (&call.trace, &call.member().traces) else {
         return;
     };

@@ -17,14 +17,14 @@ use proto::methods::Method;
 const CONTENT_BYTES_MAX: usize = 4 << 10;
 
 /// Whether debug lines are written.
-pub fn are_wanted() -> bool {
+pub(crate) fn are_wanted() -> bool {
     tracing::enabled!(tracing::Level::DEBUG)
 }
 
 /// Shows a request as text: keys, ranges and ids, but no values, passwords or tokens.
 ///
 /// Methods that are not listed get an empty text, because a new one may contain a secret.
-pub fn content(method: Method, message: &Bytes) -> String {
+pub(crate) fn content(method: Method, message: &Bytes) -> String {
     let message = message.clone();
     let text = match method {
         Method::Range | Method::RangeStream => text(message, range),
@@ -64,7 +64,7 @@ pub fn content(method: Method, message: &Bytes) -> String {
 }
 
 /// Shows the range and start revision of a watcher as text.
-pub fn watch(request: &pb::WatchCreateRequest) -> String {
+pub(crate) fn watch(request: &pb::WatchCreateRequest) -> String {
     let mut out = Text::default();
     out.range(&request.key, &request.range_end);
     out.number("start_revision", request.start_revision);

@@ -24,7 +24,7 @@ const PASSWORD_TOO_LONG: &str = "bcrypt: password length exceeds 72 bytes";
 /// Defines functions that put their request through the log.
 macro_rules! proposed {
     ($($name:ident($request:ident) as $field:ident -> $response:ident($reply:ident);)*) => {$(
-        pub async fn $name(call: &Call, request: pb::$request) -> Result<pb::$reply, Error> {
+        pub(crate) async fn $name(call: &Call, request: pb::$request) -> Result<pb::$reply, Error> {
             let request = pb::InternalRaftRequest { $field: Some(request), ..Default::default() };
             match call.response(Cost::Request, request).await? {
                 Response::$response(mut response) => {
@@ -58,7 +58,7 @@ proposed! {
 /// Returns whether authentication is enabled. Reads a view instead of using the log as etcd does:
 /// etcd 3.4 does not know such an entry, and would stop at it after each restart. Anyone may ask, but
 /// not with a wrong token.
-pub async fn status(
+pub(crate) async fn status(
     call: &Call,
     _request: pb::AuthStatusRequest,
 ) -> Result<pb::AuthStatusResponse, Error> {
@@ -73,7 +73,7 @@ pub async fn status(
 
 /// Checks the permission before the log, because members older than 3.5.2 accept some that newer
 /// ones refuse.
-pub async fn role_grant_permission(
+pub(crate) async fn role_grant_permission(
     call: &Call,
     request: pb::AuthRoleGrantPermissionRequest,
 ) -> Result<pb::AuthRoleGrantPermissionResponse, Error> {
@@ -86,7 +86,7 @@ pub async fn role_grant_permission(
 /// The login goes through the log, so that every member knows the token; the password does not. If
 /// users have changed since the password was checked, it is checked again: the entry could be behind
 /// one that changes the password. Source: upstream `server/etcdserver/v3_server.go`.
-pub async fn authenticate(
+pub(crate) async fn authenticate(
     call: &Call,
     request: pb::AuthenticateRequest,
 ) -> Result<pb::AuthenticateResponse, Error> {
@@ -168,7 +168,7 @@ async fn hashed(call: &Call, user: &str, password: &mut String) -> Result<String
 }
 
 /// An empty password leaves the user without one that fits, as in etcd.
-pub async fn user_change_password(
+pub(crate) async fn user_change_password(
     call: &Call,
     mut request: pb::AuthUserChangePasswordRequest,
 ) -> Result<pb::AuthUserChangePasswordResponse, Error> {
@@ -178,7 +178,7 @@ pub async fn user_change_password(
     change_password(call, request).await
 }
 
-pub async fn user_add(
+pub(crate) async fn user_add(
     call: &Call,
     mut request: pb::AuthUserAddRequest,
 ) -> Result<pb::AuthUserAddResponse, Error> {
@@ -191,7 +191,7 @@ pub async fn user_add(
     add_user(call, request).await
 }
 
-pub async fn role_add(
+pub(crate) async fn role_add(
     call: &Call,
     request: pb::AuthRoleAddRequest,
 ) -> Result<pb::AuthRoleAddResponse, Error> {

@@ -10,7 +10,7 @@ use crate::admission::{Cost, admitted};
 use crate::call::Call;
 
 /// Lists all members by ascending id.
-pub async fn member_list(
+pub(crate) async fn member_list(
     call: &Call,
     request: pb::MemberListRequest,
 ) -> Result<pb::MemberListResponse, Error> {
@@ -21,7 +21,7 @@ pub async fn member_list(
     })
 }
 
-pub async fn member_add(
+pub(crate) async fn member_add(
     call: &Call,
     request: pb::MemberAddRequest,
 ) -> Result<pb::MemberAddResponse, Error> {
@@ -38,7 +38,7 @@ pub async fn member_add(
     })
 }
 
-pub async fn member_remove(
+pub(crate) async fn member_remove(
     call: &Call,
     request: pb::MemberRemoveRequest,
 ) -> Result<pb::MemberRemoveResponse, Error> {
@@ -54,7 +54,7 @@ pub async fn member_remove(
     })
 }
 
-pub async fn member_update(
+pub(crate) async fn member_update(
     call: &Call,
     request: pb::MemberUpdateRequest,
 ) -> Result<pb::MemberUpdateResponse, Error> {
@@ -70,7 +70,7 @@ pub async fn member_update(
     })
 }
 
-pub async fn member_promote(
+pub(crate) async fn member_promote(
     call: &Call,
     request: pb::MemberPromoteRequest,
 ) -> Result<pb::MemberPromoteResponse, Error> {

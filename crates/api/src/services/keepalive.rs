@@ -31,7 +31,7 @@ const UNDER_WAY_MAX: usize = 128;
 const PIECE_BYTES: usize = 16 << 10;
 
 /// Serves a stream of keepalives. If a lease does not exist, the answer has a TTL of 0.
-pub fn keep_alive(call: Rc<Call>, requests: Requests) -> Responses {
+pub(crate) fn keep_alive(call: Rc<Call>, requests: Requests) -> Responses {
     Box::pin(KeepAlives {
         call,
         requests,

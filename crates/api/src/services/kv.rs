@@ -12,13 +12,13 @@ use crate::admission::{self, Cost, admit};
 use crate::call::Call;
 use crate::message::{self, Encoded};
 
-pub async fn put(call: &Call, request: pb::PutRequest) -> Result<message::Response, Error> {
+pub(crate) async fn put(call: &Call, request: pb::PutRequest) -> Result<message::Response, Error> {
     validate::put(&request)?;
     let cost = quota::put_cost(&request);
     write(call, cost, |entry| entry.put = Some(request)).await
 }
 
-pub async fn delete_range(
+pub(crate) async fn delete_range(
     call: &Call,
     request: pb::DeleteRangeRequest,
 ) -> Result<message::Response, Error> {
@@ -27,7 +27,7 @@ pub async fn delete_range(
 }
 
 /// Answers a valid transaction that may write.
-pub async fn txn(call: &Call, request: pb::TxnRequest) -> Result<message::Response, Error> {
+pub(crate) async fn txn(call: &Call, request: pb::TxnRequest) -> Result<message::Response, Error> {
     let cost = quota::txn_cost(&request);
     write(call, cost, |entry| entry.txn = Some(request)).await
 }
@@ -104,7 +104,7 @@ fn whole(response: &impl Message) -> Result<Encoded, Error> {
     Ok(Encoded::of(response))
 }
 
-pub async fn compact(
+pub(crate) async fn compact(
     call: &Call,
     request: pb::CompactionRequest,
 ) -> Result<pb::CompactionResponse, Error> {
@@ -123,7 +123,7 @@ pub async fn compact(
 
 /// Error for a response of the log that does not match its request. This is a bug, not a mistake of
 /// the client.
-pub fn unexpected(response: &Response) -> Error {
+pub(crate) fn unexpected(response: &Response) -> Error {
     Error::internal(format!("the log answered with {response:?}"))
 }
 

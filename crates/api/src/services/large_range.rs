@@ -31,7 +31,7 @@ const PIECE_BYTES: usize = 256 << 10;
 const VIEW_KEPT: Duration = Duration::from_secs(60);
 
 /// Answers with a response that was begun in this view.
-pub fn answer(
+pub(crate) fn answer(
     call: &Call,
     view: Arc<ReadView>,
     (begun, permit): (LazyResponse, Permit),

@@ -17,7 +17,7 @@ use state::{Deferred, RangeResult, ReadView, Unread};
 use crate::message::Encoded;
 
 /// Larger answers are read while they are sent.
-pub const WHOLE_BYTES: usize = 1 << 20;
+pub(crate) const WHOLE_BYTES: usize = 1 << 20;
 /// Memory of an answer that is read while it is sent: its first MiB, as JSON, and the next piece.
 const STREAMED_BYTES: usize = 2 << 20;
 /// Largest message. Source: upstream `server/etcdserver/api/v3rpc/grpc.go`.
@@ -42,7 +42,7 @@ const RANGE_RESPONSE: u32 = 1;
 
 /// A message whose pairs may not all be read yet.
 #[derive(Default)]
-pub struct LazyResponse {
+pub(crate) struct LazyResponse {
     pub parts: VecDeque<Part>,
     /// Of the whole message.
     pub length: usize,
@@ -52,7 +52,7 @@ pub struct LazyResponse {
 }
 
 /// A part of a message. It ends behind a field, or behind the length of an inner message.
-pub enum Part {
+pub(crate) enum Part {
     Ready(Bytes),
     /// At least one pair, and the number of their field.
     Unread(Unread, u32),
@@ -60,7 +60,7 @@ pub enum Part {
 
 impl LazyResponse {
     /// About how much memory it needs until it is sent.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         let lists = self.parts.iter().map(|part| match part {
             Part::Ready(_) => 0,
             Part::Unread(unread, _) => unread.list_bytes(),
@@ -96,7 +96,7 @@ impl LazyResponse {
 }
 
 /// Makes the draft of one answer. It reads about [`WHOLE_BYTES`] of the pairs.
-pub struct ResponseEncoder<'a> {
+pub(crate) struct ResponseEncoder<'a> {
     view: &'a ReadView,
     /// Bytes that may still be read.
     bytes_left: usize,
@@ -106,7 +106,7 @@ pub struct ResponseEncoder<'a> {
 
 impl<'a> ResponseEncoder<'a> {
     /// `share_max` is the most memory that one response counts for.
-    pub fn new(view: &'a ReadView, share_max: usize) -> Self {
+    pub(crate) fn new(view: &'a ReadView, share_max: usize) -> Self {
         ResponseEncoder {
             view,
             bytes_left: WHOLE_BYTES,
@@ -115,7 +115,7 @@ impl<'a> ResponseEncoder<'a> {
     }
 
     /// A `RangeResponse`.
-    pub fn range(
+    pub(crate) fn range(
         &mut self,
         header: Option<pb::ResponseHeader>,
         result: &RangeResult,
@@ -129,7 +129,7 @@ impl<'a> ResponseEncoder<'a> {
     }
 
     /// The `TxnResponse` of a transaction that only reads.
-    pub fn read_only_txn(
+    pub(crate) fn read_only_txn(
         &mut self,
         header: Option<pb::ResponseHeader>,
         request: &pb::TxnRequest,
@@ -150,7 +150,7 @@ impl<'a> ResponseEncoder<'a> {
     }
 
     /// The `TxnResponse` of an entry, with the reads that it lacks.
-    pub fn txn(
+    pub(crate) fn txn(
         &mut self,
         mut response: pb::TxnResponse,
         deferred: &mut Deferred,
@@ -185,7 +185,7 @@ impl<'a> ResponseEncoder<'a> {
     }
 
     /// The `DeleteRangeResponse` of an entry, with the previous pairs if it lacks them.
-    pub fn deletion(
+    pub(crate) fn deletion(
         &mut self,
         response: &pb::DeleteRangeResponse,
         deferred: &mut Deferred,
@@ -194,7 +194,7 @@ impl<'a> ResponseEncoder<'a> {
     }
 
     /// The `PutResponse` of an entry, with the previous pair if it lacks it.
-    pub fn put(
+    pub(crate) fn put(
         &mut self,
         response: &pb::PutResponse,
         deferred: &mut Deferred,
@@ -259,7 +259,7 @@ impl<'a> ResponseEncoder<'a> {
 }
 
 /// Refuses an answer that is too large for one message, in grpc-go's words.
-pub fn check_length(length: usize) -> Result<(), Error> {
+pub(crate) fn check_length(length: usize) -> Result<(), Error> {
     if length <= MESSAGE_BYTES_MAX {
         return Ok(());
     }
@@ -283,7 +283,7 @@ fn begin_field(number: u32, length: usize, to: &mut BytesMut) {
 }
 
 /// Appends encoded pairs as fields with this number.
-pub fn put_pairs(number: u32, kvs: &[Bytes], to: &mut BytesMut) {
+pub(crate) fn put_pairs(number: u32, kvs: &[Bytes], to: &mut BytesMut) {
     to.reserve(pairs_bytes(kvs));
     for kv in kvs {
         begin_field(number, kv.len(), to);
@@ -292,14 +292,14 @@ pub fn put_pairs(number: u32, kvs: &[Bytes], to: &mut BytesMut) {
 }
 
 /// The fields of a `RangeResponse`, in their order.
-pub struct RangeFields<'a> {
+pub(crate) struct RangeFields<'a> {
     head: pb::RangeResponse,
     kvs: &'a [Bytes],
     tail: pb::RangeResponse,
 }
 
 impl<'a> RangeFields<'a> {
-    pub fn of(header: Option<pb::ResponseHeader>, result: &'a RangeResult) -> Self {
+    pub(crate) fn of(header: Option<pb::ResponseHeader>, result: &'a RangeResult) -> Self {
         RangeFields {
             head: pb::RangeResponse {
                 header,
@@ -315,12 +315,12 @@ impl<'a> RangeFields<'a> {
     }
 
     /// A `RangeResponse`.
-    pub fn encode(&self) -> Encoded {
+    pub(crate) fn encode(&self) -> Encoded {
         Encoded::written(self.length(), |to| self.write(to))
     }
 
     /// A `RangeStreamResponse`.
-    pub fn encode_streamed(&self) -> Encoded {
+    pub(crate) fn encode_streamed(&self) -> Encoded {
         let length = self.length();
         Encoded::written(field_bytes(length), |to| {
             begin_field(RANGE_RESPONSE, length, to);

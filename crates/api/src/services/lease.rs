@@ -12,7 +12,7 @@ use crate::call::Call;
 
 /// Grants a lease. For id 0 the server chooses one: a request id, which is unique unless a client
 /// has guessed it.
-pub async fn grant(
+pub(crate) async fn grant(
     call: &Call,
     mut request: pb::LeaseGrantRequest,
 ) -> Result<pb::LeaseGrantResponse, Error> {
@@ -34,7 +34,7 @@ pub async fn grant(
     }
 }
 
-pub async fn revoke(
+pub(crate) async fn revoke(
     call: &Call,
     request: pb::LeaseRevokeRequest,
 ) -> Result<pb::LeaseRevokeResponse, Error> {
@@ -56,7 +56,7 @@ const CHECKED_AT_ONCE: usize = 256;
 
 /// Returns the remaining time of a lease by the leader's clock. If the lease does not exist, the
 /// TTL is -1, and there is no error. Its keys are shown only to users who may read all of them.
-pub async fn time_to_live(
+pub(crate) async fn time_to_live(
     call: &Call,
     request: pb::LeaseTimeToLiveRequest,
 ) -> Result<pb::LeaseTimeToLiveResponse, Error> {
@@ -82,7 +82,7 @@ pub async fn time_to_live(
 
 /// Lists all leases by ascending id. etcd sorts them by their remaining time, which only the leader
 /// knows. The user must be allowed to read the keys of all leases.
-pub async fn leases(
+pub(crate) async fn leases(
     call: &Call,
     _request: pb::LeaseLeasesRequest,
 ) -> Result<pb::LeaseLeasesResponse, Error> {

@@ -27,7 +27,10 @@ use crate::message::{Encoded, Requests, Responses};
 /// Time to live of a lease for clients that bring none, in seconds. Nobody renews it.
 const TTL_S: i64 = 60;
 
-pub async fn lock(call: &Call, request: lock::LockRequest) -> Result<lock::LockResponse, Error> {
+pub(crate) async fn lock(
+    call: &Call,
+    request: lock::LockRequest,
+) -> Result<lock::LockResponse, Error> {
     let inner = LocalClient::of(call);
     let lease = lease(&inner, request.lease).await?;
     let place = Waiter::take(&inner, &request.name, lease, Bytes::new()).await;
@@ -44,7 +47,7 @@ pub async fn lock(call: &Call, request: lock::LockRequest) -> Result<lock::LockR
     })
 }
 
-pub async fn unlock(
+pub(crate) async fn unlock(
     call: &Call,
     request: lock::UnlockRequest,
 ) -> Result<lock::UnlockResponse, Error> {
@@ -61,7 +64,7 @@ pub async fn unlock(
     })
 }
 
-pub async fn campaign(
+pub(crate) async fn campaign(
     call: &Call,
     request: election::CampaignRequest,
 ) -> Result<election::CampaignResponse, Error> {
@@ -88,7 +91,7 @@ pub async fn campaign(
     })
 }
 
-pub async fn proclaim(
+pub(crate) async fn proclaim(
     call: &Call,
     request: election::ProclaimRequest,
 ) -> Result<election::ProclaimResponse, Error> {
@@ -103,7 +106,7 @@ pub async fn proclaim(
     })
 }
 
-pub async fn leader(
+pub(crate) async fn leader(
     call: &Call,
     request: election::LeaderRequest,
 ) -> Result<election::LeaderResponse, Error> {
@@ -112,7 +115,7 @@ pub async fn leader(
     found.map_err(unknown)?.ok_or_else(none)
 }
 
-pub async fn resign(
+pub(crate) async fn resign(
     call: &Call,
     request: election::ResignRequest,
 ) -> Result<election::ResignResponse, Error> {
@@ -123,7 +126,7 @@ pub async fn resign(
 }
 
 /// Serves a stream of leaders. An error ends it as if there were nothing more to tell, as in etcd.
-pub async fn observe(call: Rc<Call>, requests: Requests) -> Result<Responses, Error> {
+pub(crate) async fn observe(call: Rc<Call>, requests: Requests) -> Result<Responses, Error> {
     let request: election::LeaderRequest = call.only(requests).await?;
     let observer = Observer::new(LocalClient::of(&call), &request.name);
     let reports = futures_util::stream::unfold(observer, async |mut observer| {
@@ -198,7 +201,7 @@ fn no_leader_field() -> Error {
 
 /// Refuses a call because of its user, with etcd's code. etcd's services for locks and elections
 /// check no user themselves, so the error is that of their first inner call.
-pub fn refused(method: Method, refusal: Error) -> Error {
+pub(crate) fn refused(method: Method, refusal: Error) -> Error {
     match (method.info().service, refusal) {
         ("v3lockpb.Lock" | "v3electionpb.Election", Error::Listed(listed)) => unlisted(listed.text),
         (_, refusal) => refusal,

@@ -27,7 +27,10 @@ use crate::call::Call;
 use crate::message::{Requests, Responses};
 
 /// Returns the state of this member, from its own knowledge. Works in every state of the cluster.
-pub async fn status(call: &Call, _request: pb::StatusRequest) -> Result<pb::StatusResponse, Error> {
+pub(crate) async fn status(
+    call: &Call,
+    _request: pb::StatusRequest,
+) -> Result<pb::StatusResponse, Error> {
     let member = call.member();
     let (raft, view) = (member.raft.get(), member.view.load());
     let downgrade = view.cluster_version().downgrade_target.clone();
@@ -76,12 +79,15 @@ fn errors(member: &Member, leader: u64, view: &ReadView) -> Vec<String> {
 
 /// Version of the data format in snapshots: the cluster's version without the patch number. Empty
 /// until the cluster has agreed on one.
-pub fn storage_version(view: &ReadView) -> String {
+pub(crate) fn storage_version(view: &ReadView) -> String {
     let version = view.cluster_version().version;
     version.map_or_else(String::new, |version| version.minor_only().to_string())
 }
 
-pub async fn alarm(call: &Call, mut request: pb::AlarmRequest) -> Result<pb::AlarmResponse, Error> {
+pub(crate) async fn alarm(
+    call: &Call,
+    mut request: pb::AlarmRequest,
+) -> Result<pb::AlarmResponse, Error> {
     match AlarmAction::try_from(request.action) {
         Ok(AlarmAction::Get) => {}
         Ok(_) => access::need_root(call).await?,
@@ -106,7 +112,7 @@ pub async fn alarm(call: &Call, mut request: pb::AlarmRequest) -> Result<pb::Ala
 }
 
 /// Frees disk space now. The response has no header, as in etcd.
-pub async fn defragment(
+pub(crate) async fn defragment(
     call: &Call,
     _request: pb::DefragmentRequest,
 ) -> Result<pb::DefragmentResponse, Error> {
@@ -115,7 +121,10 @@ pub async fn defragment(
 }
 
 /// Hashes all data. This takes long, so it does not run on the connection's thread.
-pub async fn hash(call: &Call, _request: pb::HashRequest) -> Result<pb::HashResponse, Error> {
+pub(crate) async fn hash(
+    call: &Call,
+    _request: pb::HashRequest,
+) -> Result<pb::HashResponse, Error> {
     let place = admitted(call, Cost::LongCall, call.member().long_calls.hash()).await?;
     let view = call.member().view.load_full();
     let revision = view.revision();
@@ -128,7 +137,10 @@ pub async fn hash(call: &Call, _request: pb::HashRequest) -> Result<pb::HashResp
     })
 }
 
-pub async fn hash_kv(call: &Call, request: pb::HashKvRequest) -> Result<pb::HashKvResponse, Error> {
+pub(crate) async fn hash_kv(
+    call: &Call,
+    request: pb::HashKvRequest,
+) -> Result<pb::HashKvResponse, Error> {
     let hash = admitted(
         call,
         Cost::LongCall,
@@ -144,7 +156,7 @@ pub async fn hash_kv(call: &Call, request: pb::HashKvRequest) -> Result<pb::Hash
 }
 
 /// Moves the leadership to another member. The response has no header, as in etcd.
-pub async fn move_leader(
+pub(crate) async fn move_leader(
     call: &Call,
     request: pb::MoveLeaderRequest,
 ) -> Result<pb::MoveLeaderResponse, Error> {
@@ -175,7 +187,7 @@ pub async fn move_leader(
 const DOWNGRADE_MIN: Version = Version::new(3, 5, 0);
 
 /// Validates, starts or cancels a downgrade of the cluster by one minor version.
-pub async fn downgrade(
+pub(crate) async fn downgrade(
     call: &Call,
     request: pb::DowngradeRequest,
 ) -> Result<pb::DowngradeResponse, Error> {
@@ -238,7 +250,7 @@ fn downgrade_target(text: &str) -> Result<Version, Error> {
 }
 
 /// Streams the data as etcd's backend file.
-pub async fn snapshot(call: Rc<Call>, requests: Requests) -> Result<Responses, Error> {
+pub(crate) async fn snapshot(call: Rc<Call>, requests: Requests) -> Result<Responses, Error> {
     let _request: pb::SnapshotRequest = call.only(requests).await?;
     let place = async { call.member().long_calls.snapshot() };
     let place = SnapshotPlace {

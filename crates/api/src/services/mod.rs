@@ -1,17 +1,17 @@
 //! Answers etcd's services, with one module for each. A handler is a function from a call's context
 //! and its decoded request to a response or a typed error.
 
-pub mod auth;
-pub mod cluster;
-pub mod keepalive;
-pub mod kv;
-pub mod large_range;
-pub mod lazy_response;
-pub mod lease;
-pub mod lock;
-pub mod maintenance;
-pub mod range;
-pub mod range_stream;
-pub mod read_only_txn;
-pub mod snapshot;
-pub mod watch;
+pub(crate) mod auth;
+pub(crate) mod cluster;
+pub(crate) mod keepalive;
+pub(crate) mod kv;
+pub(crate) mod large_range;
+pub(crate) mod lazy_response;
+pub(crate) mod lease;
+pub(crate) mod lock;
+pub(crate) mod maintenance;
+pub(crate) mod range;
+pub(crate) mod range_stream;
+pub(crate) mod read_only_txn;
+pub(crate) mod snapshot;
+pub(crate) mod watch;

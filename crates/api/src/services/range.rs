@@ -17,10 +17,10 @@ use crate::call::{Call, Work};
 use crate::message::{Encoded, Response};
 
 /// Ranges over more keys than this are prepared on another thread, because others would wait.
-pub const LONG_KEYS: i64 = 10_000;
+pub(crate) const LONG_KEYS: i64 = 10_000;
 
 /// Answers a range. Copies the stored keys and values into the response without decoding them.
-pub async fn range(call: &Call, request: pb::RangeRequest) -> Result<Response, Error> {
+pub(crate) async fn range(call: &Call, request: pb::RangeRequest) -> Result<Response, Error> {
     if !request.serializable && call.member().raft.is_learner() {
         return Err(Error::from(&error::NOT_SUPPORTED_FOR_LEARNER));
     }
@@ -81,7 +81,7 @@ enum Read {
 
 /// Runs a read that looks at `keys` keys, and returns the bytes of memory that its response needs; see
 /// [`admit_response`].
-pub fn read_within_budget<T: Send + 'static>(
+pub(crate) fn read_within_budget<T: Send + 'static>(
     call: &Call,
     view: &Arc<ReadView>,
     (keys, kept): (i64, usize),
@@ -108,7 +108,7 @@ pub fn read_within_budget<T: Send + 'static>(
 }
 
 /// About how many keys a range looks at.
-pub fn keys_visited(view: &ReadView, request: &pb::RangeRequest) -> i64 {
+pub(crate) fn keys_visited(view: &ReadView, request: &pb::RangeRequest) -> i64 {
     // The count of an older revision needs all keys.
     let is_newest = request.revision <= 0 || request.revision >= view.revision();
     if is_newest && request.count_only {
@@ -127,7 +127,7 @@ pub fn keys_visited(view: &ReadView, request: &pb::RangeRequest) -> i64 {
 }
 
 /// Keys that a range has now. An old revision may have had more, but to count those takes long.
-pub fn keys_in(view: &ReadView, key: &[u8], range_end: &[u8]) -> i64 {
+pub(crate) fn keys_in(view: &ReadView, key: &[u8], range_end: &[u8]) -> i64 {
     if range_end.is_empty() {
         return 1;
     }

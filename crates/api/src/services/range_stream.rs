@@ -31,7 +31,7 @@ const FIRST_KEYS: usize = 10;
 const MESSAGE_BYTES: usize = 1 << 20;
 
 /// Serves a streamed range.
-pub async fn range_stream(call: Rc<Call>, requests: Requests) -> Result<Responses, Error> {
+pub(crate) async fn range_stream(call: Rc<Call>, requests: Requests) -> Result<Responses, Error> {
     let request: pb::RangeRequest = call.only(requests).await?;
     validate::range_stream(&request)?;
     let view = call.view(request.serializable).await?;

@@ -18,7 +18,7 @@ use crate::call::Call;
 use crate::message::Response;
 
 /// `request` must be valid and read-only.
-pub async fn answer(call: &Call, request: pb::TxnRequest) -> Result<Response, Error> {
+pub(crate) async fn answer(call: &Call, request: pb::TxnRequest) -> Result<Response, Error> {
     let is_serializable = validate::is_serializable(&request);
     let view = call.view(is_serializable).await?;
     // As in etcd, the time does not include the wait for the leader.

@@ -20,7 +20,7 @@ use crate::message::{Encoded, Responses};
 ///
 /// # Errors
 /// No thread can be started.
-pub fn stream_of(
+pub(crate) fn stream_of(
     view: Arc<impl Source>,
     version: String,
     place: impl Send + 'static,

@@ -42,7 +42,7 @@ const SHARED_BYTES: usize = 16 << 10;
 const AUTH_WAS_ENABLED: &str = "quorate: authentication was enabled; watch again, as a user";
 
 /// Serves a watch stream.
-pub fn watch(call: Rc<Call>, requests: Requests) -> Responses {
+pub(crate) fn watch(call: Rc<Call>, requests: Requests) -> Responses {
     let stream = call.shard.watches.open(call.caller.clone());
     Box::pin(Watch {
         call,

@@ -10,20 +10,20 @@ use logging::Output;
 use rustix::fs::{OFlags, fcntl_setfl};
 
 /// Time between two looks at whether the file was renamed.
-pub const FOLLOW: Duration = Duration::from_millis(50);
+pub(crate) const FOLLOW: Duration = Duration::from_millis(50);
 /// Unit of writes past the page cache. No disk has larger blocks.
-pub const BLOCK: usize = 4 << 10;
+pub(crate) const BLOCK: usize = 4 << 10;
 /// Size from which such a write takes less of the processor than one through the page cache.
 const DIRECT_BYTES: usize = 256 << 10;
 
 /// Receiver of the lines.
-pub enum Destination {
+pub(crate) enum Destination {
     Stderr,
     Stdout,
     File(LogFile),
 }
 
-pub struct LogFile {
+pub(crate) struct LogFile {
     path: PathBuf,
     file: File,
     /// Time of the last look at whether the file was renamed.
@@ -35,7 +35,7 @@ pub struct LogFile {
 }
 
 impl Destination {
-    pub fn open(output: &Output) -> io::Result<Self> {
+    pub(crate) fn open(output: &Output) -> io::Result<Self> {
         Ok(match output {
             Output::Stderr => Destination::Stderr,
             Output::Stdout => Destination::Stdout,
@@ -50,7 +50,7 @@ impl Destination {
     }
 
     /// Writes whole lines. Returns whether they are there.
-    pub fn write(&mut self, lines: &[u8]) -> bool {
+    pub(crate) fn write(&mut self, lines: &[u8]) -> bool {
         let written = match self {
             Destination::Stderr => io::stderr().write_all(lines),
             Destination::Stdout => io::stdout()
@@ -63,7 +63,7 @@ impl Destination {
 
     /// Place of the file's end in its last block. Large writes are cheaper if their memory begins at
     /// the same place of a block.
-    pub fn end_in_block(&self) -> usize {
+    pub(crate) fn end_in_block(&self) -> usize {
         match self {
             Destination::File(file) => file.length().unwrap_or_default() % BLOCK,
             Destination::Stderr | Destination::Stdout => 0,

@@ -8,12 +8,12 @@ use super::line::push_client;
 
 /// Notes in a complete batch, and the size of their texts. Both are small, so that they stay in the
 /// processor's caches.
-pub const NOTES_MAX: usize = 512;
+pub(crate) const NOTES_MAX: usize = 512;
 const TEXTS_MAX: usize = 32 << 10;
 
 /// Calls of one thread, in the order of their ends.
 #[derive(Default)]
-pub struct Notes {
+pub(crate) struct Notes {
     /// Calls before these that have no line.
     pub dropped: u64,
     notes: Vec<Note>,
@@ -23,7 +23,7 @@ pub struct Notes {
 
 /// One call.
 #[derive(Clone, Copy)]
-pub struct Note {
+pub(crate) struct Note {
     /// The end of the call, in microseconds since 1970.
     pub time: u64,
     pub api: Api,
@@ -55,20 +55,20 @@ impl Api {
 }
 
 impl Notes {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.notes.len()
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.notes.is_empty()
     }
 
-    pub fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.notes.len() >= NOTES_MAX || self.texts.len() >= TEXTS_MAX
     }
 
     /// Adds a call. `client` is `None` if it is the one of the call before.
-    pub fn push(
+    pub(crate) fn push(
         &mut self,
         time: u64,
         api: Api,
@@ -91,14 +91,14 @@ impl Notes {
         });
     }
 
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.dropped = 0;
         self.notes.clear();
         self.texts.clear();
     }
 
     /// The notes with the texts about the client and the other fields.
-    pub fn iter(&self) -> impl Iterator<Item = (&Note, &[u8], &[u8])> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Note, &[u8], &[u8])> {
         let (mut client, mut texts) = (&[][..], &self.texts[..]);
         self.notes.iter().map(move |note| {
             if note.client > 0 {

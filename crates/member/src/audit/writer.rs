@@ -21,7 +21,7 @@ const TEXT_BYTES: usize = WRITE_BYTES + 4 * OPERATIONS_MAX + BLOCK;
 
 const BEGIN: &[u8; 7] = b"{\"ts\":\"";
 /// Length of the time in a line.
-pub const STAMP: usize = 27;
+pub(crate) const STAMP: usize = 27;
 const METHOD: &[u8; 12] = b"\",\"method\":\"";
 /// Length of what all lines begin with.
 const HEAD: usize = BEGIN.len() + STAMP + METHOD.len();
@@ -29,7 +29,7 @@ const HEAD: usize = BEGIN.len() + STAMP + METHOD.len();
 const MICROS: usize = BEGIN.len() + 20;
 
 /// The receiver of what an [`super::AuditLog`] gets.
-pub struct Writer {
+pub(crate) struct Writer {
     pub dropped: Arc<Counter>,
     pub messages: Receiver<Message>,
     /// Takes back empty memory.
@@ -37,7 +37,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    pub fn run(self, destination: Destination) {
+    pub(crate) fn run(self, destination: Destination) {
         let mut lines = Lines::new(destination, self.dropped);
         while let Ok(first) = self.messages.recv() {
             for message in std::iter::once(first).chain(self.messages.try_iter()) {
@@ -61,7 +61,7 @@ impl Writer {
 }
 
 /// Lines on their way to the file.
-pub struct Lines {
+pub(crate) struct Lines {
     destination: Destination,
     dropped: Arc<Counter>,
     text: Vec<u8>,
@@ -80,7 +80,7 @@ pub struct Lines {
 }
 
 impl Lines {
-    pub fn new(destination: Destination, dropped: Arc<Counter>) -> Self {
+    pub(crate) fn new(destination: Destination, dropped: Arc<Counter>) -> Self {
         Lines {
             destination,
             dropped,
@@ -95,7 +95,7 @@ impl Lines {
     }
 
     /// Adds the lines of a batch, and writes those for which there is no more room.
-    pub fn push(&mut self, notes: &Notes) {
+    pub(crate) fn push(&mut self, notes: &Notes) {
         let dropped = notes.dropped + std::mem::take(&mut self.untold);
         if dropped > 0 {
             self.told += dropped;
@@ -132,7 +132,7 @@ impl Lines {
         self.count += 1;
     }
 
-    pub fn write(&mut self) {
+    pub(crate) fn write(&mut self) {
         if self.text.len() > self.begin && !self.destination.write(&self.text[self.begin..]) {
             self.dropped.add(self.count);
             self.untold = self.told + self.count;
@@ -146,7 +146,7 @@ impl Lines {
     }
 
     #[cfg(test)]
-    pub fn text(self) -> String {
+    pub(crate) fn text(self) -> String {
         String::from_utf8(self.text[self.begin..].into()).expect("text")
     }
 }

@@ -13,10 +13,10 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// The name of the method.
-pub const NAME: &str = "ES512";
+pub(crate) const NAME: &str = "ES512";
 
 /// A pair of keys, or a public key alone.
-pub struct Es512 {
+pub(crate) struct Es512 {
     signs: Option<EcdsaKeyPair>,
     verifies: UnparsedPublicKey<Vec<u8>>,
 }
@@ -33,7 +33,7 @@ impl Es512 {
     ///
     /// # Errors
     /// A key is of another kind, or there is none.
-    pub fn read(public: Option<&[u8]>, private: Option<&[u8]>) -> Result<Self, String> {
+    pub(crate) fn read(public: Option<&[u8]>, private: Option<&[u8]>) -> Result<Self, String> {
         let bad = "auth: ES512 needs keys of its kind (P-521), as PEM without a password";
         let signs = private.map(|pem| {
             let labels = ["EC PRIVATE KEY", "PRIVATE KEY"];
@@ -58,12 +58,12 @@ impl Es512 {
     }
 
     /// Whether there is a private key.
-    pub fn can_sign(&self) -> bool {
+    pub(crate) fn can_sign(&self) -> bool {
         self.signs.is_some()
     }
 
     /// A token with these claims. `None`: there is no private key.
-    pub fn sign(&self, claims: &impl Serialize) -> Option<String> {
+    pub(crate) fn sign(&self, claims: &impl Serialize) -> Option<String> {
         let header = Header {
             alg: NAME,
             typ: "JWT",
@@ -81,7 +81,7 @@ impl Es512 {
     }
 
     /// The claims of a token with a good signature.
-    pub fn check<T: DeserializeOwned>(&self, token: &str) -> Option<T> {
+    pub(crate) fn check<T: DeserializeOwned>(&self, token: &str) -> Option<T> {
         let (signed, signature) = token.rsplit_once('.')?;
         let (header, claims) = signed.split_once('.')?;
         let decode = |part: &str| URL_SAFE_NO_PAD.decode(part).ok();

@@ -290,7 +290,7 @@ impl Jwt {
 }
 
 /// The `name=value` pairs of `--auth-token`.
-pub fn options(option: &str) -> BTreeMap<&str, &str> {
+pub(crate) fn options(option: &str) -> BTreeMap<&str, &str> {
     let pairs = option.split(',').skip(1);
     pairs.filter_map(|pair| pair.split_once('=')).collect()
 }
@@ -372,13 +372,13 @@ fn der(tag: u8, content: &[u8]) -> Vec<u8> {
 }
 
 #[cfg(test)]
-pub mod tests {
+pub(crate) mod tests {
     use super::*;
     use rcgen::KeyPair;
 
     const TTL: Duration = Duration::from_secs(60);
 
-    pub fn secret(key: &[u8]) -> Jwt {
+    pub(crate) fn secret(key: &[u8]) -> Jwt {
         Jwt::new(Algorithm::HS256, TTL, None, Some(key)).expect("a key")
     }
 

@@ -25,7 +25,7 @@ const TOKENS_MAX: usize = 200_000;
 const SWEEP_MIN: usize = 1_000;
 
 /// The valid tokens.
-pub struct Tokens {
+pub(crate) struct Tokens {
     ttl_ms: u64,
     tokens_max: usize,
     clock: Instant,
@@ -48,7 +48,7 @@ struct Known {
 }
 
 impl Tokens {
-    pub fn new(ttl: Duration) -> Self {
+    pub(crate) fn new(ttl: Duration) -> Self {
         Tokens {
             ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX),
             tokens_max: TOKENS_MAX,
@@ -58,7 +58,7 @@ impl Tokens {
     }
 
     /// The user that a token belongs to. `None` if it is unknown or has expired.
-    pub fn user(&self, token: &str) -> Option<Arc<str>> {
+    pub(crate) fn user(&self, token: &str) -> Option<Arc<str>> {
         self.user_at(token, self.now_ms())
     }
 
@@ -72,7 +72,7 @@ impl Tokens {
         Some(known.user.clone())
     }
 
-    pub fn assign(&self, assigned: &Token) {
+    pub(crate) fn assign(&self, assigned: &Token) {
         self.assign_at(assigned, self.now_ms());
     }
 
@@ -95,7 +95,7 @@ impl Tokens {
     }
 
     /// Revokes the tokens of a user, or all.
-    pub fn revoke(&self, user: Option<&str>) {
+    pub(crate) fn revoke(&self, user: Option<&str>) {
         let mut table = self.write();
         match user {
             Some(user) => table.tokens.retain(|_, known| &*known.user != user),
@@ -144,7 +144,7 @@ fn letters(token: &str) -> &str {
 }
 
 /// Index of the entry before the one that assigned a token. `None` if the text is no simple token.
-pub fn index_of(token: &str) -> Option<u64> {
+pub(crate) fn index_of(token: &str) -> Option<u64> {
     let (prefix, index) = token.split_once('.')?;
     let is_number = index.bytes().all(|byte| byte.is_ascii_digit());
     (!prefix.is_empty() && is_number)
@@ -153,7 +153,7 @@ pub fn index_of(token: &str) -> Option<u64> {
 }
 
 /// Draws the random part of a token.
-pub fn draw_prefix() -> String {
+pub(crate) fn draw_prefix() -> String {
     let mut prefix = String::with_capacity(PREFIX_LETTERS);
     while prefix.len() < PREFIX_LETTERS {
         let mut bytes = [0_u8; 2 * PREFIX_LETTERS];

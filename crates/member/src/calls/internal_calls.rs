@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use super::Outcome;
 
 /// Number in tickets of internal calls, instead of a connection thread's.
-pub const SHARD: usize = 255;
+pub(crate) const SHARD: usize = 255;
 /// Internal calls that may wait at once. Further ones are refused with "too many requests".
 const WAITING_MAX: usize = 10_000;
 

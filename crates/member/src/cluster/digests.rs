@@ -23,7 +23,7 @@ use crate::Member;
 const SETTLE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Compares at the times of the other checks, for as long as the member runs.
-pub async fn run(member: &Member, checks: &Checks) {
+pub(crate) async fn run(member: &Member, checks: &Checks) {
     let has_warned = &AtomicBool::new(false);
     let own = async {
         if checks.initial_corrupt == InitialCheck::Off {

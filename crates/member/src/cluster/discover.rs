@@ -19,7 +19,7 @@ use super::bootstrap::BootstrapError;
 ///
 /// # Errors
 /// They were not found, or this member is not among them.
-pub async fn complete(config: &Config) -> Result<Cow<'_, Config>, BootstrapError> {
+pub(crate) async fn complete(config: &Config) -> Result<Cow<'_, Config>, BootstrapError> {
     let Some(discovery) = &config.bootstrap.discovery else {
         return Ok(Cow::Borrowed(config));
     };

@@ -9,7 +9,7 @@ use std::time::Duration;
 use transport::counters::{Counter, Histogram};
 
 /// Methods of requests for keys; `QGET` is a read with `quorum`.
-pub const METHODS: [&str; 6] = ["DELETE", "GET", "HEAD", "POST", "PUT", "QGET"];
+pub(crate) const METHODS: [&str; 6] = ["DELETE", "GET", "HEAD", "POST", "PUT", "QGET"];
 
 #[derive(Debug)]
 pub struct V2Metrics {

@@ -22,10 +22,10 @@ use prost::Message as _;
 use proto::raftpb::{Entry, Message, MessageType};
 
 /// Largest message on a stream, in bytes. Source: upstream `readBytesLimit`.
-pub const STREAM_FRAME_MAX: u64 = 512 << 20;
+pub(crate) const STREAM_FRAME_MAX: u64 = 512 << 20;
 /// Largest message before a snapshot, in bytes. Source: upstream (3.6 and
 /// later) `snapshotLimitByte`.
-pub const SNAPSHOT_MESSAGE_MAX: u64 = 64 << 20;
+pub(crate) const SNAPSHOT_MESSAGE_MAX: u64 = 64 << 20;
 
 /// The two streams between members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,7 +58,7 @@ impl Kind {
 
 /// A decoded frame.
 #[derive(Debug, PartialEq)]
-pub enum Frame {
+pub(crate) enum Frame {
     /// A keepalive.
     Alive,
     Message(Box<Message>),
@@ -66,7 +66,7 @@ pub enum Frame {
 
 /// Reasons to end a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Malformed {
+pub(crate) enum Malformed {
     #[error("failed to parse type {0} in msgappv2 stream")]
     FrameKind(u8),
     #[error("rafthttp: error limit exceeded")]
@@ -82,7 +82,7 @@ const FRAME_ENTRIES: u8 = 1;
 const FRAME_MESSAGE: u8 = 2;
 
 /// Type of a message. An unknown type counts as `MsgHup`, which is never accepted from the network.
-pub fn kind_of(message: &Message) -> MessageType {
+pub(crate) fn kind_of(message: &Message) -> MessageType {
     message
         .r#type
         .map_or(Ok(MessageType::MsgHup), MessageType::try_from)
@@ -90,7 +90,7 @@ pub fn kind_of(message: &Message) -> MessageType {
 }
 
 /// Approximate memory of a message, in bytes. Looks only at the lengths of its entries.
-pub fn weight(message: &Message) -> usize {
+pub(crate) fn weight(message: &Message) -> usize {
     let entries = message.entries.iter();
     64 + entries
         .map(|entry| 48 + entry.data.as_ref().map_or(0, Bytes::len))
@@ -99,19 +99,19 @@ pub fn weight(message: &Message) -> usize {
 
 /// Encodes the frames of one connection.
 #[derive(Debug)]
-pub struct Encoder {
+pub(crate) struct Encoder {
     kind: Kind,
     /// Term and last index of the frame before, which the reader remembers, too.
     at: Option<(u64, u64)>,
 }
 
 impl Encoder {
-    pub fn new(kind: Kind) -> Encoder {
+    pub(crate) fn new(kind: Kind) -> Encoder {
         Encoder { kind, at: None }
     }
 
     /// Appends the frame of a message.
-    pub fn message(&mut self, message: &Message, out: &mut BytesMut) {
+    pub(crate) fn message(&mut self, message: &Message, out: &mut BytesMut) {
         if self.kind == Kind::MsgApp {
             assert_eq!(
                 kind_of(message),
@@ -128,7 +128,7 @@ impl Encoder {
     }
 
     /// Appends a keepalive.
-    pub fn alive(&self, out: &mut BytesMut) {
+    pub(crate) fn alive(&self, out: &mut BytesMut) {
         match self.kind {
             Kind::MsgApp => out.put_u8(FRAME_ALIVE),
             Kind::Message => put_message(&link_heartbeat(), out),
@@ -167,7 +167,7 @@ impl Encoder {
 
 /// Appends the size of a message and the message: a frame of the message stream,
 /// or the head of a snapshot.
-pub fn put_message(message: &Message, out: &mut BytesMut) {
+pub(crate) fn put_message(message: &Message, out: &mut BytesMut) {
     let size = message.encoded_len();
     out.reserve(size + 8);
     out.put_u64(size as u64);
@@ -198,7 +198,7 @@ fn follows(message: &Message) -> Option<(u64, u64)> {
 
 /// Decodes the frames of one connection, from pieces of any size.
 #[derive(Debug)]
-pub struct Decoder {
+pub(crate) struct Decoder {
     kind: Kind,
     local: u64,
     remote: u64,
@@ -229,7 +229,7 @@ enum Extent {
 
 impl Decoder {
     /// Decodes messages from `remote` to `local`.
-    pub fn new(kind: Kind, local: u64, remote: u64) -> Decoder {
+    pub(crate) fn new(kind: Kind, local: u64, remote: u64) -> Decoder {
         Decoder {
             kind,
             local,
@@ -242,7 +242,7 @@ impl Decoder {
     }
 
     /// Adds received bytes. All frames of the piece before must have been read.
-    pub fn feed(&mut self, piece: Bytes) {
+    pub(crate) fn feed(&mut self, piece: Bytes) {
         assert!(self.rest.is_empty(), "frames are left from before");
         self.rest = piece;
     }
@@ -251,7 +251,7 @@ impl Decoder {
     ///
     /// # Errors
     /// [`Malformed`]. The connection must be closed.
-    pub fn next_frame(&mut self) -> Result<Option<Frame>, Malformed> {
+    pub(crate) fn next_frame(&mut self) -> Result<Option<Frame>, Malformed> {
         loop {
             let is_partial = !self.partial.is_empty();
             let seen = if is_partial {
@@ -407,7 +407,7 @@ fn length_at(seen: &[u8], at: usize) -> Result<Option<usize>, Malformed> {
 ///
 /// # Errors
 /// It exceeds [`SNAPSHOT_MESSAGE_MAX`].
-pub fn message_size(size: u64) -> Result<usize, Malformed> {
+pub(crate) fn message_size(size: u64) -> Result<usize, Malformed> {
     if size > SNAPSHOT_MESSAGE_MAX {
         return Err(Malformed::TooLarge);
     }

@@ -39,7 +39,7 @@ type PeerResponse = Response<Bytes>;
 type Outcome = Result<PeerResponse, Rejection>;
 
 /// Answers every path of the peer port outside of `/raft`.
-pub async fn answer<B>(member: &Arc<Member>, request: Request<B>) -> Outcome
+pub(crate) async fn answer<B>(member: &Arc<Member>, request: Request<B>) -> Outcome
 where
     B: Body<Data = Bytes> + Send,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,

@@ -4,11 +4,11 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Response, StatusCode, header};
 
 /// An answer that rejects a request. Boxed, because a response is large and rejections are rare.
-pub type Rejection = Box<Response<Bytes>>;
+pub(crate) type Rejection = Box<Response<Bytes>>;
 
-pub const TEXT: &str = "text/plain; charset=utf-8";
+pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
 
-pub fn with_type(kind: &'static str, body: impl Into<Bytes>) -> Response<Bytes> {
+pub(crate) fn with_type(kind: &'static str, body: impl Into<Bytes>) -> Response<Bytes> {
     let mut answer = Response::new(body.into());
     let kind = HeaderValue::from_static(kind);
     answer.headers_mut().insert(header::CONTENT_TYPE, kind);
@@ -16,7 +16,7 @@ pub fn with_type(kind: &'static str, body: impl Into<Bytes>) -> Response<Bytes> 
 }
 
 /// The same answer as Go's `http.Error`: the text and a newline.
-pub fn refuse(status: StatusCode, text: &str) -> Rejection {
+pub(crate) fn refuse(status: StatusCode, text: &str) -> Rejection {
     let mut answer = with_type(TEXT, format!("{text}\n"));
     let nosniff = HeaderValue::from_static("nosniff");
     answer
@@ -26,12 +26,12 @@ pub fn refuse(status: StatusCode, text: &str) -> Rejection {
     Box::new(answer)
 }
 
-pub fn not_found() -> Rejection {
+pub(crate) fn not_found() -> Rejection {
     refuse(StatusCode::NOT_FOUND, "404 page not found")
 }
 
 /// Rejects a request whose method is not `allowed`.
-pub fn allow(method: &Method, allowed: Method) -> Result<(), Rejection> {
+pub(crate) fn allow(method: &Method, allowed: Method) -> Result<(), Rejection> {
     if *method == allowed {
         return Ok(());
     }

@@ -90,7 +90,7 @@ struct Port {
 }
 
 /// Accepts connections for ever.
-pub async fn accept_for_ever(
+pub(crate) async fn accept_for_ever(
     listener: Listener,
     url: Url,
     member: Arc<Member>,

@@ -71,7 +71,7 @@ impl ApplyHandle {
     /// Passes on a batch. If it is small and the worker idle, this applies, publishes and
     /// answers it, and adds the inputs for the replica to `reports`. Otherwise the replica gets
     /// them later, in its inbox.
-    pub fn give(&self, job: ApplyJob, reports: &mut Vec<Input>) {
+    pub(crate) fn give(&self, job: ApplyJob, reports: &mut Vec<Input>) {
         let mut applier_slot = if job.is_cheap { self.try_lock() } else { None };
         let applier = applier_slot
             .as_mut()
@@ -99,22 +99,22 @@ impl ApplyHandle {
 
     /// Queues an input for the apply thread. If that has ended, the input is dropped, and with it
     /// the channel for the answer.
-    pub fn send(&self, input: ApplyInput) {
+    pub(crate) fn send(&self, input: ApplyInput) {
         self.inbox.push(input);
     }
 
     /// Installs the worker when its thread starts.
-    pub fn install(&self, applier: Applier) {
+    pub(crate) fn install(&self, applier: Applier) {
         *self.lock() = Some(applier);
     }
 
     /// Drops the worker, also after a panic.
-    pub fn uninstall(&self) {
+    pub(crate) fn uninstall(&self) {
         *self.applier.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
     /// Works until the member stops.
-    pub fn run(&self) {
+    pub(crate) fn run(&self) {
         self.work();
         self.inbox.close();
     }
@@ -188,7 +188,7 @@ pub(super) struct Outlets {
 }
 
 impl Applier {
-    pub fn new(scheduler: Scheduler, to: Outlets, alarm: Alarm) -> Self {
+    pub(crate) fn new(scheduler: Scheduler, to: Outlets, alarm: Alarm) -> Self {
         Applier {
             scheduler,
             to,

@@ -26,7 +26,7 @@ struct Compaction {
 impl CompactionLog {
     /// Begins to follow a compaction that was applied, instead of an earlier one that is not
     /// complete.
-    pub fn follow(&mut self, revision: i64) {
+    pub(crate) fn follow(&mut self, revision: i64) {
         self.running = Some(Compaction {
             revision,
             began: Instant::now(),
@@ -36,20 +36,20 @@ impl CompactionLog {
 
     /// Starts anew after a snapshot from another member has replaced the state, which is no
     /// compaction. The counter of the new state begins at 0.
-    pub fn installed(&mut self, worker: &ApplyWorker) {
+    pub(crate) fn installed(&mut self, worker: &ApplyWorker) {
         self.running = None;
         self.removed = worker.removed();
     }
 
     /// Counts a slice of the sweep that began at `began`.
-    pub fn swept(&self, began: Instant, member: &Member) {
+    pub(crate) fn swept(&self, began: Instant, member: &Member) {
         let pauses = &member.metrics.compaction_pauses_ms;
         pauses.observe_ms(began.elapsed());
     }
 
     /// Counts removed keys, and logs the newest compaction once it is complete. Source of the text
     /// and the names: upstream `server/storage/mvcc/kvstore_compaction.go`.
-    pub fn report(&mut self, member: &Member, worker: &ApplyWorker) {
+    pub(crate) fn report(&mut self, member: &Member, worker: &ApplyWorker) {
         let removed = worker.removed();
         member.metrics.compacted_keys.add(removed - self.removed);
         self.removed = removed;

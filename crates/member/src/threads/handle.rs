@@ -413,21 +413,21 @@ pub(super) struct Answers {
 }
 
 impl Answers {
-    pub fn new(shards: usize) -> Self {
+    pub(crate) fn new(shards: usize) -> Self {
         Answers {
             shards: (0..shards).map(|_| Vec::new()).collect(),
             others: Vec::new(),
         }
     }
 
-    pub fn add(&mut self, ticket: Ticket, answer: calls::Outcome) {
+    pub(crate) fn add(&mut self, ticket: Ticket, answer: calls::Outcome) {
         match shard_of(ticket) {
             internal_calls::SHARD => self.others.push((ticket, answer)),
             shard => self.shards[shard].push((ticket, answer)),
         }
     }
 
-    pub fn post(self, mailboxes: &[Arc<Mailbox>], internal_calls: &InternalCalls) {
+    pub(crate) fn post(self, mailboxes: &[Arc<Mailbox>], internal_calls: &InternalCalls) {
         for (answers, mailbox) in self.shards.into_iter().zip(mailboxes) {
             if !answers.is_empty() {
                 mailbox.post(answers);

@@ -38,7 +38,7 @@ pub enum NotTaken {
 }
 
 /// Takes bucket, key and value of a row. Returns `Break` if it wants no more rows.
-pub type TakeRow<'a> = dyn FnMut(&str, &[u8], Bytes) -> ControlFlow<()> + 'a;
+pub(crate) type TakeRow<'a> = dyn FnMut(&str, &[u8], Bytes) -> ControlFlow<()> + 'a;
 
 /// Receives snapshots from other members.
 pub struct SnapshotReceiver {

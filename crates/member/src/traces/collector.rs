@@ -26,7 +26,7 @@ const ANSWER_BYTES_MAX: usize = 64 << 10;
 /// A collector. Each batch of spans has a connection of its own: there are few of them, and between
 /// them the connection would not be served.
 #[derive(Debug)]
-pub struct Collector {
+pub(crate) struct Collector {
     address: String,
     resource: ResourceAttributesWithSchema,
     runtime: Runtime,
@@ -36,7 +36,7 @@ pub struct Collector {
 
 impl Collector {
     /// Connects only when there are spans.
-    pub fn new(address: &str) -> io::Result<Self> {
+    pub(crate) fn new(address: &str) -> io::Result<Self> {
         Ok(Collector {
             address: address.to_owned(),
             resource: ResourceAttributesWithSchema::default(),

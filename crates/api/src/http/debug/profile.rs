@@ -20,7 +20,7 @@ const PERIOD_NS: i64 = 1_000_000_000 / RATE as i64;
 ///
 /// # Errors
 /// A profile is being taken already.
-pub fn begin() -> Result<ProfilerGuard<'static>, pprof::Error> {
+pub(crate) fn begin() -> Result<ProfilerGuard<'static>, pprof::Error> {
     // The tables of this pseudo library are wrong in some systems, and following them could crash.
     let builder = ProfilerGuardBuilder::default().blocklist(&["vdso"]);
     builder.frequency(RATE).build()
@@ -30,7 +30,10 @@ pub fn begin() -> Result<ProfilerGuard<'static>, pprof::Error> {
 ///
 /// # Errors
 /// The samples can't be read.
-pub fn finish(guard: ProfilerGuard<'static>, took: Duration) -> Result<Vec<u8>, pprof::Error> {
+pub(crate) fn finish(
+    guard: ProfilerGuard<'static>,
+    took: Duration,
+) -> Result<Vec<u8>, pprof::Error> {
     let report = guard.report().build_unresolved()?;
     drop(guard);
     let maps = std::fs::read_to_string("/proc/self/maps").unwrap_or_default();
@@ -43,7 +46,7 @@ pub fn finish(guard: ProfilerGuard<'static>, took: Duration) -> Result<Vec<u8>, 
 
 /// A profile of the memory. `shown` is the value that the reader shows unless asked for another.
 /// Takes as long as [`finish`].
-pub fn memory(shown: &str) -> Vec<u8> {
+pub(crate) fn memory(shown: &str) -> Vec<u8> {
     let maps = std::fs::read_to_string("/proc/self/maps").unwrap_or_default();
     let mut profile = Writer::new(mappings(&maps));
     profile.add_heap(&heap::samples());

@@ -9,7 +9,7 @@ use state::membership::id_to_hex;
 use super::{Lines, Now, Row, row};
 
 /// Values of one peer.
-pub struct Peer {
+pub(crate) struct Peer {
     id: String,
     is_active: bool,
     metrics: Arc<PeerMetrics>,

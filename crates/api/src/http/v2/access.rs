@@ -14,7 +14,11 @@ use super::context::RequestContext;
 use crate::admission::{Cost, admitted};
 
 /// Whether a client may read or write a key.
-pub async fn may_use_key(context: &RequestContext<'_>, key: &[u8], is_recursive: bool) -> bool {
+pub(crate) async fn may_use_key(
+    context: &RequestContext<'_>,
+    key: &[u8],
+    is_recursive: bool,
+) -> bool {
     if !auth::is_enabled(context.member()) {
         return true;
     }
@@ -39,7 +43,7 @@ pub async fn may_use_key(context: &RequestContext<'_>, key: &[u8], is_recursive:
 }
 
 /// Whether a client may change members, users and roles.
-pub async fn is_root(context: &RequestContext<'_>) -> bool {
+pub(crate) async fn is_root(context: &RequestContext<'_>) -> bool {
     if !auth::is_enabled(context.member()) {
         return true;
     }

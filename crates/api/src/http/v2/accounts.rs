@@ -13,19 +13,19 @@ use serde_json::{Map, Value};
 use state::v2::write_string;
 
 /// The role that may do everything. It is never stored.
-pub const ROOT: &str = "root";
+pub(crate) const ROOT: &str = "root";
 /// The role of clients without credentials.
-pub const GUEST: &str = "guest";
+pub(crate) const GUEST: &str = "guest";
 
 /// Rejection of a request about users or roles.
 #[derive(Clone, Debug, PartialEq)]
-pub struct AuthError {
+pub(crate) struct AuthError {
     pub status: StatusCode,
     pub message: String,
 }
 
 impl AuthError {
-    pub fn new(status: StatusCode, message: impl fmt::Display) -> Self {
+    pub(crate) fn new(status: StatusCode, message: impl fmt::Display) -> Self {
         AuthError {
             status,
             message: format!("auth: {message}"),
@@ -38,7 +38,7 @@ type List = Option<Vec<String>>;
 
 /// A user, as stored or as a client describes one.
 #[derive(Clone, Default, PartialEq)]
-pub struct User {
+pub(crate) struct User {
     pub name: String,
     /// In the store a bcrypt hash, in a request the password.
     pub password: String,
@@ -56,13 +56,13 @@ impl fmt::Debug for User {
 
 /// Patterns of keys: a whole key, or what it begins with and `*`.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Permissions {
+pub(crate) struct Permissions {
     pub read: List,
     pub write: List,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Role {
+pub(crate) struct Role {
     pub name: String,
     pub permissions: Permissions,
     pub grant: Option<Permissions>,
@@ -71,10 +71,10 @@ pub struct Role {
 
 /// The text is not what it should be. The answer does not say where.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Malformed;
+pub(crate) struct Malformed;
 
 impl User {
-    pub fn parse(text: &[u8]) -> Result<User, Malformed> {
+    pub(crate) fn parse(text: &[u8]) -> Result<User, Malformed> {
         let object = first_object(text)?;
         let mut user = User {
             name: string(&object, "user")?,
@@ -91,7 +91,7 @@ impl User {
     }
 
     /// Writes the user. `with_password` is for the store only.
-    pub fn write(&self, out: &mut Vec<u8>, with_password: bool) {
+    pub(crate) fn write(&self, out: &mut Vec<u8>, with_password: bool) {
         out.extend(b"{\"user\":");
         write_string(out, self.name.as_bytes());
         if with_password && !self.password.is_empty() {
@@ -103,12 +103,12 @@ impl User {
         out.push(b'}');
     }
 
-    pub fn roles(&self) -> &[String] {
+    pub(crate) fn roles(&self) -> &[String] {
         self.roles.as_deref().unwrap_or_default()
     }
 
     /// Gives the user root its role, which it always has.
-    pub fn with_root_role(mut self) -> User {
+    pub(crate) fn with_root_role(mut self) -> User {
         if self.name == ROOT && !self.roles().iter().any(|role| role == ROOT) {
             self.roles.get_or_insert_default().push(ROOT.to_owned());
         }
@@ -116,7 +116,7 @@ impl User {
     }
 
     /// This user after an update. `hash` is that of the new password, if there is one.
-    pub fn updated(&self, update: &User, hash: Option<String>) -> Result<User, AuthError> {
+    pub(crate) fn updated(&self, update: &User, hash: Option<String>) -> Result<User, AuthError> {
         let name = &self.name;
         let mut roles: BTreeSet<String> = self.roles().iter().cloned().collect();
         for role in update.grant.iter().flatten() {
@@ -173,7 +173,7 @@ impl Permissions {
         out.extend(b"}}");
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         let mut lists = [&self.read, &self.write].into_iter().flatten();
         lists.all(Vec::is_empty)
     }
@@ -213,12 +213,12 @@ impl Permissions {
 
 impl Role {
     /// The role root, which is never stored.
-    pub fn built_in(name: &str) -> Option<Role> {
+    pub(crate) fn built_in(name: &str) -> Option<Role> {
         (name == ROOT).then(|| Role::with_all(ROOT))
     }
 
     /// A role that may read and write all keys.
-    pub fn with_all(name: &str) -> Role {
+    pub(crate) fn with_all(name: &str) -> Role {
         Role {
             name: name.to_owned(),
             permissions: Permissions::all(),
@@ -226,7 +226,7 @@ impl Role {
         }
     }
 
-    pub fn parse(text: &[u8]) -> Result<Role, Malformed> {
+    pub(crate) fn parse(text: &[u8]) -> Result<Role, Malformed> {
         let object = first_object(text)?;
         let permissions = |name| {
             let value = field(&object, name);
@@ -240,7 +240,7 @@ impl Role {
         })
     }
 
-    pub fn write(&self, out: &mut Vec<u8>) {
+    pub(crate) fn write(&self, out: &mut Vec<u8>) {
         out.extend(b"{\"role\":");
         write_string(out, self.name.as_bytes());
         out.extend(b",\"permissions\":");
@@ -256,13 +256,13 @@ impl Role {
     }
 
     /// Whether the request changes a role that exists.
-    pub fn is_update(&self) -> bool {
+    pub(crate) fn is_update(&self) -> bool {
         let mut changes = [&self.grant, &self.revoke].into_iter().flatten();
         changes.any(|change| !change.is_empty())
     }
 
     /// This role after an update.
-    pub fn updated(&self, update: &Role) -> Result<Role, AuthError> {
+    pub(crate) fn updated(&self, update: &Role) -> Result<Role, AuthError> {
         let mut permissions = self.permissions.clone();
         if let Some(more) = &update.grant {
             permissions = permissions.granted(more)?;
@@ -283,7 +283,7 @@ impl Role {
     }
 
     /// Whether the role may use a key, or with `is_recursive` also everything below it.
-    pub fn may_use(&self, key: &[u8], is_write: bool, is_recursive: bool) -> bool {
+    pub(crate) fn may_use(&self, key: &[u8], is_write: bool, is_recursive: bool) -> bool {
         if self.name == ROOT {
             return true;
         }
@@ -300,7 +300,7 @@ impl Role {
 }
 
 /// Writes texts as a JSON list.
-pub fn write_list(out: &mut Vec<u8>, list: &List) {
+pub(crate) fn write_list(out: &mut Vec<u8>, list: &List) {
     let Some(list) = list else {
         out.extend(b"null");
         return;
@@ -345,7 +345,7 @@ fn string(object: &Map<String, Value>, name: &str) -> Result<String, Malformed> 
 }
 
 /// Reads a list of texts.
-pub fn list(object: &Map<String, Value>, name: &str) -> Result<List, Malformed> {
+pub(crate) fn list(object: &Map<String, Value>, name: &str) -> Result<List, Malformed> {
     let text = |value: &Value| match value {
         Value::String(text) => Ok(text.clone()),
         Value::Null => Ok(String::new()),

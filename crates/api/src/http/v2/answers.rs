@@ -17,12 +17,12 @@ const RAFT_INDEX: HeaderName = HeaderName::from_static("x-raft-index");
 const RAFT_TERM: HeaderName = HeaderName::from_static("x-raft-term");
 
 /// A whole body.
-pub fn json(body: impl Into<bytes::Bytes>) -> Response<Body> {
+pub(crate) fn json(body: impl Into<bytes::Bytes>) -> Response<Body> {
     with_type("application/json", body)
 }
 
 /// An error of `/v2/keys`.
-pub fn key_error(refusal: &StoreError) -> Response<Body> {
+pub(crate) fn key_error(refusal: &StoreError) -> Response<Body> {
     let (error, mut body) = (refusal.to_error(), Vec::new());
     v2::write_error(&mut body, &error, v2::KEYS.as_bytes());
     body.push(b'\n');
@@ -34,7 +34,7 @@ pub fn key_error(refusal: &StoreError) -> Response<Body> {
 }
 
 /// An error of all other paths.
-pub fn message(code: StatusCode, text: &str) -> Response<Body> {
+pub(crate) fn message(code: StatusCode, text: &str) -> Response<Body> {
     let mut body = b"{\"message\":".to_vec();
     v2::write_string(&mut body, text.as_bytes());
     body.push(b'}');
@@ -44,23 +44,23 @@ pub fn message(code: StatusCode, text: &str) -> Response<Body> {
 }
 
 /// A client without the role that is needed.
-pub fn no_credentials() -> Response<Body> {
+pub(crate) fn no_credentials() -> Response<Body> {
     message(StatusCode::UNAUTHORIZED, "Insufficient credentials")
 }
 
 /// This member cannot answer now. The reason is only logged, as in etcd.
-pub fn unavailable(why: &str) -> Response<Body> {
+pub(crate) fn unavailable(why: &str) -> Response<Body> {
     tracing::warn!("internal-server-error" = why, "v2 response error");
     message(StatusCode::INTERNAL_SERVER_ERROR, "Internal Server Error")
 }
 
-pub fn add_cluster_id(response: &mut Response<Body>, member: &Member) {
+pub(crate) fn add_cluster_id(response: &mut Response<Body>, member: &Member) {
     let id = HeaderValue::from_str(&id_to_hex(member.cluster_id)).expect("hexadecimal digits");
     response.headers_mut().insert(CLUSTER_ID, id);
 }
 
 /// Adds the indexes of the store and of raft.
-pub fn add_indexes(response: &mut Response<Body>, member: &Member, index: u64) {
+pub(crate) fn add_indexes(response: &mut Response<Body>, member: &Member, index: u64) {
     let raft = member.raft.get();
     // The replica publishes its status after a batch, so an answer from that batch can be ahead.
     let committed = raft.committed.max(member.view.load().applied().0);
@@ -70,6 +70,6 @@ pub fn add_indexes(response: &mut Response<Body>, member: &Member, index: u64) {
     headers.insert(RAFT_TERM, HeaderValue::from(raft.term));
 }
 
-pub fn status(number: u16) -> StatusCode {
+pub(crate) fn status(number: u16) -> StatusCode {
     StatusCode::from_u16(number).expect("the table of errors has HTTP's numbers")
 }

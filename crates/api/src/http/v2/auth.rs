@@ -17,7 +17,7 @@ use super::{access, answers, store};
 use crate::admission::{Cost, admitted};
 use crate::http::wrong_method;
 
-pub const PREFIX: &[u8] = b"/v2/auth";
+pub(crate) const PREFIX: &[u8] = b"/v2/auth";
 const DIR: &str = "/2";
 const ENABLED: &str = "enabled";
 const ENABLED_PATH: &[u8] = b"/2/enabled";
@@ -49,7 +49,7 @@ fn refused(status: StatusCode, why: impl std::fmt::Display) -> RequestError {
 }
 
 /// Whether clients need credentials.
-pub fn is_enabled(member: &Member) -> bool {
+pub(crate) fn is_enabled(member: &Member) -> bool {
     let view = member.view.load();
     let value = view.v2().value(ENABLED_PATH);
     value.is_some_and(|value| value.trim_ascii() == b"true")
@@ -59,7 +59,7 @@ pub fn is_enabled(member: &Member) -> bool {
 ///
 /// # Errors
 /// There is none.
-pub fn user(member: &Member, name: &str) -> Result<User, accounts::AuthError> {
+pub(crate) fn user(member: &Member, name: &str) -> Result<User, accounts::AuthError> {
     let found = entry(member, "users", name).and_then(|value| User::parse(&value).ok());
     let missing = || {
         let why = format_args!("User {name} does not exist.");
@@ -72,7 +72,7 @@ pub fn user(member: &Member, name: &str) -> Result<User, accounts::AuthError> {
 ///
 /// # Errors
 /// There is none.
-pub fn role(member: &Member, name: &str) -> Result<Role, accounts::AuthError> {
+pub(crate) fn role(member: &Member, name: &str) -> Result<Role, accounts::AuthError> {
     if let Some(role) = Role::built_in(name) {
         return Ok(role);
     }
@@ -112,7 +112,7 @@ fn names(member: &Member, kind: &str) -> Vec<String> {
 }
 
 /// Answers a path below `/v2/auth`. `None`: there is no such path.
-pub async fn answer(context: &RequestContext<'_>) -> Option<Response<Body>> {
+pub(crate) async fn answer(context: &RequestContext<'_>) -> Option<Response<Body>> {
     let path = std::str::from_utf8(&context.path[PREFIX.len()..]).ok()?;
     let parts: Vec<&str> = path.split('/').skip(1).collect();
     let (allowed, kind) = match parts[..] {

@@ -13,7 +13,11 @@ use crate::admission::{Anonymous, Client, Cost, admit, admit_response};
 const PIECE_BYTES: usize = 48 << 10;
 
 /// The line of an event. `with_nodes` is false for `noValueOnSuccess`.
-pub async fn line(client: &impl Client, event: &Event, with_nodes: bool) -> Result<Bytes, Error> {
+pub(crate) async fn line(
+    client: &impl Client,
+    event: &Event,
+    with_nodes: bool,
+) -> Result<Bytes, Error> {
     let write = async || {
         // Room for the names of the fields, so that it is allocated once.
         let bytes = event.node.bytes() + event.prev_node.as_ref().map_or(0, v2::Node::bytes);
@@ -27,7 +31,11 @@ pub async fn line(client: &impl Client, event: &Event, with_nodes: bool) -> Resu
 }
 
 /// A directory with the nodes below it.
-pub async fn listing(client: &impl Client, event: &Event, below: Below) -> Result<Body, Error> {
+pub(crate) async fn listing(
+    client: &impl Client,
+    event: &Event,
+    below: Below,
+) -> Result<Body, Error> {
     let mut text = Vec::new();
     let listing = Listing::begin(&mut text, (event, below), v2::KEYS.as_bytes(), now_ns());
     let (first, rest) = piece(client, listing, text).await?;

@@ -14,7 +14,7 @@ use crate::admission::Client;
 use crate::shard::Shard;
 
 /// One request.
-pub struct RequestContext<'a> {
+pub(crate) struct RequestContext<'a> {
     pub shard: &'a Rc<Shard>,
     pub caller: &'a Rc<Caller>,
     /// Whether a change of this request was applied.
@@ -32,12 +32,12 @@ pub struct RequestContext<'a> {
 }
 
 impl RequestContext<'_> {
-    pub fn member(&self) -> &Arc<Member> {
+    pub(crate) fn member(&self) -> &Arc<Member> {
         &self.shard.member
     }
 
     /// Whether a read is asked for.
-    pub fn is_read(&self) -> bool {
+    pub(crate) fn is_read(&self) -> bool {
         matches!(*self.method, Method::GET | Method::HEAD)
     }
 }

@@ -27,14 +27,14 @@ const NAMES: &[&str] = &[
 
 /// The parameters that the v2 API knows. Values are any bytes. Most requests have one or two.
 #[derive(Debug, Default, PartialEq)]
-pub struct Form(Vec<(&'static str, Vec<u8>)>);
+pub(crate) struct Form(Vec<(&'static str, Vec<u8>)>);
 
 impl Form {
     /// Adds the fields of a query or a body.
     ///
     /// # Errors
     /// Go's text for the first field that is malformed.
-    pub fn add(&mut self, text: &[u8]) -> Result<(), String> {
+    pub(crate) fn add(&mut self, text: &[u8]) -> Result<(), String> {
         go::url::parse_query(text, |name, value| {
             let known = NAMES.iter().find(|known| known.as_bytes() == name);
             if let Some(name) = known
@@ -46,26 +46,26 @@ impl Form {
     }
 
     /// The value of a parameter, if it was given.
-    pub fn get(&self, name: &'static str) -> Option<&[u8]> {
+    pub(crate) fn get(&self, name: &'static str) -> Option<&[u8]> {
         debug_assert!(NAMES.contains(&name), "{name} is not kept");
         let found = self.0.iter().find(|(known, _)| *known == name);
         found.map(|(_, value)| value.as_slice())
     }
 
     /// Takes a value out. A parameter that was not given is empty.
-    pub fn take(&mut self, name: &'static str) -> Vec<u8> {
+    pub(crate) fn take(&mut self, name: &'static str) -> Vec<u8> {
         debug_assert!(NAMES.contains(&name), "{name} is not kept");
         let at = self.0.iter().position(|(known, _)| *known == name);
         at.map_or_else(Vec::new, |at| self.0.swap_remove(at).1)
     }
 
     /// Reads a switch. `None`: its value is neither true nor false.
-    pub fn flag(&self, name: &'static str) -> Option<bool> {
+    pub(crate) fn flag(&self, name: &'static str) -> Option<bool> {
         self.get(name).map_or(Some(false), read_bool)
     }
 
     /// Reads a number. `None`: its value is none.
-    pub fn number(&self, name: &'static str) -> Option<u64> {
+    pub(crate) fn number(&self, name: &'static str) -> Option<u64> {
         self.get(name)
             .map_or(Some(0), |text| read_uint(text, 10).ok())
     }
@@ -75,7 +75,7 @@ impl Form {
 ///
 /// # Errors
 /// Go's text for a malformed content type.
-pub fn has_form(headers: &HeaderMap) -> Result<bool, &'static str> {
+pub(crate) fn has_form(headers: &HeaderMap) -> Result<bool, &'static str> {
     let kind = headers.get(header::CONTENT_TYPE);
     let kind = kind.map_or(&b""[..], |kind| kind.as_bytes());
     if kind.is_empty() {

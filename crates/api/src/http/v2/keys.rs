@@ -21,18 +21,18 @@ use super::{access, answers, bodies, watch};
 use crate::access::need_service;
 use crate::http::wrong_method;
 
-pub const PREFIX: &[u8] = b"/v2/keys";
+pub(crate) const PREFIX: &[u8] = b"/v2/keys";
 const METHODS: [&str; 5] = ["HEAD", "GET", "PUT", "POST", "DELETE"];
 
 /// A request for a key as its parameters describe it.
 #[derive(Debug, PartialEq)]
-pub struct KeyRequest {
+pub(crate) struct KeyRequest {
     pub request: pb::Request,
     /// Whether the answer to a write shows nodes.
     pub with_nodes: bool,
 }
 
-pub async fn answer(context: &RequestContext<'_>) -> Response<Body> {
+pub(crate) async fn answer(context: &RequestContext<'_>) -> Response<Body> {
     if !METHODS.contains(&context.method.as_str()) {
         return wrong_method("HEAD,GET,PUT,POST,DELETE");
     }
@@ -46,7 +46,7 @@ pub async fn answer(context: &RequestContext<'_>) -> Response<Body> {
 }
 
 /// The answer to a request whose body is incomplete or too large.
-pub fn unreadable(member: &Member, why: String) -> Response<Body> {
+pub(crate) fn unreadable(member: &Member, why: String) -> Response<Body> {
     let mut response = answers::key_error(&rejected(error::INVALID_FORM, why));
     answers::add_cluster_id(&mut response, member);
     response
@@ -139,7 +139,7 @@ fn rejected(code: Code, cause: impl Into<Vec<u8>>) -> StoreError {
 
 /// Turns parameters into a request to the store. The first wrong one in etcd's order gives the
 /// error.
-pub fn parse(
+pub(crate) fn parse(
     method: &Method,
     key: &[u8],
     mut form: Form,

@@ -24,11 +24,11 @@ use crate::call::Call;
 use crate::http::{error as plain_error, with_type, wrong_method};
 use crate::invoke;
 
-pub const PREFIX: &[u8] = b"/v2/members";
+pub(crate) const PREFIX: &[u8] = b"/v2/members";
 const METHODS: &str = "GET,POST,DELETE,PUT";
 
 /// Client URLs of all members.
-pub fn machines(context: &RequestContext) -> Response<Body> {
+pub(crate) fn machines(context: &RequestContext) -> Response<Body> {
     if !context.is_read() {
         return wrong_method("GET,HEAD");
     }
@@ -38,7 +38,7 @@ pub fn machines(context: &RequestContext) -> Response<Body> {
     with_type("text/plain; charset=utf-8", urls.join(", "))
 }
 
-pub async fn answer(context: &RequestContext<'_>) -> Response<Body> {
+pub(crate) async fn answer(context: &RequestContext<'_>) -> Response<Body> {
     if !METHODS.split(',').any(|known| known == context.method) {
         return wrong_method(METHODS);
     }

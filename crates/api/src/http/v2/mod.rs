@@ -36,7 +36,7 @@ use crate::observe::audit;
 use context::RequestContext;
 
 /// Answers a request whose path is clean.
-pub async fn answer(exchange: Exchange<'_>) -> Response<Body> {
+pub(crate) async fn answer(exchange: Exchange<'_>) -> Response<Body> {
     let Exchange { request, path, .. } = exchange;
     let (shard, caller) = (&exchange.client.shard, &exchange.client.caller);
     let member = &shard.member;

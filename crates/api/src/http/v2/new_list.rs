@@ -14,13 +14,13 @@ use super::form::Form;
 use super::{access, answers, store};
 use crate::http::{with_type, wrong_method};
 
-pub const PATH: &str = "/new";
+pub(crate) const PATH: &str = "/new";
 /// Where discovery URLs point to, below the keys.
 const REGISTRY: &str = "/_etcd/registry";
 /// Members of a cluster whose size is not given.
 const SIZE_DEFAULT: u64 = 3;
 
-pub async fn answer(context: &RequestContext<'_>) -> Response<Body> {
+pub(crate) async fn answer(context: &RequestContext<'_>) -> Response<Body> {
     if context.method != Method::GET {
         return wrong_method("GET");
     }

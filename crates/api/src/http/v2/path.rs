@@ -9,7 +9,7 @@ use transport::grpc::body::Body;
 
 /// The path to which a request for `path` is redirected. `None`: it is clean. A slash at the end
 /// may stay.
-pub fn moved(path: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn moved(path: &[u8]) -> Option<Vec<u8>> {
     let mut clean = v2::clean(path);
     if path.ends_with(b"/") && clean != b"/" {
         clean.push(b'/');
@@ -19,7 +19,7 @@ pub fn moved(path: &[u8]) -> Option<Vec<u8>> {
 
 /// Sends a client to another path, with the status that Go used when etcd last had the path: 301 for
 /// paths of v2, and 307 for all others.
-pub fn redirect(method: &Method, path: &[u8], query: Option<&str>) -> Response<Body> {
+pub(crate) fn redirect(method: &Method, path: &[u8], query: Option<&str>) -> Response<Body> {
     let mut location = escaped_path(path);
     if let Some(query) = query {
         location.push('?');

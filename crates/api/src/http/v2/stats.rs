@@ -19,7 +19,7 @@ use crate::http::wrong_method;
 const SAMPLE: Duration = Duration::from_millis(200);
 
 /// Answers a path below `/v2/stats`. `None`: there is no such path.
-pub async fn answer(context: &RequestContext<'_>) -> Option<Response<Body>> {
+pub(crate) async fn answer(context: &RequestContext<'_>) -> Option<Response<Body>> {
     let kind = context.path.strip_prefix(b"/v2/stats/")?;
     if !matches!(kind, b"self" | b"leader" | b"store") {
         return None;

@@ -13,7 +13,7 @@ use crate::admission::{self, Cost, admit};
 
 /// Reason for a request without a result.
 #[derive(Debug)]
-pub enum StoreError {
+pub(crate) enum StoreError {
     /// The store says no.
     Rejected(Error),
     /// This member cannot answer now.
@@ -22,7 +22,7 @@ pub enum StoreError {
 
 impl StoreError {
     /// The error as clients of `/v2/keys` see it.
-    pub fn to_error(&self) -> Error {
+    pub(crate) fn to_error(&self) -> Error {
         match self {
             StoreError::Rejected(error) => error.clone(),
             StoreError::Unavailable(why) => Error::new(error::RAFT_INTERNAL, why.to_string(), 0),
@@ -30,7 +30,7 @@ impl StoreError {
     }
 
     /// Status of the response to it.
-    pub fn status(&self) -> u16 {
+    pub(crate) fn status(&self) -> u16 {
         match self {
             StoreError::Rejected(error) => error.code.status,
             StoreError::Unavailable(_) => error::RAFT_INTERNAL.status,
@@ -38,13 +38,13 @@ impl StoreError {
     }
 
     /// Whether the store refused for this reason.
-    pub fn is(&self, code: error::Code) -> bool {
+    pub(crate) fn is(&self, code: error::Code) -> bool {
         matches!(self, StoreError::Rejected(error) if error.code == code)
     }
 }
 
 /// Unix time.
-pub fn now_ns() -> i64 {
+pub(crate) fn now_ns() -> i64 {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     i64::try_from(now.unwrap_or_default().as_nanos()).unwrap_or(i64::MAX)
 }
@@ -56,7 +56,7 @@ impl From<member::Error> for StoreError {
 }
 
 /// A request with all fields that etcd writes.
-pub fn request(method: &str, path: Vec<u8>) -> pb::Request {
+pub(crate) fn request(method: &str, path: Vec<u8>) -> pb::Request {
     pb::Request {
         id: Some(0),
         method: Some(method.to_owned()),
@@ -79,7 +79,7 @@ pub fn request(method: &str, path: Vec<u8>) -> pb::Request {
 }
 
 /// Puts a request through the log. The result is the same on every member.
-pub async fn write(
+pub(crate) async fn write(
     context: &RequestContext<'_>,
     request: pb::Request,
 ) -> Result<Arc<Event>, StoreError> {
@@ -110,7 +110,7 @@ pub async fn write(
 }
 
 /// Reads from the published view. `quorum` asks for one that has everything acknowledged before.
-pub async fn read(
+pub(crate) async fn read(
     context: &RequestContext<'_>,
     request: &pb::Request,
 ) -> Result<(Event, Option<Below>), StoreError> {

@@ -23,7 +23,7 @@ use super::store::StoreError;
 use super::{answers, bodies};
 use crate::admission::Anonymous;
 
-pub fn answer(
+pub(crate) fn answer(
     context: &RequestContext,
     request: &pb::Request,
 ) -> Result<Response<Body>, StoreError> {

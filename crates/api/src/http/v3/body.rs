@@ -20,7 +20,7 @@ use crate::admission::body_limit::{self, BodyLimiter};
 use crate::call::Call;
 
 /// The text of a request.
-pub enum Source {
+pub(crate) enum Source {
     Http(Incoming),
     Websocket(mpsc::Receiver<Part>),
 }
@@ -43,7 +43,7 @@ impl Source {
 }
 
 /// Messages of one request.
-pub struct Values {
+pub(crate) struct Values {
     client: Anonymous,
     /// Of the value that arrives.
     limiter: BodyLimiter,
@@ -63,7 +63,7 @@ pub struct Values {
 }
 
 impl Values {
-    pub fn new(source: Option<Source>, call: &Call) -> Self {
+    pub(crate) fn new(source: Option<Source>, call: &Call) -> Self {
         Values {
             bytes_max: call.member().limits.message_bytes_max(),
             client: Anonymous::of(call),
@@ -83,7 +83,7 @@ impl Values {
     ///
     /// # Errors
     /// The body is incomplete, is no JSON, or does not fit the message.
-    pub async fn first(&mut self) -> Result<Bytes, Error> {
+    pub(crate) async fn first(&mut self) -> Result<Bytes, Error> {
         // A websocket may wait for its message. A body has begun with its head.
         let has_begun = matches!(self.source, Some(Source::Http(_)));
         let first = std::future::poll_fn(|cx| match self.poll(cx) {
@@ -103,7 +103,7 @@ impl Values {
     }
 
     /// What was not read.
-    pub fn into_rest(self) -> Option<Source> {
+    pub(crate) fn into_rest(self) -> Option<Source> {
         self.source
     }
 

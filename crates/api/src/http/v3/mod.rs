@@ -9,7 +9,7 @@
 mod body;
 mod read;
 mod scan;
-pub mod text;
+pub(crate) mod text;
 mod websocket;
 mod write;
 
@@ -96,7 +96,7 @@ const ROUTES: &[(&str, Method)] = &[
 const NO_CERTIFICATES: &str = "CommonName of client sending a request against gateway will be ignored and not used as expected";
 
 /// Answers a request for a path below a prefix such as `/v3/`.
-pub async fn answer(exchange: Exchange<'_>) -> Response<Body> {
+pub(crate) async fn answer(exchange: Exchange<'_>) -> Response<Body> {
     let Exchange { request, body, .. } = exchange;
     let (shard, caller) = (&exchange.client.shard, &exchange.client.caller);
     let Some((_, path)) = str::from_utf8(exchange.path)

@@ -37,7 +37,7 @@ use crate::http::routes::Exchange;
 use crate::{invoke, message};
 
 /// What all paths begin with. The key follows.
-pub const PREFIX: &str = "/v3/text/";
+pub(crate) const PREFIX: &str = "/v3/text/";
 const PLAIN: &str = "text/plain; charset=utf-8";
 
 /// A request for one key or for all with a prefix.
@@ -51,7 +51,7 @@ struct TextRequest<'a> {
 }
 
 /// Answers a request for the key behind [`PREFIX`]. Reads the body of a PUT.
-pub async fn answer(exchange: Exchange<'_>) -> Response<Body> {
+pub(crate) async fn answer(exchange: Exchange<'_>) -> Response<Body> {
     let Exchange {
         client,
         request,

@@ -35,14 +35,14 @@ const READ_BUFFER_BYTES: usize = 256;
 const KEY_SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
 /// Part of the text that a client sends.
-pub struct Part {
+pub(crate) struct Part {
     pub data: Bytes,
     /// Whether the rest of its message is still to come.
     pub is_continued: bool,
 }
 
 /// Whether a client wants to speak this protocol.
-pub fn is_wanted(headers: &HeaderMap) -> bool {
+pub(crate) fn is_wanted(headers: &HeaderMap) -> bool {
     let has = |name, word: &str| {
         let values = headers.get_all(name).iter();
         let mut words = values.flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
@@ -53,7 +53,7 @@ pub fn is_wanted(headers: &HeaderMap) -> bool {
 
 /// The token of a client that cannot send headers of its own, as pages of browsers: it is named as a
 /// protocol after `Bearer`, or is in a cookie.
-pub fn token(headers: &HeaderMap) -> Option<HeaderValue> {
+pub(crate) fn token(headers: &HeaderMap) -> Option<HeaderValue> {
     let cookies = headers.get_all(header::COOKIE).iter();
     let mut cookies = cookies.filter_map(|value| value.to_str().ok()?.split(';').find_map(cookie));
     let protocol = || {
@@ -70,7 +70,7 @@ fn cookie(pair: &str) -> Option<&str> {
 
 /// Answers a client's wish, so that `calls` goes on with the connection. `None`: the client asks in
 /// a wrong way.
-pub fn accept(headers: &HeaderMap, calls: Tunnel) -> Option<Response<Body>> {
+pub(crate) fn accept(headers: &HeaderMap, calls: Tunnel) -> Option<Response<Body>> {
     let version = headers.get(header::SEC_WEBSOCKET_VERSION)?;
     let key = headers.get(header::SEC_WEBSOCKET_KEY)?;
     if version != "13" || key.is_empty() {
@@ -93,7 +93,7 @@ pub fn accept(headers: &HeaderMap, calls: Tunnel) -> Option<Response<Body>> {
 }
 
 /// Serves one call: passes on the client's texts, and sends the answer's lines.
-pub async fn serve(
+pub(crate) async fn serve(
     socket: impl AsyncRead + AsyncWrite + Unpin,
     requests: mpsc::Sender<Part>,
     answer: impl Future<Output = Response<Body>>,

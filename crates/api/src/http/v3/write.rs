@@ -9,14 +9,14 @@ use proto::schema::{Field, Kind, Message};
 use state::v2::write_string;
 
 /// Appends a message. `None`: `binary` is not the encoding of such a message.
-pub fn message(out: &mut Vec<u8>, binary: &[u8], schema: &Message) -> Option<()> {
+pub(crate) fn message(out: &mut Vec<u8>, binary: &[u8], schema: &Message) -> Option<()> {
     let mut writer = Writer::begin(out, schema);
     writer.fields(out, binary)?;
     writer.end(out)
 }
 
 /// Writes a message whose fields arrive one after the other.
-pub struct Writer<'a> {
+pub(crate) struct Writer<'a> {
     schema: &'a Message,
     /// The field that was written last. The values of a list follow each other.
     last: Option<&'a Field>,
@@ -25,7 +25,7 @@ pub struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    pub fn begin(out: &mut Vec<u8>, schema: &'a Message) -> Self {
+    pub(crate) fn begin(out: &mut Vec<u8>, schema: &'a Message) -> Self {
         out.push(b'{');
         Writer {
             schema,
@@ -36,7 +36,7 @@ impl<'a> Writer<'a> {
 
     /// Appends the next fields. They may end between two fields of an inner message. `None`: they
     /// are malformed.
-    pub fn fields(&mut self, out: &mut Vec<u8>, mut binary: &[u8]) -> Option<()> {
+    pub(crate) fn fields(&mut self, out: &mut Vec<u8>, mut binary: &[u8]) -> Option<()> {
         while !binary.is_empty() {
             if let Some((mut inner, lacking)) = self.inner.take() {
                 let fields;
@@ -91,7 +91,7 @@ impl<'a> Writer<'a> {
     }
 
     /// `None`: an inner message is not complete.
-    pub fn end(self, out: &mut Vec<u8>) -> Option<()> {
+    pub(crate) fn end(self, out: &mut Vec<u8>) -> Option<()> {
         self.inner.is_none().then(|| {
             end_list(out, self.last);
             out.push(b'}');

@@ -10,7 +10,7 @@ use http_body::{Body as HttpBody, Frame, SizeHint};
 use super::stream_out::StreamBody;
 
 /// A body that this member sends.
-pub enum Body {
+pub(crate) enum Body {
     /// A whole body; `None` if it is empty or was already sent.
     Full(Option<Bytes>),
     /// Messages for as long as the connection lives.
@@ -18,7 +18,7 @@ pub enum Body {
 }
 
 impl Body {
-    pub fn empty() -> Body {
+    pub(crate) fn empty() -> Body {
         Body::Full(None)
     }
 }

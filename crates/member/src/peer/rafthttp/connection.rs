@@ -24,7 +24,7 @@ pub struct Timeouts {
 }
 
 /// A connection for one request after the other. Dropping it closes it.
-pub struct Connection {
+pub(crate) struct Connection {
     pub url: Url,
     pub http: http_client::Connection,
 }
@@ -34,7 +34,7 @@ impl Connection {
     ///
     /// # Errors
     /// The peer cannot be reached.
-    pub async fn open(
+    pub(crate) async fn open(
         url: Url,
         dialer: &Dialer,
         timeouts: Timeouts,
@@ -50,7 +50,7 @@ impl Connection {
     ///
     /// # Errors
     /// The connection broke, or the head took longer than `within`.
-    pub async fn request(
+    pub(crate) async fn request(
         &mut self,
         request: Request<Bytes>,
         within: Duration,
@@ -64,7 +64,7 @@ impl Connection {
 ///
 /// # Errors
 /// The connection broke, the answer took longer than `within`, or it is too long.
-pub async fn read_short(body: Incoming, within: Duration) -> Result<Bytes, PeerError> {
+pub(crate) async fn read_short(body: Incoming, within: Duration) -> Result<Bytes, PeerError> {
     let body = timeout(within, http_client::read_body(body, ANSWER_BYTES_MAX)).await;
     Ok(body.map_err(|_| PeerError::Late("the answer did not end in time"))??)
 }

@@ -9,7 +9,7 @@ use super::headers::PreconditionError;
 
 /// Reasons why a request failed.
 #[derive(Debug, thiserror::Error)]
-pub enum PeerError {
+pub(crate) enum PeerError {
     #[error("the member has no peer URL that can be used")]
     NoUrl,
     #[error(transparent)]
@@ -33,17 +33,17 @@ pub enum PeerError {
     Content(String),
 }
 
-pub const NO_ANSWER: PeerError = PeerError::Late("the peer did not answer in time");
+pub(crate) const NO_ANSWER: PeerError = PeerError::Late("the peer did not answer in time");
 
 impl PeerError {
     /// Whether the peer's machine refused the connection, because no process listens on the port.
-    pub fn is_refused(&self) -> bool {
+    pub(crate) fn is_refused(&self) -> bool {
         matches!(self, PeerError::Http(http_client::Error::Dial(why)) if why.kind() == io::ErrorKind::ConnectionRefused)
     }
 }
 
 /// Translates the text of an answer with status 412.
-pub fn precondition(body: &[u8]) -> PeerError {
+pub(crate) fn precondition(body: &[u8]) -> PeerError {
     let text = String::from_utf8_lossy(body);
     let text = text.strip_suffix('\n').unwrap_or(&text);
     let refusal = PreconditionError::ALL

@@ -42,7 +42,7 @@ const ARRIVING_MAX: usize = 256 << 20;
 const UNPROCESSED: &str = "error processing raft message";
 
 /// State shared by the connections of one listener.
-pub struct Handlers {
+pub(crate) struct Handlers {
     context: Rc<Context>,
     peers: Rc<RefCell<BTreeMap<u64, Running>>>,
     /// Bytes of messages being received.
@@ -105,7 +105,10 @@ impl Handlers {
     }
 
     /// Answers `/raft` and every path below it.
-    pub async fn answer(&self, request: Request<Incoming>) -> Result<Response<Body>, Rejection> {
+    pub(crate) async fn answer(
+        &self,
+        request: Request<Incoming>,
+    ) -> Result<Response<Body>, Rejection> {
         match request.uri().path() {
             "/raft" => self.message(request).await,
             "/raft/probing" => Ok(with_type(TEXT, probe::answer()).map(Body::from)),

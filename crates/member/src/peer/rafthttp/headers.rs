@@ -9,17 +9,17 @@ use state::membership::{id_from_hex, id_to_hex};
 use state::version::Version;
 
 use super::rows;
-pub use crate::peer::client::CLUSTER_ID;
+pub(crate) use crate::peer::client::CLUSTER_ID;
 use crate::programs::Program;
 use transport::url::Url;
 
-pub const SERVER_FROM: HeaderName = HeaderName::from_static("x-server-from");
-pub const SERVER_VERSION: HeaderName = HeaderName::from_static("x-server-version");
-pub const MIN_CLUSTER_VERSION: HeaderName = HeaderName::from_static("x-min-cluster-version");
-pub const RAFT_TO: HeaderName = HeaderName::from_static("x-raft-to");
-pub const PEER_URLS: HeaderName = HeaderName::from_static("x-peerurls");
+pub(crate) const SERVER_FROM: HeaderName = HeaderName::from_static("x-server-from");
+pub(crate) const SERVER_VERSION: HeaderName = HeaderName::from_static("x-server-version");
+pub(crate) const MIN_CLUSTER_VERSION: HeaderName = HeaderName::from_static("x-min-cluster-version");
+pub(crate) const RAFT_TO: HeaderName = HeaderName::from_static("x-raft-to");
+pub(crate) const PEER_URLS: HeaderName = HeaderName::from_static("x-peerurls");
 /// Snapshot format that the sender accepts besides etcd's backend file. Members of etcd ignore it.
-pub const SNAPSHOT_FORMS: HeaderName = HeaderName::from_static("x-quorate-snapshots");
+pub(crate) const SNAPSHOT_FORMS: HeaderName = HeaderName::from_static("x-quorate-snapshots");
 /// Kinds of log entries that the sender applies besides etcd's, separated by commas.
 const ENTRIES: HeaderName = HeaderName::from_static("x-quorate-entries");
 const RENUMBER: &str = "renumber";
@@ -32,18 +32,18 @@ const VERSION_BEFORE_HEADERS: &str = "2.0.0";
 
 /// Reasons to reject a request of another member. The texts are etcd's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PreconditionError {
+pub(crate) enum PreconditionError {
     IncompatibleVersion,
     ClusterIdMismatch,
 }
 
 impl PreconditionError {
-    pub const ALL: [PreconditionError; 2] = [
+    pub(crate) const ALL: [PreconditionError; 2] = [
         PreconditionError::IncompatibleVersion,
         PreconditionError::ClusterIdMismatch,
     ];
 
-    pub fn text(self) -> &'static str {
+    pub(crate) fn text(self) -> &'static str {
         match self {
             PreconditionError::IncompatibleVersion => "incompatible version",
             PreconditionError::ClusterIdMismatch => "cluster ID mismatch",
@@ -53,7 +53,7 @@ impl PreconditionError {
 
 /// This member's identity, as its headers show it.
 #[derive(Clone, Debug)]
-pub struct Own {
+pub(crate) struct Own {
     pub member_id: u64,
     pub cluster_id: u64,
     /// Peer URLs, for members that do not know this one yet.
@@ -61,7 +61,7 @@ pub struct Own {
 }
 
 impl Own {
-    pub fn new(cluster_id: u64, member_id: u64, urls: &[Url]) -> Own {
+    pub(crate) fn new(cluster_id: u64, member_id: u64, urls: &[Url]) -> Own {
         let urls: Vec<String> = urls.iter().map(Url::to_string).collect();
         Own {
             member_id,
@@ -73,13 +73,13 @@ impl Own {
     }
 
     /// The cluster's id as a header value.
-    pub fn cluster(&self) -> HeaderValue {
+    pub(crate) fn cluster(&self) -> HeaderValue {
         hex(self.cluster_id)
     }
 
     /// Adds the headers of every request that this member sends. `version`
     /// is the one it advertises.
-    pub fn introduce(&self, headers: &mut HeaderMap, version: Version) {
+    pub(crate) fn introduce(&self, headers: &mut HeaderMap, version: Version) {
         headers.insert(SERVER_FROM, hex(self.member_id));
         headers.insert(SERVER_VERSION, version_value(version));
         headers.insert(MIN_CLUSTER_VERSION, HeaderValue::from_static(MIN_CLUSTER));
@@ -96,7 +96,11 @@ impl Own {
     ///
     /// # Errors
     /// The reason for the rejection.
-    pub fn check(&self, headers: &HeaderMap, local: Version) -> Result<(), PreconditionError> {
+    pub(crate) fn check(
+        &self,
+        headers: &HeaderMap,
+        local: Version,
+    ) -> Result<(), PreconditionError> {
         let version = |name: &HeaderName| {
             let text = match text_of(headers, name) {
                 "" => VERSION_BEFORE_HEADERS,
@@ -118,7 +122,7 @@ impl Own {
 }
 
 /// The program of the sender.
-pub fn program(headers: &HeaderMap) -> Program {
+pub(crate) fn program(headers: &HeaderMap) -> Program {
     let mut entries = text_of(headers, &ENTRIES).split(',');
     match minor_of(text_of(headers, &SERVER_VERSION)) {
         _ if entries.any(|kind| kind == RENUMBER) => Program::Quorate,
@@ -129,22 +133,22 @@ pub fn program(headers: &HeaderMap) -> Program {
 }
 
 /// Whether the sender is Quorate, and not etcd.
-pub fn is_quorate(headers: &HeaderMap) -> bool {
+pub(crate) fn is_quorate(headers: &HeaderMap) -> bool {
     text_of(headers, &SNAPSHOT_FORMS) == rows::ROWS
 }
 
 /// A version as a header value.
-pub fn version_value(version: Version) -> HeaderValue {
+pub(crate) fn version_value(version: Version) -> HeaderValue {
     HeaderValue::from_str(&version.to_string()).expect("digits and dots")
 }
 
 /// An id as a header value.
-pub fn hex(id: u64) -> HeaderValue {
+pub(crate) fn hex(id: u64) -> HeaderValue {
     HeaderValue::from_str(&id_to_hex(id)).expect("digits")
 }
 
 /// Text of a header; empty if the header is missing.
-pub fn text_of<'a>(headers: &'a HeaderMap, name: &HeaderName) -> &'a str {
+pub(crate) fn text_of<'a>(headers: &'a HeaderMap, name: &HeaderName) -> &'a str {
     headers
         .get(name)
         .and_then(|value| value.to_str().ok())
@@ -152,19 +156,19 @@ pub fn text_of<'a>(headers: &'a HeaderMap, name: &HeaderName) -> &'a str {
 }
 
 /// Id of the sender's cluster, from the headers of an answer.
-pub fn cluster_of(headers: &HeaderMap) -> String {
+pub(crate) fn cluster_of(headers: &HeaderMap) -> String {
     text_of(headers, &CLUSTER_ID).to_owned()
 }
 
 /// Id and peer URLs of the sender; `None` if one of them is missing or invalid.
-pub fn sender(headers: &HeaderMap) -> Option<(u64, Vec<Url>)> {
+pub(crate) fn sender(headers: &HeaderMap) -> Option<(u64, Vec<Url>)> {
     let from = id_from_hex(text_of(headers, &SERVER_FROM)).filter(|id| *id != 0)?;
     let urls = urls_of(text_of(headers, &PEER_URLS))?;
     Some((from, urls))
 }
 
 /// The first 16 peer URLs in a header; `None` if one of them can't be parsed.
-pub fn urls_of(text: &str) -> Option<Vec<Url>> {
+pub(crate) fn urls_of(text: &str) -> Option<Vec<Url>> {
     const URLS_MAX: usize = 16;
     let urls: Vec<Url> = text
         .split(',')

@@ -12,10 +12,14 @@ use transport::url::Url;
 use super::running::{Context, Running};
 
 /// Most unknown members that are answered at the same time. Answers to others are dropped.
-pub const STRANGERS_MAX: usize = 16;
+pub(crate) const STRANGERS_MAX: usize = 16;
 
 /// Starts, updates and stops peers until they match the membership.
-pub fn keep_up(context: &Rc<Context>, known: &[ClusterMember], peers: &mut BTreeMap<u64, Running>) {
+pub(crate) fn keep_up(
+    context: &Rc<Context>,
+    known: &[ClusterMember],
+    peers: &mut BTreeMap<u64, Running>,
+) {
     let view = context.member.view.load();
     let members = view.members();
     let local = context.own.member_id;

@@ -42,21 +42,21 @@ use transport::url::Url;
 
 use crate::Member;
 use crate::threads::snapshots::SnapshotReceiver;
-pub use body::Body;
-pub use connection::Timeouts;
-pub use handlers::Handlers;
+pub(crate) use body::Body;
+pub(crate) use connection::Timeouts;
+pub(crate) use handlers::Handlers;
 use headers::Own;
 use running::{Context, Running};
 
 /// The tasks of all peers. Dropping it stops them.
-pub struct RaftHttp {
+pub(crate) struct RaftHttp {
     context: Rc<Context>,
     peers: Rc<RefCell<BTreeMap<u64, Running>>>,
 }
 
 impl RaftHttp {
     /// `advertise` has this member's peer URLs. Snapshots from peers go to `snapshots`.
-    pub fn new(
+    pub(crate) fn new(
         member: Arc<Member>,
         snapshots: SnapshotReceiver,
         advertise: &[Url],
@@ -78,12 +78,12 @@ impl RaftHttp {
     }
 
     /// The handlers for one listener.
-    pub fn handlers(&self) -> Handlers {
+    pub(crate) fn handlers(&self) -> Handlers {
         Handlers::new(self.context.clone(), self.peers.clone())
     }
 
     /// Stays connected to every member, for ever. `known` counts until a membership is applied.
-    pub async fn follow_membership(&self, known: &[ClusterMember]) {
+    pub(crate) async fn follow_membership(&self, known: &[ClusterMember]) {
         loop {
             membership::keep_up(&self.context, known, &mut self.peers.borrow_mut());
             self.context.member.links.members_changed.notified().await;

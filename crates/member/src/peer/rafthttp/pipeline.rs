@@ -18,14 +18,14 @@ use super::report;
 use super::running::Peer;
 
 /// Concurrent requests to one peer. Source: upstream `connPerPipeline`.
-pub const WORKERS: usize = 4;
+pub(crate) const WORKERS: usize = 4;
 /// Time limit for the answer to a message. The peer answers when its raft has received the message.
 const ANSWER: Duration = Duration::from_secs(10);
 /// Idle time after which a connection is not used again. A member of etcd closes it after 5 s.
 const IDLE: Duration = Duration::from_secs(4);
 
 /// Posts the messages in the pipeline's queue until the peer is removed.
-pub async fn post_for_ever(peer: Rc<Peer>) {
+pub(crate) async fn post_for_ever(peer: Rc<Peer>) {
     let mut kept: Option<(Connection, Instant)> = None;
     while let Some(message) = peer.links().next_in_pipeline(peer.id).await {
         let usable = kept
@@ -79,7 +79,12 @@ async fn post(
 }
 
 /// A POST request with the headers that members expect.
-pub fn request<B>(peer: &Peer, path: &'static str, kind: &'static str, body: B) -> Request<B> {
+pub(crate) fn request<B>(
+    peer: &Peer,
+    path: &'static str,
+    kind: &'static str,
+    body: B,
+) -> Request<B> {
     let mut request = Request::new(body);
     *request.method_mut() = Method::POST;
     *request.uri_mut() = http::Uri::from_static(path);
@@ -97,7 +102,7 @@ fn is_for_another(refusal: &[u8]) -> bool {
 
 /// Translates the answer to a POST. Source: upstream
 /// `server/etcdserver/api/rafthttp/util.go`, `checkPostResponse`.
-pub async fn check(
+pub(crate) async fn check(
     peer: &Peer,
     path: &str,
     answer: http::Response<transport::http_client::Incoming>,

@@ -32,7 +32,7 @@ struct Health {
 }
 
 /// Body of the answer to a probe.
-pub fn answer() -> Bytes {
+pub(crate) fn answer() -> Bytes {
     let health = Health {
         ok: true,
         now: timestamp(SystemTime::now()),
@@ -42,7 +42,7 @@ pub fn answer() -> Bytes {
 }
 
 /// Probes the peer until it is removed.
-pub async fn probe_for_ever(peer: Rc<Peer>) {
+pub(crate) async fn probe_for_ever(peer: Rc<Peer>) {
     let mut connection = None;
     let mut reported: Option<Instant> = None;
     loop {

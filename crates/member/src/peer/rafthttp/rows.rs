@@ -20,7 +20,7 @@ use state::ReadView;
 use storage::fault::Fault;
 
 /// Content type of a body in this format.
-pub const ROWS: &str = "application/x-quorate-rows-1";
+pub(crate) const ROWS: &str = "application/x-quorate-rows-1";
 
 const BUCKET: u8 = 1;
 const ROW: u8 = 2;
@@ -40,7 +40,7 @@ const PIECE_BYTES: usize = 256 << 10;
 ///
 /// # Errors
 /// A record cannot be read, which is a fault of this member.
-pub fn write(
+pub(crate) fn write(
     view: &ReadView,
     mut send: impl FnMut(Bytes, bool) -> ControlFlow<()>,
 ) -> Result<(), Fault> {
@@ -79,7 +79,7 @@ pub fn write(
 
 /// Errors in received rows.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Malformed {
+pub(crate) enum Malformed {
     #[error("a frame of unknown kind {0}")]
     Kind(u8),
     #[error("a frame of {0} bytes")]
@@ -100,7 +100,7 @@ pub enum Malformed {
 
 /// Decodes rows from the pieces that a connection delivers. Holds at most one incomplete frame.
 #[derive(Default)]
-pub struct Rows {
+pub(crate) struct Rows {
     /// Beginning of an incomplete frame.
     rest: BytesMut,
     bucket: Option<String>,
@@ -115,7 +115,7 @@ impl Rows {
     ///
     /// # Errors
     /// [`Malformed`]. Don't call this again afterwards.
-    pub fn feed(
+    pub(crate) fn feed(
         &mut self,
         mut piece: Bytes,
         mut each: impl FnMut(&str, &[u8], Bytes) -> ControlFlow<()>,
@@ -153,7 +153,7 @@ impl Rows {
     ///
     /// # Errors
     /// [`Malformed::Cut`].
-    pub fn finish(&self) -> Result<(), Malformed> {
+    pub(crate) fn finish(&self) -> Result<(), Malformed> {
         if self.is_over {
             Ok(())
         } else {

@@ -23,7 +23,7 @@ use crate::peer::queues::PeerQueues;
 use crate::threads::snapshots::SnapshotReceiver;
 
 /// State shared by all peers.
-pub struct Context {
+pub(crate) struct Context {
     pub member: Arc<Member>,
     /// Stores snapshots that other members send.
     pub snapshots: Arc<SnapshotReceiver>,
@@ -36,18 +36,18 @@ pub struct Context {
 
 impl Context {
     /// Adds the headers that identify this member.
-    pub fn introduce(&self, headers: &mut HeaderMap) {
+    pub(crate) fn introduce(&self, headers: &mut HeaderMap) {
         self.own.introduce(headers, self.member.version_for_peers());
     }
 
     /// Stops this member: a peer answered that it was removed from the cluster.
-    pub fn report_removed(&self) {
+    pub(crate) fn report_removed(&self) {
         self.member.was_removed();
     }
 }
 
 /// One peer.
-pub struct Peer {
+pub(crate) struct Peer {
     pub id: u64,
     pub context: Rc<Context>,
     pub urls: Picker,
@@ -59,28 +59,28 @@ pub struct Peer {
 
 impl Peer {
     /// Ids of this member and the peer, as log lines show them.
-    pub fn ids(&self) -> (String, String) {
+    pub(crate) fn ids(&self) -> (String, String) {
         (id_to_hex(self.context.own.member_id), id_to_hex(self.id))
     }
 
-    pub fn links(&self) -> &PeerQueues {
+    pub(crate) fn links(&self) -> &PeerQueues {
         &self.context.member.links
     }
 
-    pub fn activate(&self) {
+    pub(crate) fn activate(&self) {
         self.links().activate(self.id);
     }
 
-    pub fn deactivate(&self, source: &str, action: &str, why: &str) {
+    pub(crate) fn deactivate(&self, source: &str, action: &str, why: &str) {
         self.links().deactivate(self.id, source, action, why);
     }
 
-    pub fn request_failed(&self, source: &str, action: &str, why: &str) {
+    pub(crate) fn request_failed(&self, source: &str, action: &str, why: &str) {
         self.links().request_failed(self.id, source, action, why);
     }
 
     /// Whether a connection is open, and its URL is still the one in use.
-    pub fn can_reuse(&self, connection: &Connection) -> bool {
+    pub(crate) fn can_reuse(&self, connection: &Connection) -> bool {
         connection.http.is_open() && self.urls.borrow().pick().as_ref() == Some(&connection.url)
     }
 
@@ -88,7 +88,7 @@ impl Peer {
     ///
     /// # Errors
     /// The peer cannot be reached. The next call tries its next URL.
-    pub async fn connect(&self) -> Result<Connection, PeerError> {
+    pub(crate) async fn connect(&self) -> Result<Connection, PeerError> {
         let url = self.urls.borrow().pick().ok_or(PeerError::NoUrl)?;
         let opened = Connection::open(
             url.clone(),
@@ -104,12 +104,12 @@ impl Peer {
     }
 
     /// Wakes the stream readers to dial at once: the peer has connected to us, so it is up.
-    pub fn has_come(&self) {
+    pub(crate) fn has_come(&self) {
         self.came.iter().for_each(Notify::notify_one);
     }
 
     /// Waits until the peer connects to this member.
-    pub async fn came_by_itself(&self, kind: Kind) {
+    pub(crate) async fn came_by_itself(&self, kind: Kind) {
         self.came[usize::from(kind == Kind::Message)]
             .notified()
             .await;
@@ -117,7 +117,7 @@ impl Peer {
 }
 
 /// A peer and its tasks. Dropping it stops them.
-pub struct Running {
+pub(crate) struct Running {
     pub peer: Rc<Peer>,
     /// Whether the peer is in the membership, or only an unknown member that sent a request.
     pub is_member: bool,
@@ -126,7 +126,12 @@ pub struct Running {
 
 impl Running {
     /// Starts the tasks of a peer. An unknown member gets only a pipeline for answers.
-    pub fn start(context: &Rc<Context>, id: u64, urls: Vec<Url>, is_member: bool) -> Running {
+    pub(crate) fn start(
+        context: &Rc<Context>,
+        id: u64,
+        urls: Vec<Url>,
+        is_member: bool,
+    ) -> Running {
         context.member.links.open(id);
         let peer = Rc::new(Peer {
             id,

@@ -34,14 +34,14 @@ use crate::threads::snapshots::SnapshotReceiver;
 const PIECES_AHEAD: usize = 16;
 
 /// Status and text that reject a snapshot.
-pub type SnapshotError = (StatusCode, String);
+pub(crate) type SnapshotError = (StatusCode, String);
 
 /// Receives the snapshot in a request. The caller has checked the sender. `room` reserves memory for
 /// the message at its beginning, if there is some.
 ///
 /// # Errors
 /// The answer to the sender, in etcd's words where etcd has some.
-pub async fn receive(
+pub(crate) async fn receive(
     context: &Context,
     request: Request<Incoming>,
     room: impl FnMut(usize) -> bool,
@@ -110,7 +110,7 @@ pub async fn receive(
 }
 
 /// Index of the last entry that the snapshot includes.
-pub fn index_of(message: &Message) -> u64 {
+pub(crate) fn index_of(message: &Message) -> u64 {
     let metadata = message.snapshot.as_ref().and_then(|s| s.metadata.as_ref());
     metadata.map_or(0, |metadata| metadata.index())
 }

@@ -38,7 +38,7 @@ const FILE: &str = "application/octet-stream";
 const PIECES_AHEAD: usize = 4;
 
 /// Sends the snapshots that raft asks for, until the peer is removed.
-pub async fn send_for_ever(peer: Rc<Peer>) {
+pub(crate) async fn send_for_ever(peer: Rc<Peer>) {
     while let Some(message) = peer.links().next_snapshot(peer.id).await {
         // Reports the result to raft when dropped, even if this task is aborted. Until then, raft
         // sends nothing else to the peer.

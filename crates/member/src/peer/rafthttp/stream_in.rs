@@ -27,7 +27,7 @@ const RETRY: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_millis(500);
 
 /// Reads until the peer is removed. Reconnects when a connection ends.
-pub async fn read_for_ever(peer: Rc<Peer>, kind: Kind) {
+pub(crate) async fn read_for_ever(peer: Rc<Peer>, kind: Kind) {
     let (local, remote) = peer.ids();
     tracing::info!(
         "stream-reader-type" = kind.name(),

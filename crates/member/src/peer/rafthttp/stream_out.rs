@@ -19,7 +19,7 @@ use crate::peer::metrics::PeerMetrics;
 use crate::peer::queues::{PeerQueues, Taken};
 
 /// One connection on which a peer reads.
-pub struct StreamBody {
+pub(crate) struct StreamBody {
     member: Arc<Member>,
     peer: u64,
     kind: Kind,

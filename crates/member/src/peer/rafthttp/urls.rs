@@ -7,37 +7,37 @@ use transport::url::Url;
 
 /// The peer URLs of a member, and the one in use.
 #[derive(Debug)]
-pub struct Urls {
+pub(crate) struct Urls {
     urls: Vec<Url>,
     picked: usize,
 }
 
 /// Shared by all tasks that dial one peer.
-pub type Picker = Rc<RefCell<Urls>>;
+pub(crate) type Picker = Rc<RefCell<Urls>>;
 
 impl Urls {
-    pub fn new(urls: Vec<Url>) -> Urls {
+    pub(crate) fn new(urls: Vec<Url>) -> Urls {
         Urls { urls, picked: 0 }
     }
 
-    pub fn all(&self) -> &[Url] {
+    pub(crate) fn all(&self) -> &[Url] {
         &self.urls
     }
 
-    pub fn update(&mut self, urls: Vec<Url>) {
+    pub(crate) fn update(&mut self, urls: Vec<Url>) {
         if self.urls != urls {
             *self = Urls::new(urls);
         }
     }
 
     /// The URL in use; `None` if the member has none, and so cannot be reached.
-    pub fn pick(&self) -> Option<Url> {
+    pub(crate) fn pick(&self) -> Option<Url> {
         self.urls.get(self.picked).cloned()
     }
 
     /// Switches to the next URL after `url` failed. Does nothing if another
     /// task has already switched.
-    pub fn failed(&mut self, url: &Url) {
+    pub(crate) fn failed(&mut self, url: &Url) {
         if self.urls.get(self.picked) == Some(url) {
             self.picked = (self.picked + 1) % self.urls.len();
         }
