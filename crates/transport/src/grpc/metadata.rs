@@ -3,17 +3,10 @@
 use std::str::Utf8Error;
 use std::time::Duration;
 
-use http::{HeaderMap, HeaderName, HeaderValue, header};
+use http::{HeaderMap, HeaderValue};
 
 use super::compression::Encoding;
 use super::status::Status;
-
-const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
-const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
-// Source of the other names: upstream `api/v3rpc/rpctypes/metadatafields.go`.
-const TOKEN: HeaderName = HeaderName::from_static("token");
-const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
-const CLIENT_VERSION: HeaderName = HeaderName::from_static("client-api-version");
 
 /// The headers that affect a call. Texts share the memory of the headers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -35,7 +28,29 @@ impl Metadata {
     /// # Errors
     /// The timeout is malformed, or the encoding is unknown here. The texts are grpc-go's.
     pub fn read(headers: &HeaderMap) -> Result<Self, Status> {
-        let timeout = match headers.get(TIMEOUT) {
+        let [
+            mut timeout_text,
+            mut encoding,
+            mut token,
+            mut authorization,
+            mut has_leader,
+            mut version,
+        ] = [None; 6];
+        // One pass over a few headers is cheaper than a hash for each name. Source of the names:
+        // upstream `api/v3rpc/rpctypes/metadatafields.go`.
+        for (name, value) in headers {
+            let known: &mut Option<&HeaderValue> = match name.as_str() {
+                "grpc-timeout" => &mut timeout_text,
+                "grpc-encoding" => &mut encoding,
+                "token" => &mut token,
+                "authorization" => &mut authorization,
+                "hasleader" => &mut has_leader,
+                "client-api-version" => &mut version,
+                _ => continue,
+            };
+            known.get_or_insert(value);
+        }
+        let timeout = match timeout_text {
             Some(value) => {
                 let text = String::from_utf8_lossy(value.as_bytes());
                 let malformed = |why| Status::internal(format!("malformed grpc-timeout: {why}"));
@@ -43,7 +58,7 @@ impl Metadata {
             }
             None => None,
         };
-        let encoding = match headers.get(ENCODING) {
+        let encoding = match encoding {
             Some(value) => Encoding::of(value.as_bytes()).ok_or_else(|| {
                 let name = String::from_utf8_lossy(value.as_bytes()).into_owned();
                 Status::unimplemented(format!(
@@ -52,14 +67,12 @@ impl Metadata {
             })?,
             None => Encoding::Identity,
         };
-        let token = headers.get(TOKEN);
-        let token = token.or_else(|| headers.get(header::AUTHORIZATION));
         Ok(Metadata {
             timeout,
             encoding,
-            wants_leader: headers.get(HAS_LEADER).is_some_and(|value| value == "true"),
-            token: token.cloned(),
-            client_version: headers.get(CLIENT_VERSION).cloned(),
+            wants_leader: has_leader.is_some_and(|value| value == "true"),
+            token: token.or(authorization).cloned(),
+            client_version: version.cloned(),
         })
     }
 
@@ -169,7 +182,7 @@ mod tests {
             };
             for name in ["grpc-timeout", "grpc-encoding", "client-api-version"] {
                 let headers =
-                    HeaderMap::from_iter([(HeaderName::from_static(name), value.clone())]);
+                    HeaderMap::from_iter([(http::HeaderName::from_static(name), value.clone())]);
                 if let Ok(metadata) = Metadata::read(&headers) {
                     let _ = metadata.client_version();
                 }
