@@ -46,10 +46,11 @@ fn op_cost(op: &pb::RequestOp) -> u64 {
     }
 }
 
-/// Estimated bytes that a request of the v2 API adds. 0 for a deletion and a refresh.
+/// Estimated bytes that a request of the v2 API adds. 0 for a deletion and a usual refresh.
 #[must_use]
 pub fn v2_cost(request: &pb::Request) -> u64 {
-    if request.method() == "DELETE" || request.refresh() {
+    let is_small = request.path().len() <= crate::v2::REFRESH_BYTES_MAX;
+    if request.method() == "DELETE" || request.refresh() && is_small {
         return 0;
     }
     KV_OVERHEAD + request.path().len() as u64 + request.val().len() as u64

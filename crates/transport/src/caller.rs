@@ -103,6 +103,11 @@ impl Caller {
         }
     }
 
+    /// Whether earlier bytes still wait for the client.
+    pub fn has_unsent(&self) -> bool {
+        self.stalled_since.get().is_some()
+    }
+
     /// For how long the client has read nothing of what waits for it.
     pub(crate) fn stalled_for(&self) -> Duration {
         let since = self.stalled_since.get();

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use member::calls::fair_budget::FairBudget;
 use member::{Member, Overload};
+use state::v2;
 
 use super::fair_queue::FairQueue;
 use super::refusals::Refusals;
@@ -18,9 +19,6 @@ const WRITES_WEIGHT_MAX: usize = 2_048;
 const WRITES_WEIGHT_LEAST: usize = 64;
 /// Calls of one thread that may wait for their turn, for each kind of turn.
 const WAITING_MAX: usize = 100_000;
-/// Writes of v2 keys up to this size may use more memory than larger ones. So they can push large
-/// values out of the history.
-const V2_SMALL_BYTES: u64 = 1 << 10;
 /// Copies of a new v2 value: in the tree, and in the catalog for its key and its event.
 const V2_COPIES: u64 = 3;
 
@@ -138,14 +136,12 @@ impl Limits {
     fn check_v2(&self, member: &Member, bytes: u64) -> Result<(), Overload> {
         let memory = &member.settings().memory;
         let stored = member.view.load().v2().memory_bytes();
-        let (needed, eighths, checkpoint) = if bytes <= V2_SMALL_BYTES {
-            (stored, 4, 0)
-        } else {
-            let under_way = self.writes.weight() as u64 * WRITE_BYTES * self.threads;
-            let needed = stored + V2_COPIES * (bytes + under_way);
-            (needed, 3, needed.min(memory.share(4, 128 << 20)))
-        };
-        if needed > memory.limit() / 8 * eighths {
+        let under_way = self.writes.weight() as u64 * WRITE_BYTES * self.threads;
+        let needed = stored + V2_COPIES * (bytes + under_way);
+        // Small writes may go beyond the share. So they can push large values out of the history.
+        let whole_history = V2_COPIES * v2::HISTORY_MAX * bytes;
+        let checkpoint = needed.min(whole_history).min(memory.share(4, 128 << 20));
+        if needed > memory.limit() / 8 * 3 && stored + whole_history > memory.limit() / 2 {
             return Err(Overload::V2Keys);
         }
         if memory.is_short() || memory.headroom() < checkpoint {

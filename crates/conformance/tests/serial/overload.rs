@@ -75,6 +75,30 @@ fn v2_sets_end_in_a_refusal_and_the_member_starts_with_those_it_accepted() {
 }
 
 #[test]
+fn refreshes_of_a_large_v2_value_cost_no_memory() {
+    let mut capped = Capped::start(&need!(SUITE, programs::quorate()));
+    let (member, value) = (capped.server.socket(), "v".repeat(300_000));
+    assert_eq!(
+        v2_set(member, "a?ttl=999", &value)
+            .expect("an answer")
+            .status,
+        201
+    );
+    for _ in 0..500 {
+        let refreshed = v2_set(member, "a?ttl=999&refresh=true&noValueOnSuccess=true", "");
+        assert_eq!(refreshed.expect("an answer").status, 200);
+    }
+    capped.restart(Signal::TERM);
+    assert!(
+        http_get(member, "/v2/keys/a")
+            .expect("the key")
+            .body
+            .contains(&value)
+    );
+    assert_eq!(v2_set(member, "b", &value).expect("an answer").status, 201);
+}
+
+#[test]
 fn v2_sets_keep_to_the_quota_until_keys_are_deleted() {
     let program = need!(SUITE, programs::quorate());
     let server = Launch::new(&program)

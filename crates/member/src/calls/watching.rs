@@ -104,7 +104,8 @@ const OWED_BYTES_MAX: usize = 1 << 20;
 /// Credit is returned after this time at the latest.
 const OWED_FOR: Duration = Duration::from_millis(20);
 
-/// Messages of at least this size together are a [`Loan`]. The transport has a bound for smaller ones.
+/// Messages of at least this size together are a [`Loan`]. Smaller ones leave at once, unless earlier
+/// bytes still wait.
 const LOAN_BYTES_MIN: usize = 4 << 10;
 
 type Repayments = super::mailbox::Mailbox<(StreamId, Owed)>;
@@ -435,7 +436,7 @@ impl Stream {
         }
         let messages = taken.len();
         let owed = Owed { messages, bytes };
-        if bytes < LOAN_BYTES_MIN {
+        if bytes < LOAN_BYTES_MIN && !queue.caller.has_unsent() {
             self.streams.owe(state, self.id, owed);
             return Poll::Ready(Ok(None));
         }

@@ -10,6 +10,10 @@ pub const HISTORY_MAX: u64 = 1000;
 /// Events of a full block. An event copies the last block if a clone shares it.
 const BLOCK_MAX: usize = 32;
 
+/// The history keeps a larger refresh with empty values. No watcher gets it, and a checkpoint would
+/// write the values twice for each of these small requests.
+pub const REFRESH_BYTES_MAX: usize = 1 << 10;
+
 type Block = Vec<Arc<Event>>;
 
 /// The last [`HISTORY_MAX`] events by their index. A clone takes O(1).
@@ -27,7 +31,15 @@ pub(super) struct History {
 
 impl History {
     /// Adds an event. Each has its own index, above the previous one.
-    pub fn push(&mut self, event: Arc<Event>) {
+    pub fn push(&mut self, mut event: Arc<Event>) {
+        if event.is_refresh && event.node.bytes() > REFRESH_BYTES_MAX {
+            let Event {
+                node, prev_node, ..
+            } = Arc::make_mut(&mut event);
+            for node in prev_node.iter_mut().chain([node]) {
+                node.value = node.value.as_ref().map(|_| Arc::default());
+            }
+        }
         let index = event.node.modified;
         assert!(
             index > self.last,

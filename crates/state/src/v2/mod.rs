@@ -34,6 +34,7 @@ use proto::etcdserverpb::{DowngradeVersionTestRequest, InternalRaftRequest, Requ
 pub use error::{Code, Error};
 pub use event::{Action, Event, Node};
 pub use history::HISTORY_MAX;
+pub(crate) use history::REFRESH_BYTES_MAX;
 pub use json::{write_counters, write_error, write_event, write_string, write_time};
 pub use listing::{Below, Listing};
 pub use path::{clean, is_too_deep};

@@ -10,8 +10,8 @@ use super::renumber::Marked;
 use super::{Action, Counters, Error, Event, Node, error, path};
 use crate::mvcc::tree::{End, Tree, Weight};
 
-/// Memory of a node besides its key and value, in the tree and in the catalog.
-const NODE_BYTES: u64 = 350;
+/// Memory of a node besides its key and value, in the tree and in the catalog, at a start.
+const NODE_BYTES: u64 = 450;
 
 /// A node as the tree has it. The key is in the tree.
 #[derive(Clone, Debug, PartialEq, Eq)]

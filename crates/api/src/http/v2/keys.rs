@@ -45,9 +45,12 @@ pub(crate) async fn answer(context: &RequestContext<'_>) -> Response<Body> {
     response
 }
 
-/// The answer to a request whose body is incomplete or too large.
-pub(crate) fn unreadable(member: &Member, why: String) -> Response<Body> {
-    let mut response = answers::key_error(&rejected(error::INVALID_FORM, why));
+/// The answer to a request whose body is incomplete, too large, or not admitted.
+pub(crate) fn unreadable(member: &Member, why: member::Error) -> Response<Body> {
+    let mut response = answers::key_error(&match why {
+        member::Error::Overload(_) => StoreError::Unavailable(why),
+        _ => rejected(error::INVALID_FORM, why.to_string()),
+    });
     answers::add_cluster_id(&mut response, member);
     response
 }

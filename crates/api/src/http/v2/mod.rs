@@ -24,8 +24,9 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
-use member::Member;
 use member::audit::Api;
+use member::{Error, Member};
+use proto::error::Code;
 use transport::Incoming;
 use transport::grpc::body::Body;
 
@@ -63,7 +64,8 @@ pub(crate) async fn answer(exchange: Exchange<'_>) -> Response<Body> {
             route(&context).await.unwrap_or_else(not_found)
         }
         Err(why) if is_below(path, keys::PREFIX) => keys::unreadable(member, why),
-        Err(why) => answers::message(StatusCode::BAD_REQUEST, &why),
+        Err(why @ Error::Overload(_)) => answers::unavailable(&why.message()),
+        Err(why) => answers::message(StatusCode::BAD_REQUEST, &why.message()),
     };
     if let Some(mut line) = line {
         if let Some(user) = context.user.get() {
@@ -80,13 +82,10 @@ fn is_served(member: &Member) -> bool {
 }
 
 /// The whole body, up to the size of a request that the log takes.
-async fn read_body(context: &RequestContext<'_>, body: &mut Incoming) -> Result<Bytes, String> {
+async fn read_body(context: &RequestContext<'_>, body: &mut Incoming) -> Result<Bytes, Error> {
     let bytes_max = context.member().limits.request_bytes_max;
-    match body_limit::read(body, context, bytes_max).await {
-        Ok(Some(body)) => Ok(body),
-        Ok(None) => Err("http: POST too large".to_owned()),
-        Err(status) => Err(status.to_string()),
-    }
+    let body = body_limit::read(body, context, bytes_max).await?;
+    body.ok_or_else(|| Error::new(Code::InvalidArgument, "http: POST too large"))
 }
 
 fn is_below(path: &[u8], prefix: &[u8]) -> bool {
