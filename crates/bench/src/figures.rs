@@ -788,7 +788,7 @@ mod tests {
             .chain(parts.flat_map(|p| p.figures()).flat_map(|f| f.bars))
             .chain(crate::members::FIGURES.iter().flat_map(|f| f.bars))
             .chain(crate::members::EDGE_FIGURES.iter().flat_map(|f| f.bars));
-        assert_eq!(bars.clone().count(), 41);
+        assert_eq!(bars.clone().count(), 39);
         for (metric, bar) in bars {
             assert_eq!(
                 *bar > 1.0,
