@@ -154,7 +154,6 @@ pub(super) fn watch_limits(config: &Config, memory: &Memory) -> watch::Limits {
     watch::Limits {
         total_bytes: usize::try_from(memory.share(16, usual.total_bytes as u64))
             .unwrap_or(usual.total_bytes),
-        hard_bytes: usize::try_from(memory.limit() / 8).unwrap_or(usize::MAX),
         message_bytes: (config.limits.request_bytes_max + (512 << 10)).min(FRAGMENT_BYTES_MAX),
         progress_interval_us: u64::try_from(config.monitoring.watch_progress.as_micros())
             .unwrap_or(0),

@@ -15,6 +15,8 @@ use tokio::sync::watch;
 pub enum Pressure {
     #[default]
     None,
+    /// Above nine sixteenths. The shares for messages begin to shrink.
+    Raised,
     /// Above three quarters. Calls that wait for memory give up, and stalled clients are disconnected.
     Tight,
     /// Above seven eighths. Requests that need more memory are rejected.
@@ -60,6 +62,18 @@ impl Memory {
     /// One of `parts` equal parts of the limit, but at most `usual`.
     pub fn share(&self, parts: u64, usual: u64) -> u64 {
         usual.min(self.limit() / parts)
+    }
+
+    /// Notifies the receiver of each change of the pressure.
+    pub fn pressures(&self) -> watch::Receiver<Pressure> {
+        self.pressures.subscribe()
+    }
+
+    /// One of `parts` equal parts of the limit, for messages to clients. It shrinks as memory fills:
+    /// beside much data, these shares together would not fit.
+    pub fn share_for_messages(&self, parts: u64) -> u64 {
+        let halvings = self.pressure.load(Ordering::Relaxed);
+        (self.limit() / parts) >> halvings
     }
 
     /// Bytes in use at the last measurement.
@@ -124,6 +138,7 @@ impl Memory {
             let now = match limit / 16 {
                 part if used > part * if was_short { 13 } else { 14 } => Pressure::Short,
                 part if used > part * 12 => Pressure::Tight,
+                part if used > part * 9 => Pressure::Raised,
                 _ => Pressure::None,
             };
             self.pressure.store(now as u8, Ordering::Relaxed);
@@ -255,6 +270,7 @@ mod tests {
         assert!(!short_at(1_200) && !memory.is_tight());
         assert!(!short_at(1_400) && memory.is_tight());
         assert!(short_at(1_401));
+        assert_eq!(memory.share_for_messages(4), 50);
         assert!(short_at(1_301));
         assert!(!short_at(1_300));
         assert_eq!([memory.share(4, 1_000), memory.share(4, 10)], [400, 10]);

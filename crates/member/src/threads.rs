@@ -68,6 +68,8 @@ use snapshots::SnapshotReceiver;
 
 /// Inputs that may wait for the replica.
 pub const INBOX_MAX: usize = 32_768;
+/// The events that wait for watchers may have one of this many parts of the memory.
+const WATCH_MEMORY_PARTS: u64 = 8;
 /// Batches that may wait for a hub.
 const HUB_QUEUE_MAX: usize = 1_024;
 /// Time for which batches gather at a hub without streams. It only has to free them, and waking it
@@ -231,14 +233,14 @@ impl Threads {
 
         let hubs = inboxes.hubs.clone();
         for (number, inbox) in inboxes.hubs.into_iter().enumerate() {
-            let mut limits = around.watch_limits.clone();
-            limits.hard_bytes /= hubs.len();
-            let hub = Hub::new(limits, view.clone());
+            let hub = Hub::new(around.watch_limits.clone(), view.clone());
+            let parts = WATCH_MEMORY_PARTS * hubs.len() as u64;
             let sink = around.watch_sink.clone();
             let (alarm, member) = (alarm.clone(), around.member.clone());
             threads.spawn("watch", move || {
                 let report = |stats| member.metrics.set_watch_stats(number, stats);
-                run_hub(hub, &inbox, &sink, &alarm, clock, report);
+                let share = || member.settings().memory.share_for_messages(parts);
+                run_hub(hub, &inbox, &sink, &alarm, clock, report, share);
                 inbox.close();
             })?;
         }
@@ -634,6 +636,7 @@ fn run_hub(
     alarm: &Alarm,
     clock: Instant,
     report: impl Fn(watch::Stats),
+    share: impl Fn() -> u64,
 ) {
     let mut effects = Vec::new();
     let (mut wants_turn, mut was_fed) = (false, false);
@@ -654,6 +657,7 @@ fn run_hub(
         if inputs.is_empty() {
             inputs.push(watch::Input::Tick);
         }
+        hub.set_hard_bytes(usize::try_from(share().max(1)).unwrap_or(usize::MAX));
         for input in inputs {
             if let Err(fault) = hub.step(now_since(clock), input, &mut effects) {
                 return alarm.raise(fault);

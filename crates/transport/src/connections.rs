@@ -28,6 +28,8 @@ const WARNING_GAP: Duration = Duration::from_secs(10);
 const REVIEW_EVERY: Duration = Duration::from_millis(250);
 /// A client has stalled if it reads nothing for this long.
 const STALL: Duration = Duration::from_secs(5);
+/// The same while memory is short.
+const STALL_SHORT: Duration = Duration::from_secs(1);
 
 /// Counts the connections of all threads.
 pub struct ConnectionLimit {
@@ -161,10 +163,15 @@ impl Callers {
             let reason = "the store needs their files; raise the hard limit of open files";
             disconnect(self.0.borrow().values().rev().take(excess), reason);
             if handler.is_memory_tight() {
+                let stall = if handler.is_short_of_memory() {
+                    STALL_SHORT
+                } else {
+                    STALL
+                };
                 let callers = self.0.borrow();
                 let stalled = callers
                     .values()
-                    .filter(|caller| caller.stalled_for() >= STALL);
+                    .filter(|caller| caller.stalled_for() >= stall);
                 disconnect(stalled, "memory is tight, and their clients read nothing");
             }
             tokio::time::sleep(REVIEW_EVERY).await;

@@ -44,13 +44,17 @@ impl Budgets {
         Arc::new(budgets)
     }
 
-    /// Follows the member's memory limit, and never returns.
+    /// Follows the member's memory limit and its use, and never returns.
     pub(crate) async fn follow(&self, member: &Member) {
-        let mut limits = member.settings().memory.limits();
-        limits.mark_changed();
-        // Fails only if the sender is dropped, and the member holds it.
-        while limits.changed().await.is_ok() {
+        let memory = &member.settings().memory;
+        let (mut limits, mut pressures) = (memory.limits(), memory.pressures());
+        loop {
             self.resize(member);
+            // They fail only if their senders are dropped, and the member holds them.
+            tokio::select! {
+                _ = limits.changed() => {}
+                _ = pressures.changed() => {}
+            }
         }
     }
 
@@ -60,7 +64,11 @@ impl Budgets {
         let least = member.limits.message_bytes_max().saturating_mul(16);
         self.bodies.resize(share(8, 256 << 20).max(least));
         self.waiting.resize(share(8, 64 << 20));
-        let responses = share(4, u32::MAX);
+        let responses = member
+            .settings()
+            .memory
+            .share_for_messages(4)
+            .min(u32::MAX.into()) as usize;
         self.response_max.store(responses / 6, Ordering::Relaxed);
         self.responses.resize(responses);
     }

@@ -200,13 +200,14 @@ fn a_limit_that_changes_counts_and_a_member_that_is_short_says_so() {
     assert_eq!(status(member).errors, [""; 0]);
 }
 
-/// `QUORATE_SEED` chooses another mix, `QUORATE_ROUNDS` more of them.
+/// `QUORATE_SEED` chooses other mixes, `QUORATE_ROUNDS` more of them. With the usual seed, stalled
+/// clients come when v2 keys and caches have filled most of the memory.
 #[test]
 fn random_mixes_of_all_loads_never_kill_a_member() {
     const CLIENTS: u64 = 24;
     const ROUND: Duration = Duration::from_secs(4);
     let mut capped = Capped::start(&need!(SUITE, programs::quorate()));
-    let (member, seed) = (capped.server.socket(), suite::number("QUORATE_SEED", 1));
+    let (member, seed) = (capped.server.socket(), suite::number("QUORATE_SEED", 6));
     let mut dice = Dice(seed);
     put(member, "witness", 10).expect("a put");
     for round in 0..suite::number("QUORATE_ROUNDS", 4) {

@@ -114,6 +114,12 @@ impl<V: History> Hub<V> {
         due_us.min().map(Now::at)
     }
 
+    /// Changes [`Limits::hard_bytes`]. Streams that starve notice it at the next step.
+    pub fn set_hard_bytes(&mut self, bytes: usize) {
+        assert!(bytes > 0, "a hub that owes nothing has room");
+        self.registry.limits.hard_bytes = bytes;
+    }
+
     /// The last revision this hub has handled.
     pub fn revision(&self) -> i64 {
         self.registry.revision
