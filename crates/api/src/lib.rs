@@ -3,7 +3,7 @@
 //! It decodes and checks a request, admits it, passes it to `member`, and encodes the result. It
 //! starts no thread of the member and opens no port.
 //!
-//! Start with [`Service`] for the way of a request, `invoke` for the checks of every call, `route` for
+//! Start with `service` for the way of a request, `invoke` for the checks of every call, `route` for
 //! the function behind each method, `http::routes` for plain HTTP, and `admission` for all limits on
 //! clients.
 
@@ -26,4 +26,4 @@ mod services;
 mod shard;
 mod users;
 
-pub use service::{Api, Service};
+pub use service::Api;

@@ -7,7 +7,7 @@ use ::http::Request;
 use ::http::request::Parts;
 use member::Member;
 use member::calls::{self, watching};
-use transport::{Answering, Caller, Handler, Incoming, Protocols};
+use transport::{Answering, Caller, Handler, Incoming, Protocols, Transport};
 
 use crate::admission::{Budgets, Limits};
 use crate::shard::Shard;
@@ -32,19 +32,23 @@ impl Api {
         }
     }
 
-    /// The handler of one thread, and the task that must run beside its connections. The mailboxes
-    /// are those with the thread's `number`.
-    pub fn serve(
-        &self,
-        number: usize,
-        answers: Arc<calls::Mailbox>,
-        deliveries: Arc<watching::Mailbox>,
-    ) -> (Rc<Service>, impl Future<Output = ()> + use<>) {
-        let shard = self.shard(number);
-        (
-            Rc::new(Service(shard.clone())),
-            shard.run(answers, deliveries),
-        )
+    /// Starts the connection threads, each with its own of both mailboxes.
+    ///
+    /// The generic code of `transport` is compiled where this call stands. So it belongs in a crate that
+    /// is optimized for speed.
+    pub fn start(
+        self,
+        options: &transport::Options,
+        answers: Vec<Arc<calls::Mailbox>>,
+        deliveries: Vec<Arc<watching::Mailbox>>,
+    ) -> std::io::Result<Transport> {
+        Transport::start(options, move |number| {
+            let shard = self.shard(number);
+            let beside = shard
+                .clone()
+                .run(answers[number].clone(), deliveries[number].clone());
+            (Rc::new(Service(shard)), beside)
+        })
     }
 
     pub(crate) fn shard(&self, number: usize) -> Rc<Shard> {
@@ -54,7 +58,7 @@ impl Api {
 }
 
 /// Handles all requests on the connections of one thread.
-pub struct Service(Rc<Shard>);
+struct Service(Rc<Shard>);
 
 impl Handler for Service {
     fn handle(self: Rc<Self>, head: Rc<Parts>, body: Incoming, caller: Rc<Caller>) -> Answering {

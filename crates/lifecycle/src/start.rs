@@ -270,13 +270,7 @@ fn start_shards(
     queues: Queues,
 ) -> io::Result<Transport> {
     let api = Api::new(member, queues.hubs, options.threads);
-    Transport::start(options, move |shard| {
-        api.serve(
-            shard,
-            queues.answers[shard].clone(),
-            queues.deliveries[shard].clone(),
-        )
-    })
+    api.start(options, queues.answers, queues.deliveries)
 }
 
 /// Adds the tasks that run while the member serves. `remotes` are the members of the cluster that this

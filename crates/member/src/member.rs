@@ -369,6 +369,7 @@ impl Member {
     }
 
     /// Like [`Member::send`], for a caller that may have more. It must then call [`Member::flush`].
+    #[inline]
     pub fn enqueue(&self, input: Input) -> Result<(), &'static RpcError> {
         self.core.enqueue(input)
     }
@@ -504,6 +505,7 @@ impl Member {
     }
 
     /// Makes the header of a response.
+    #[inline]
     pub fn header(&self, revision: i64) -> Option<ResponseHeader> {
         Some(ResponseHeader {
             cluster_id: self.cluster_id,
@@ -514,6 +516,7 @@ impl Member {
     }
 
     /// Completes the header of an applied response. A revision of 0 becomes the current one.
+    #[inline]
     pub fn complete(&self, header: &mut Option<ResponseHeader>) {
         let revision = header.as_ref().map_or(0, |h| h.revision);
         let revision = if revision == 0 {
@@ -616,6 +619,7 @@ impl RaftStatus {
         }
     }
 
+    #[inline]
     pub fn get(&self) -> Status {
         Status {
             term: self.term.load(Ordering::Relaxed),

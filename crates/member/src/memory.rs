@@ -50,6 +50,7 @@ impl Memory {
     }
 
     /// Bytes that the program may use.
+    #[inline]
     pub fn limit(&self) -> u64 {
         self.limit.load(Ordering::Relaxed)
     }
@@ -86,6 +87,7 @@ impl Memory {
         (self.limit() / 8 * 7).saturating_sub(self.used())
     }
 
+    #[inline]
     pub fn is_short(&self) -> bool {
         self.pressure.load(Ordering::Relaxed) >= Pressure::Short as u8
     }

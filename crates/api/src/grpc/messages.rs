@@ -40,7 +40,10 @@ impl Arriving {
     /// The request of a method that has only one.
     pub(crate) async fn only(&mut self, client: &impl Client) -> Result<Bytes, Error> {
         let first = std::future::poll_fn(|cx| self.poll_next(client, cx)).await?;
-        self.messages.end_with(first).await.map_err(error)
+        match first {
+            Some(message) if self.messages.is_complete() => Ok(message),
+            first => Box::pin(self.messages.end_with(first)).await.map_err(error),
+        }
     }
 
     /// The requests of a method that streams.

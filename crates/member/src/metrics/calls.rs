@@ -40,6 +40,7 @@ impl MethodMetrics {
     }
 
     /// Counts a finished call.
+    #[inline]
     pub fn handled(&self, code: Code) {
         self.handled[usize::from(code.number())].inc();
     }
@@ -166,6 +167,7 @@ pub struct Clients(RwLock<Vec<(String, [Counter; 2])>>);
 
 impl Clients {
     /// Counts a call by the version that its client reports. `None`: it reports none.
+    #[inline]
     pub fn count(&self, kind: Kind, version: Option<&str>) {
         let column = usize::from(kind != Kind::Unary);
         self.add(version.unwrap_or("unknown"), |counts| counts[column].inc());

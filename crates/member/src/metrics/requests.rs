@@ -101,6 +101,7 @@ impl CallMetrics {
     }
 
     /// Begins to count a range. It is slow if it takes longer than `time_max`.
+    #[inline]
     pub fn range(&self, time_max: Duration) -> CountedRange<'_> {
         CountedRange {
             calls: self,
@@ -161,6 +162,7 @@ pub struct CountedRange<'a> {
 
 impl CountedRange<'_> {
     /// The keys are read now. Returns the time until then.
+    #[inline]
     pub fn reads(&mut self, has_waited: bool) -> Duration {
         // Reading the clock is not free, and most reads do not wait.
         let waited = has_waited.then(|| self.begun.elapsed());

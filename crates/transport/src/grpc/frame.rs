@@ -85,12 +85,7 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
                 "cardinality violation: received no request message from non-client-streaming RPC",
             ));
         };
-        if self
-            .body
-            .size_hint()
-            .upper()
-            .is_some_and(|length| length > 0)
-        {
+        if !self.is_complete() {
             while let Some(frame) = self.body.frame().await {
                 frame.map_err(|why| (self.on_abort)(&why))?;
             }
@@ -116,6 +111,14 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
                 Some(Err(why)) => return Poll::Ready(Err((self.on_abort)(&why))),
             }
         }
+    }
+
+    /// Whether a whole message completes the request: the stream declares no further bytes.
+    pub fn is_complete(&self) -> bool {
+        self.body
+            .size_hint()
+            .upper()
+            .is_none_or(|length| length == 0)
     }
 
     /// Bytes that have arrived and were not returned as a message yet.
