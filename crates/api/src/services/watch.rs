@@ -29,8 +29,6 @@ use crate::observe::audit;
 use crate::observe::spans;
 use crate::observe::stats;
 
-/// If more messages than this wait for the client, its requests have to wait.
-const QUEUED_MAX: usize = 32;
 /// Requests read before responses are sent.
 const REQUESTS_AT_ONCE: usize = 64;
 /// Bytes taken from the stream's queue at once.
@@ -72,7 +70,7 @@ struct Watch {
 impl Watch {
     fn poll_requests(&mut self, cx: &mut Context<'_>) -> Result<(), Error> {
         let mut count = 0;
-        while self.stream.queued() <= QUEUED_MAX {
+        while !self.stream.is_behind() {
             if count == REQUESTS_AT_ONCE {
                 cx.waker().wake_by_ref();
                 break;

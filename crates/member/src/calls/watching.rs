@@ -104,6 +104,11 @@ const OWED_BYTES_MAX: usize = 1 << 20;
 /// Credit is returned after this time at the latest.
 const OWED_FOR: Duration = Duration::from_millis(20);
 
+/// A stream's requests wait while more messages than this are not taken, or are taken and have not
+/// left. With a full inbox and the batch that the hub is at, that stays below `Limits::stream_answers`.
+const QUEUED_MAX: usize = 32;
+const LENT_MAX: usize = 512;
+
 /// Messages of at least this size together are a [`Loan`]. Smaller ones leave at once, unless earlier
 /// bytes still wait.
 const LOAN_BYTES_MIN: usize = 4 << 10;
@@ -140,6 +145,8 @@ struct Queue {
     waker: Option<Waker>,
     hub: usize,
     owed: Owed,
+    /// Messages in loans that were not repaid yet.
+    lent: usize,
 }
 
 /// Credit that was not returned to the hub yet.
@@ -189,6 +196,7 @@ impl Streams {
                 waker: None,
                 hub,
                 owed: Owed::default(),
+                lent: 0,
             };
             state.open.insert(id, queue);
             (id, hub)
@@ -245,11 +253,22 @@ impl Streams {
         let of_loans = async {
             loop {
                 for (stream, owed) in self.repayments.take().await {
-                    self.owe(&mut self.state.borrow_mut(), stream, owed);
+                    self.repay(stream, owed);
                 }
             }
         };
         tokio::join!(in_batches, of_loans);
+    }
+
+    fn repay(&self, stream: StreamId, loan: Owed) {
+        let state = &mut *self.state.borrow_mut();
+        if let Some(queue) = state.open.get_mut(&stream) {
+            if queue.lent > LENT_MAX {
+                queue.wake();
+            }
+            queue.lent -= loan.messages;
+        }
+        self.owe(state, stream, loan);
     }
 
     /// Collects the credit for messages that have left.
@@ -389,13 +408,12 @@ impl Stream {
         });
     }
 
-    /// Number of messages that wait to be taken.
-    pub fn queued(&self) -> usize {
+    /// Whether so many messages wait for the client that its requests must wait too. The end of that
+    /// wakes the task that waits in [`Stream::poll_take`].
+    pub fn is_behind(&self) -> bool {
         let state = self.streams.state.borrow();
-        state
-            .open
-            .get(&self.id)
-            .map_or(0, |queue| queue.messages.len())
+        let queue = state.open.get(&self.id);
+        queue.is_some_and(|queue| queue.messages.len() > QUEUED_MAX || queue.lent > LENT_MAX)
     }
 
     /// Takes messages for the transport: at least one, and more until they reach `bytes_max`
@@ -440,6 +458,7 @@ impl Stream {
             self.streams.owe(state, self.id, owed);
             return Poll::Ready(Ok(None));
         }
+        queue.lent += messages;
         Poll::Ready(Ok(Some(Loan {
             repayments: self.streams.repayments.clone(),
             stream: self.id,
@@ -522,7 +541,6 @@ mod tests {
         streams.deliver((1..=3).map(deliver).collect());
         let two = message(1).size() + 1;
         assert_eq!(take(&stream, two), Poll::Ready(Ok(vec![1, 2])));
-        assert_eq!(stream.queued(), 1);
         assert_eq!(take(&stream, two), Poll::Ready(Ok(vec![3])));
         assert!(hub.is_empty(), "credit is gathered");
         streams.return_owed();
@@ -555,6 +573,35 @@ mod tests {
         drop(loan);
         assert!(a_while().await.is_err());
         assert_eq!(credit(&hub), (1, size));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn requests_wait_until_the_answers_to_earlier_ones_have_left() {
+        let (streams, _hub) = streams();
+        let stream = streams.open(caller());
+        let deliver = |n| (stream.id, Delivery::Message(message(n)));
+        streams.deliver((0..=LENT_MAX as i64).map(deliver).collect());
+        assert!(stream.is_behind());
+        let mut cx = Context::from_waker(Waker::noop());
+        let loan = stream.poll_take(&mut cx, usize::MAX, &mut Vec::new());
+        assert!(
+            stream.is_behind(),
+            "they are only in the connection's buffer"
+        );
+        let goes_on = std::future::poll_fn(|cx| {
+            assert!(stream.poll_take(cx, 1, &mut Vec::new()).is_pending());
+            match stream.is_behind() {
+                true => Poll::Pending,
+                false => Poll::Ready(()),
+            }
+        });
+        drop(loan);
+        let begun = tokio::time::Instant::now();
+        tokio::select! {
+            biased;
+            () = goes_on => assert!(begun.elapsed().is_zero(), "the repayment wakes it"),
+            () = streams.return_credit() => {}
+        }
     }
 
     fn credit(hub: &Inbox<HubInput>) -> (usize, usize) {
