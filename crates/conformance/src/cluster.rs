@@ -26,6 +26,8 @@ use std::time::{Duration, Instant};
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause between two checks.
 const LOOK: Duration = Duration::from_millis(10);
+/// Time in which a member of etcd ends a compaction that it has answered.
+const ETCD_COMPACTS: Duration = Duration::from_secs(5);
 /// Ports in a namespace, where every member has its own address.
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
@@ -362,24 +364,32 @@ impl Cluster {
         let through = *members.first().ok_or("nobody to compare")?;
         let revision = admin::persist(TIMEOUT, || admin::revision(self.address(through)))
             .map_err(|failure| format!("reading the revision: {failure}"))?;
-        let mut hashes = Vec::new();
-        for member in members.iter().copied() {
+        let ask = |member: usize| {
             // A member that has not reached this revision calls it a future revision.
-            let hash = admin::persist(TIMEOUT, || admin::hash_kv(self.address(member), revision))
-                .map_err(|failure| {
-                format!(
-                    "HashKV of {} at {revision}: {failure}",
-                    self.members[member].name
-                )
-            })?;
-            hashes.push((member, hash));
-        }
-        let first = hashes.first().map_or((0, 0), |(_, hash)| *hash);
+            let hash = admin::persist(TIMEOUT, || admin::hash_kv(self.address(member), revision));
+            let name = &self.members[member].name;
+            let hash = hash.map_err(|why| format!("HashKV of {name} at {revision}: {why}"))?;
+            Ok::<_, String>((member, hash))
+        };
+        let hashes = members.iter().copied().map(ask);
+        let mut hashes = hashes.collect::<Result<Vec<_>, _>>()?;
         // A member that was compacted further hashes fewer records. That is no difference.
-        let same = hashes
-            .iter()
-            .all(|(_, hash)| hash.1 != first.1 || *hash == first);
-        if !same {
+        let are_same = |hashes: &[(usize, (u32, i64))]| {
+            let first = hashes[0].1;
+            (hashes.iter()).all(|(_, hash)| hash.1 != first.1 || *hash == first)
+        };
+        // etcd 3.5.1 can give a wrong hash while it compacts. Ours are asked only once.
+        let until = Instant::now() + ETCD_COMPACTS;
+        while !are_same(&hashes) && Instant::now() < until {
+            std::thread::sleep(LOOK * 10);
+            for hash in &mut hashes {
+                if self.program(hash.0).name != "quorate" {
+                    *hash = ask(hash.0)?;
+                }
+            }
+        }
+        let first = hashes[0].1;
+        if !are_same(&hashes) {
             let odd = hashes.iter().find(|(_, hash)| *hash != first);
             let odd = odd.map_or(through, |(member, _)| *member);
             return Err(format!(

@@ -14,6 +14,7 @@
 pub mod clients;
 pub mod watchers;
 
+use crate::cluster::admin;
 use crate::grpc::{Failure, Grpc, code};
 use crate::suite::Dice;
 use bytes::Bytes;
@@ -25,7 +26,7 @@ use sim::checker::history::{
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
@@ -82,6 +83,7 @@ pub struct Witness {
     runtime: Runtime,
     callers: Vec<JoinHandle<()>>,
     watchers: Vec<JoinHandle<()>>,
+    followers: Vec<JoinHandle<()>>,
     /// Members with a watcher of all keys from the first revision on.
     followed: Vec<SocketAddr>,
 }
@@ -113,7 +115,9 @@ pub(crate) struct Shared {
     /// Calls in progress.
     calling: AtomicUsize,
     stop_calling: AtomicBool,
-    stop_watching: AtomicBool,
+    /// Ends the moving watchers, which must have reached this revision.
+    last: OnceLock<i64>,
+    stop_following: AtomicBool,
     seen: Mutex<Seen>,
 }
 
@@ -143,6 +147,8 @@ pub(crate) struct Seen {
     /// Changes by revision, from 2 on, each with the time at which a watcher of all keys first
     /// received it.
     log: Vec<(u64, Vec<Change>)>,
+    /// The revision that the watcher of all keys has reached, on each member.
+    followed_to: BTreeMap<SocketAddr, i64>,
     /// Violations found without the checker: members that report different changes.
     wrong: Vec<String>,
     /// Acknowledged writes.
@@ -177,25 +183,27 @@ impl Witness {
             calling: AtomicUsize::new(0),
             begin: Instant::now(),
             stop_calling: AtomicBool::new(false),
-            stop_watching: AtomicBool::new(false),
+            last: OnceLock::new(),
+            stop_following: AtomicBool::new(false),
             seen: Mutex::new(Seen::default()),
         });
         let mut dice = Dice(seed);
         let callers = (0..workload.clients)
             .map(|_| runtime.spawn(clients::work(shared.clone(), Dice(dice.roll()))))
             .collect();
-        let log = addresses
+        let followers = addresses
             .iter()
-            .map(|address| runtime.spawn(watchers::follow(shared.clone(), *address)));
-        let mut watchers: Vec<_> = log.collect();
-        for _ in 0..workload.watchers {
-            watchers.push(runtime.spawn(watchers::wander(shared.clone(), Dice(dice.roll()))));
-        }
+            .map(|address| runtime.spawn(watchers::follow(shared.clone(), *address)))
+            .collect();
+        let watchers = (0..workload.watchers)
+            .map(|_| runtime.spawn(watchers::wander(shared.clone(), Dice(dice.roll()))))
+            .collect();
         Witness {
             shared,
             runtime,
             callers,
             watchers,
+            followers,
             followed: addresses.to_vec(),
         }
     }
@@ -207,7 +215,7 @@ impl Witness {
             if !self.followed.contains(address) {
                 self.followed.push(*address);
                 let follow = watchers::follow(self.shared.clone(), *address);
-                self.watchers.push(self.runtime.spawn(follow));
+                self.followers.push(self.runtime.spawn(follow));
             }
         }
     }
@@ -256,17 +264,33 @@ impl Witness {
         self.stop_calling()?;
         // The last calls may have added revisions.
         let last = last.max(self.shared.seen().revision);
-        let until = Instant::now() + CATCH_UP;
-        while self.shared.last_logged() < last && Instant::now() < until {
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        let members = self.shared.addresses().clone();
+        self.catch_up(|seen| {
+            let has_all = |member| seen.followed_to.get(member).is_some_and(|to| *to >= last);
+            members.iter().all(has_all)
+        });
         // Events on their way to the other watchers arrive within this time. Otherwise they are
         // missing.
         std::thread::sleep(Duration::from_secs(1));
-        self.shared.stop_watching.store(true, Ordering::Relaxed);
+        self.shared.last.get_or_init(|| last);
         join(&self.runtime, std::mem::take(&mut self.watchers))?;
+        // Leases still expire. The log must have each such change that a watcher has seen.
+        let through = members[0];
+        let newest = admin::persist(CATCH_UP, || admin::revision(through));
+        let newest = newest.map_err(|failure| format!("the newest revision: {failure}"))?;
+        self.catch_up(|seen| seen.log.len() as i64 + 1 >= newest);
+        self.shared.stop_following.store(true, Ordering::Relaxed);
+        join(&self.runtime, std::mem::take(&mut self.followers))?;
         let seen = std::mem::take(&mut *self.shared.seen());
         judge(seen, last)
+    }
+
+    /// Waits until `is_done`. If that takes too long, the checks say what is missing.
+    fn catch_up(&self, is_done: impl Fn(&Seen) -> bool) {
+        let until = Instant::now() + CATCH_UP;
+        while !is_done(&self.shared.seen()) && Instant::now() < until {
+            std::thread::sleep(Duration::from_millis(20));
+        }
     }
 }
 
@@ -313,10 +337,6 @@ impl Shared {
 
     pub(crate) fn now_us(&self) -> u64 {
         self.begin.elapsed().as_micros() as u64
-    }
-
-    fn last_logged(&self) -> i64 {
-        self.seen().log.len() as i64 + 1
     }
 }
 

@@ -21,7 +21,7 @@ const STAY_MS: u64 = 4_000;
 /// other follower has seen yet, and compares all others with the log.
 pub(super) async fn follow(shared: Arc<Shared>, member: SocketAddr) {
     let mut next = 2;
-    while !shared.stop_watching.load(Ordering::Relaxed) {
+    while !shared.stop_following.load(Ordering::Relaxed) {
         let create = pb::WatchCreateRequest {
             key: "\0".into(),
             range_end: "\0".into(),
@@ -33,8 +33,9 @@ pub(super) async fn follow(shared: Arc<Shared>, member: SocketAddr) {
             continue;
         };
         loop {
+            shared.seen().followed_to.insert(member, next - 1);
             match next_message(&mut stream).await {
-                Heard::Nothing if shared.stop_watching.load(Ordering::Relaxed) => return,
+                Heard::Nothing if shared.stop_following.load(Ordering::Relaxed) => return,
                 Heard::Nothing => {}
                 Heard::End => break,
                 Heard::Message(message) if message.canceled => {
@@ -70,7 +71,7 @@ pub(super) async fn wander(shared: Arc<Shared>, mut dice: Dice) {
     };
     // 0 means "from now on". The exact revision is known only after the watcher is created.
     let mut next = dice.below(2) as i64;
-    while !shared.stop_watching.load(Ordering::Relaxed) {
+    while shared.last.get().is_none() {
         let member = shared.some_member(&mut dice);
         let create = pb::WatchCreateRequest {
             start_revision: next,
@@ -87,7 +88,7 @@ pub(super) async fn wander(shared: Arc<Shared>, mut dice: Dice) {
             call_us,
             create,
             messages: Vec::new(),
-            must_reach_end: false,
+            must_reach: 0,
         };
         attend(&shared, member, stream, &mut watch, stay, &mut dice).await;
         next = resume_from(&watch, next);
@@ -107,13 +108,13 @@ async fn attend(
     let since = Instant::now();
     loop {
         let heard = next_message(&mut stream).await;
-        let is_over = shared.stop_watching.load(Ordering::Relaxed);
         match heard {
-            Heard::Nothing if is_over => {
-                watch.must_reach_end = true;
-                return;
+            Heard::Nothing => {
+                if let Some(last) = shared.last.get() {
+                    watch.must_reach = *last;
+                    return;
+                }
             }
-            Heard::Nothing => {}
             Heard::End => return,
             Heard::Message(message) => {
                 let canceled = message.canceled;

@@ -65,9 +65,7 @@ fn replace_all(folder: &str) {
     let ours = need!(&suite, programs::under_test());
     let theirs = need!(&suite, programs::etcd(folder));
     let ctl = need!(&suite, programs::peer(folder, "etcdctl"));
-    let seed = seed();
-    note(&format!("{suite}: QUORATE_SEED={seed}"));
-    let mut mixed = Mixed::found(suite, &theirs, 3, &ctl, seed);
+    let mut mixed = Mixed::found(suite, &theirs, 3, &ctl);
 
     let ours_1 = mixed.joins(&ours, "by etcd's log");
     assert_eq!(mixed.snapshots_sent(), 0, "it was to get the log alone");
@@ -111,7 +109,7 @@ fn who_comes_by_a_snapshot_of_etcd_3_5_1_knows_who_votes() {
     let ours = need!(&suite, programs::under_test());
     let theirs = need!(&suite, programs::etcd("etcd-3.5.1"));
     let ctl = need!(&suite, programs::peer("etcd-3.5.1", "etcdctl"));
-    let mut mixed = Mixed::found(suite, &theirs, 1, &ctl, seed());
+    let mut mixed = Mixed::found(suite, &theirs, 1, &ctl);
     mixed.joins(&ours, "by etcd's log");
     mixed.many_entries();
     let before = mixed.snapshots_sent();
@@ -207,7 +205,9 @@ struct Mixed {
 }
 
 impl Mixed {
-    fn found(suite: String, theirs: &Program, size: usize, ctl: &Program, seed: u64) -> Mixed {
+    fn found(suite: String, theirs: &Program, size: usize, ctl: &Program) -> Mixed {
+        let seed = seed();
+        note(&format!("{suite}: QUORATE_SEED={seed}"));
         let plan = Plan::new(&vec![theirs.clone(); size]);
         let cluster = plan
             .flags(["--snapshot-count", &SNAPSHOT_COUNT.to_string()])

@@ -212,8 +212,8 @@ pub struct Watch {
     pub create: pb::WatchCreateRequest,
     /// Messages received, in order.
     pub messages: Vec<WatchMessage>,
-    /// Whether the watcher must have received everything up to the end of the log.
-    pub must_reach_end: bool,
+    /// The watcher must have received everything up to this revision, as far as the log goes.
+    pub must_reach: i64,
 }
 
 /// One message about one watcher.

@@ -33,8 +33,8 @@ pub(super) fn check(history: &History, model: &Model, findings: &mut Findings) {
                 findings,
             );
         }
-        if watch.must_reach_end && !reader.is_over && reader.cursor.revision > 0 {
-            reader.nothing_left(last_of(history), "reliable", findings);
+        if !reader.is_over && reader.cursor.revision > 0 {
+            reader.nothing_left(watch.must_reach, "reliable", findings);
         }
     }
 }

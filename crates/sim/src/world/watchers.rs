@@ -453,7 +453,7 @@ impl World {
             call_us: self.now_us,
             create: request.clone(),
             messages: Vec::new(),
-            must_reach_end: false,
+            must_reach: 0,
         });
         self.watching
             .streams
@@ -559,7 +559,7 @@ impl World {
             .flat_map(|client| &client.wishes)
         {
             if let Some(record) = wish.record {
-                self.history.watches[record].must_reach_end = true;
+                self.history.watches[record].must_reach = i64::MAX;
             }
         }
     }
