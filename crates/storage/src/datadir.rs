@@ -17,9 +17,13 @@
 //! A log without `member/` and `member.tmp/` belongs to a member that lost its store, and the start
 //! is refused: a member that starts empty under an old name could vote twice.
 //!
+//! [`switch`] passes the directory from etcd to Quorate and back.
+//!
 //! The raft log names the member that owns the directory ([`crate::wal::Identity`]). This module
 //! never decides which member this should be, and never touches the contents of the store. Start
 //! with [`DataDir::acquire`].
+
+pub mod switch;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -86,7 +90,7 @@ impl Layout {
     }
 
     /// Where etcd keeps its keys. It makes the directory before it finds that it can't read our log.
-    fn etcds_dir(&self) -> PathBuf {
+    pub fn etcds_dir(&self) -> PathBuf {
         self.member_dir().join("snap")
     }
 
@@ -243,7 +247,7 @@ impl DataDir {
         // First make `member.tmp/` durable. It marks the log as unfinished, so it must exist before
         // the log's first byte.
         create_dir(&*self.disk, &staging)?;
-        name_wal_dir(&*self.disk, &self.layout)?;
+        name_wal_dir(&*self.disk, &self.layout, &staging)?;
         let store = staging.join("store");
         create_dir(&*self.disk, &store)?;
         let mut wal = Wal::create(
@@ -465,10 +469,15 @@ fn check_foreign(
     }
     let etcds_dir = layout.etcds_dir();
     let failed = |error: io::Error| no_access(&etcds_dir, &error);
+    if switch::is_interrupted(disk, layout)? {
+        return foreign(format!(
+            "data directory {}: a switch between etcd and Quorate was interrupted; start the member, or repeat `quorate migrate back`.",
+            data_dir.display()
+        ));
+    }
     if layout.is_etcds(disk).map_err(failed)? {
         return foreign(format!(
-            "data directory {}: holds the data of an etcd member, which is not read here; let this member join the cluster with an \
-             empty directory, or restore from a snapshot.",
+            "data directory {}: holds the data of an etcd member; a start of Quorate takes it over.",
             data_dir.display()
         ));
     }
@@ -592,22 +601,21 @@ fn recorded_wal_dir(disk: &dyn Disk, member: &Path) -> Result<Option<PathBuf>, F
     Ok(Some(PathBuf::from(&*text)).filter(|path| !path.as_os_str().is_empty()))
 }
 
-/// Writes the path of the log's directory into the unfinished member, durably, if the log lies
+/// Writes the path of the log's directory into `member`, durably, if the log lies
 /// elsewhere. Without it, a later start with a different log directory would take another member's
 /// log there for an unfinished one, and remove it.
-fn name_wal_dir(disk: &dyn Disk, layout: &Layout) -> Result<(), Fault> {
+fn name_wal_dir(disk: &dyn Disk, layout: &Layout, member: &Path) -> Result<(), Fault> {
     let Some(wal_dir) = &layout.wal_dir else {
         return Ok(());
     };
-    let staging = layout.staging_dir();
-    let path = staging.join(WAL_DIR_NAME);
+    let path = member.join(WAL_DIR_NAME);
     let failed = |error: io::Error| Fault::write_failed(path.display(), &error);
     let file = disk.open(&path, Open::Create).map_err(failed)?;
     file.write_at(0, absolute(wal_dir).to_string_lossy().as_bytes())
         .map_err(failed)?;
     file.sync()
         .map_err(|error| Fault::sync_failed(path.display(), &error))?;
-    sync_dir(disk, &staging)
+    sync_dir(disk, member)
 }
 
 /// Whether the log belongs to a creation that was interrupted. For a log inside the data directory,

@@ -18,6 +18,7 @@ pub mod catalog;
 pub mod checkpoint;
 pub mod datadir;
 pub mod disk;
+pub mod etcd;
 pub mod fault;
 pub mod human;
 mod paced;

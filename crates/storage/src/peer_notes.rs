@@ -7,7 +7,7 @@ use std::path::Path;
 
 use crate::disk::{self, Disk, Open};
 
-const NAME: &str = "peers";
+pub(crate) const NAME: &str = "peers";
 const NEXT: &str = "peers.tmp";
 const BYTES_MAX: usize = 16 << 10;
 

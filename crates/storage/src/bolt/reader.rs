@@ -102,8 +102,22 @@ impl Reader {
         &self,
         mut visit: impl FnMut(Entry<'_>) -> ControlFlow<()>,
     ) -> Result<(), Fault> {
+        self.for_each_in(&|_| true, &mut visit)
+    }
+
+    /// Like [`Reader::for_each`], and reads only the buckets whose name `is_wanted`.
+    ///
+    /// # Errors
+    /// As [`Reader::for_each`].
+    pub fn for_each_in(
+        &self,
+        is_wanted: &dyn Fn(&[u8]) -> bool,
+        visit: &mut dyn FnMut(Entry<'_>) -> ControlFlow<()>,
+    ) -> Result<(), Fault> {
         let mut walk = Walk::new(self);
-        for (bucket, value) in walk.buckets()? {
+        let mut buckets = walk.buckets()?;
+        buckets.retain(|(name, _)| is_wanted(name));
+        for (bucket, value) in buckets {
             if visit(Entry::Bucket(&bucket)).is_break() {
                 return Ok(());
             }

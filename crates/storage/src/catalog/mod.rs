@@ -307,6 +307,12 @@ impl Catalog {
         Ok((catalog, recovered))
     }
 
+    /// Whether a file of the store belongs to the catalog.
+    #[must_use]
+    pub fn is_own_file(name: &str) -> bool {
+        name.starts_with("catalog-")
+    }
+
     /// Reads the state of the last commit without changing anything on disk, for offline tools.
     ///
     /// # Errors

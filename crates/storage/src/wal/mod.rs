@@ -46,11 +46,25 @@ mod writer;
 #[cfg(test)]
 mod tests;
 
+use std::path::Path;
+
 use proto::raftpb::{ConfState, Entry, HardState};
 
+use crate::disk::Disk;
+use crate::fault::Fault;
+
 pub use recover::{Tail, Verified};
+pub(crate) use segment::{Name, segment_name};
 pub use segment::{Spare, SpareJob};
 pub use writer::{Space, Wal};
+
+/// Returns the content of the log in `dir` as [`Wal::open`] would, without changing anything.
+///
+/// # Errors
+/// As [`Wal::open`].
+pub fn read(disk: &dyn Disk, dir: &Path) -> Result<Recovered, Fault> {
+    Ok(recover::scan(disk, dir)?.recovered)
+}
 
 /// The member that owns a log. Stored in every segment; a member never reads another member's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,6 +73,14 @@ pub struct Identity {
     pub cluster_id: u64,
     /// The member's id.
     pub member_id: u64,
+}
+
+impl Identity {
+    /// Whether `etcdctl backup` has made the ids. It draws both from one counter.
+    #[must_use]
+    pub fn is_of_backup(self) -> bool {
+        self.cluster_id == self.member_id.wrapping_add(1)
+    }
 }
 
 /// Sizes of segments. The defaults are for production; tests and the simulator use smaller ones.
@@ -155,4 +177,14 @@ pub struct Recovered {
     pub tail: Tail,
     /// Unknown file names in the directory. These files were left alone.
     pub ignored: Vec<String>,
+}
+
+impl Recovered {
+    /// Whether the log reaches this entry: it has the entry, or a marker at or behind it.
+    #[must_use]
+    pub fn holds(&self, (index, term): (u64, u64)) -> bool {
+        let is_marked = (self.marker.as_ref()).is_some_and(|marker| marker.index >= index);
+        let is_entry = |entry: &Entry| (entry.index(), entry.term()) == (index, term);
+        is_marked || self.entries.iter().any(is_entry)
+    }
 }

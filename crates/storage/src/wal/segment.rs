@@ -21,7 +21,7 @@ const SLICE_BYTES: u64 = 1 << 20;
 
 /// Kinds of files in the log's directory, by name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Name {
+pub(crate) enum Name {
     /// `<sequence>-<first index>.wal`, 16 hexadecimal digits each, as etcd names its own.
     Segment { sequence: u64, first_index: u64 },
     /// `<number>.spare`: allocated and synced; the content has no meaning.
@@ -33,7 +33,7 @@ pub(super) enum Name {
 }
 
 impl Name {
-    pub(super) fn parse(name: &str) -> Name {
+    pub(crate) fn parse(name: &str) -> Name {
         if let Some((sequence, first_index)) = name
             .strip_suffix(".wal")
             .and_then(|stem| stem.split_once('-'))
@@ -57,7 +57,7 @@ impl Name {
     }
 }
 
-pub(super) fn segment_name(sequence: u64, first_index: u64) -> String {
+pub(crate) fn segment_name(sequence: u64, first_index: u64) -> String {
     format!("{sequence:016x}-{first_index:016x}.wal")
 }
 

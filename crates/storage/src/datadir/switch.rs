@@ -1,0 +1,363 @@
+//! Passes a data directory from etcd to Quorate, or back, all or nothing.
+//!
+//! The new files are written beside the old ones. Only files are moved in the log's directory,
+//! because it may be a mount point.
+//!
+//! ```text
+//!   1  write   member/store.tmp/ or member/snap.tmp/, and WAL/switch.tmp/to-OWNER/
+//!   2  commit  WAL/switch.tmp becomes WAL/ffffffffffffffff-0000000000000000.wal
+//!   3  finish  old files go to member/OLD-kept/ and WAL/OLD-kept/, new ones to their places
+//!   4          that directory is removed
+//! ```
+//!
+//! Before step 2 the old owner's files are unchanged. From then on nobody starts with them: etcd takes
+//! the directory of step 2 for the newest file of its log, and fails to open it. [`Switch::lock`]
+//! repeats the steps 3 and 4 after a crash.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::{
+    Layout, WAL_DIR_NAME, create_dir, lock_path, name_wal_dir, no_access, recorded_wal_dir,
+    remove_all, sync_dir, take_lock,
+};
+use crate::disk::{Disk, Lock, Open};
+use crate::etcd;
+use crate::fault::{Fault, FaultKind};
+use crate::peer_notes;
+
+const STAGED: &str = "switch.tmp";
+const COMMITTED: &str = "ffffffffffffffff-0000000000000000.wal";
+/// The new log, once the old one is out of its way.
+const MOVING: &str = "moving";
+
+/// The program whose files a data directory has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Owner {
+    Etcd,
+    Quorate,
+}
+
+impl Owner {
+    const BOTH: [Owner; 2] = [Owner::Etcd, Owner::Quorate];
+
+    fn other(self) -> Owner {
+        match self {
+            Owner::Etcd => Owner::Quorate,
+            Owner::Quorate => Owner::Etcd,
+        }
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Owner::Etcd => "etcd",
+            Owner::Quorate => "quorate",
+        }
+    }
+
+    fn data_dir(self, layout: &Layout) -> PathBuf {
+        match self {
+            Owner::Etcd => layout.etcds_dir(),
+            Owner::Quorate => layout.store_dir(),
+        }
+    }
+
+    fn staged_data_dir(self, layout: &Layout) -> PathBuf {
+        self.data_dir(layout).with_extension("tmp")
+    }
+
+    fn log_name(self) -> String {
+        format!("to-{}", self.name())
+    }
+
+    /// Where its data and its log are kept after a switch.
+    pub fn kept_dirs(self, layout: &Layout) -> [PathBuf; 2] {
+        let name = format!("{}-kept", self.name());
+        [layout.member_dir().join(&name), layout.wal_dir().join(name)]
+    }
+}
+
+/// Whether a switch was committed and not finished.
+///
+/// # Errors
+/// The directory can't be read.
+pub fn is_interrupted(disk: &dyn Disk, layout: &Layout) -> Result<bool, Fault> {
+    exists(disk, &layout.wal_dir().join(COMMITTED))
+}
+
+/// A data directory with a member, locked against both programs.
+pub struct Switch {
+    disk: Arc<dyn Disk>,
+    layout: Layout,
+    /// Whether the file of our lock is to stay.
+    keeps_lock_file: bool,
+    _locks: Vec<Box<dyn Lock>>,
+}
+
+/// Empty directories for the new owner's files.
+pub struct Staging {
+    /// For the store, or for what etcd has in `member/snap`.
+    pub data: PathBuf,
+    pub log: PathBuf,
+}
+
+impl Switch {
+    /// Locks the directory, and finishes a switch that was interrupted after its commit.
+    ///
+    /// # Errors
+    /// A fault of kind `Locked` if etcd or Quorate uses it; those of the disk.
+    pub fn lock(disk: Arc<dyn Disk>, layout: Layout) -> Result<Switch, Fault> {
+        let mut locks = Vec::new();
+        let backend = etcd::backend_path(&layout.etcds_dir());
+        if exists(&*disk, &backend)? {
+            locks.push(disk.lock(&backend).map_err(|error| match error.kind() {
+                io::ErrorKind::WouldBlock => Fault::new(
+                    FaultKind::Locked,
+                    format!(
+                        "data directory {}: used by a running etcd (it holds {}); stop it first, for example with `systemctl stop etcd`.",
+                        layout.data_dir.display(),
+                        backend.display()
+                    ),
+                ),
+                _ => no_access(&backend, &error),
+            })?);
+        }
+        let keeps_lock_file = exists(&*disk, &lock_path(&layout))?;
+        locks.push(take_lock(&*disk, &layout)?);
+        let mut switch = Switch {
+            disk,
+            layout,
+            keeps_lock_file,
+            _locks: locks,
+        };
+        if is_interrupted(&*switch.disk, &switch.layout)? {
+            switch.finish()?;
+        } else if let Some(dir) = recorded_wal_dir(&*switch.disk, &switch.layout.member_dir())?
+            && exists(&*switch.disk, &dir.join(COMMITTED))?
+        {
+            let (data_dir, dir) = (switch.layout.data_dir.display(), dir.display());
+            let text = format!(
+                "data directory {data_dir}: the log of this member lies in {dir}; add --wal-dir={dir}"
+            );
+            return Err(Fault::new(FaultKind::Gap, text));
+        }
+        Ok(switch)
+    }
+
+    /// The program whose data the directory has, if any.
+    ///
+    /// # Errors
+    /// The directory can't be read.
+    pub fn owner(&self) -> Result<Option<Owner>, Fault> {
+        for owner in [Owner::Quorate, Owner::Etcd] {
+            if exists(&*self.disk, &owner.data_dir(&self.layout))? {
+                return Ok(Some(owner));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Lets `fill` write the files of the new owner, which it must sync, and puts them in the place of the
+    /// present ones. Those replace what was kept from an earlier switch.
+    ///
+    /// # Errors
+    /// Those of `fill` and of the disk. Unless [`is_interrupted`], the old owner can go on.
+    pub fn to(
+        &mut self,
+        owner: Owner,
+        fill: impl FnOnce(&Staging) -> Result<(), Fault>,
+    ) -> Result<(), Fault> {
+        assert_eq!(self.owner()?, Some(owner.other()));
+        self.discard_staged()?;
+        let wal_dir = self.layout.wal_dir();
+        let staging = Staging {
+            data: owner.staged_data_dir(&self.layout),
+            log: wal_dir.join(STAGED).join(owner.log_name()),
+        };
+        if let Err(fault) = self.stage(owner, &staging, fill) {
+            // What is left is removed by the next attempt.
+            let _ = self.discard_staged();
+            return Err(fault);
+        }
+        self.rename(&wal_dir.join(STAGED), &wal_dir.join(COMMITTED))?;
+        self.finish()
+    }
+
+    /// Removes the files that a switch has kept aside. Returns their directories.
+    ///
+    /// # Errors
+    /// Those of the disk.
+    pub fn remove_kept(disk: &dyn Disk, layout: &Layout) -> Result<Vec<PathBuf>, Fault> {
+        assert!(
+            !is_interrupted(disk, layout)?,
+            "files are still to be moved"
+        );
+        let mut removed = Vec::new();
+        for dir in Owner::BOTH.iter().flat_map(|owner| owner.kept_dirs(layout)) {
+            if remove(disk, &dir)? {
+                removed.push(dir);
+            }
+        }
+        Ok(removed)
+    }
+
+    /// Removes what a first start of etcd left before it had a log or any data.
+    ///
+    /// # Errors
+    /// Those of the disk.
+    pub fn discard_blank(&mut self) -> Result<(), Fault> {
+        assert_eq!(self.owner()?, Some(Owner::Etcd));
+        let member = self.layout.member_dir();
+        remove(&*self.disk, &member.join("wal.tmp"))?;
+        let _ = self.disk.remove(&member.join("wal"));
+        remove(&*self.disk, &self.layout.etcds_dir()).map(drop)
+    }
+
+    fn stage(
+        &self,
+        owner: Owner,
+        staging: &Staging,
+        fill: impl FnOnce(&Staging) -> Result<(), Fault>,
+    ) -> Result<(), Fault> {
+        let (disk, layout) = (&*self.disk, &self.layout);
+        create_dir(disk, &staging.data)?;
+        create_dir(disk, &staging.log)?;
+        self.check_movable(&owner.other().data_dir(layout), &staging.data)?;
+        fill(staging)?;
+        sync_dir(disk, &staging.data)?;
+        sync_dir(disk, &staging.log)?;
+        remove(disk, &layout.member_dir().join(WAL_DIR_NAME))?;
+        name_wal_dir(disk, layout, &layout.member_dir())?;
+        for kept in owner.other().kept_dirs(layout) {
+            remove(disk, &kept)?;
+        }
+        Ok(())
+    }
+
+    /// Refuses a directory that is a mount point, by moving a file from `beside` into it.
+    fn check_movable(&self, dir: &Path, beside: &Path) -> Result<(), Fault> {
+        // etcd removes files of this name at its start.
+        let (from, to) = (beside.join("tmp-probe"), dir.join("tmp-probe"));
+        let made = self.disk.open(&from, Open::Create);
+        made.map_err(|error| Fault::write_failed(from.display(), &error))?;
+        match self.disk.rename(&from, &to) {
+            Ok(()) => remove(&*self.disk, &to).map(drop),
+            Err(error) if error.kind() == io::ErrorKind::CrossesDevices => Err(Fault::new(
+                FaultKind::Permission,
+                format!(
+                    "{} lies on a file system of its own; mount that at {} instead, and move the files.",
+                    dir.display(),
+                    self.layout.data_dir.display()
+                ),
+            )),
+            Err(error) => Err(no_access(dir, &error)),
+        }
+    }
+
+    fn discard_staged(&self) -> Result<(), Fault> {
+        assert!(!is_interrupted(&*self.disk, &self.layout)?);
+        remove(&*self.disk, &self.layout.wal_dir().join(STAGED))?;
+        for owner in Owner::BOTH {
+            remove(&*self.disk, &owner.staged_data_dir(&self.layout))?;
+        }
+        Ok(())
+    }
+
+    /// The steps after the commit. Each may be repeated.
+    fn finish(&mut self) -> Result<(), Fault> {
+        let (disk, wal_dir) = (&*self.disk, self.layout.wal_dir());
+        let committed = wal_dir.join(COMMITTED);
+        let moving = committed.join(MOVING);
+        // A killed process may have left names that are not durable.
+        for dir in [&self.layout.member_dir(), &wal_dir, &committed] {
+            sync_dir(disk, dir)?;
+        }
+        for owner in Owner::BOTH {
+            let log = committed.join(owner.log_name());
+            if exists(disk, &log)? {
+                self.keep_log(owner.other())?;
+                self.replace_data(owner)?;
+                self.rename(&log, &moving)?;
+            }
+        }
+        if exists(disk, &moving)? {
+            for name in list(disk, &moving)? {
+                self.rename(&moving.join(&name), &wal_dir.join(&name))?;
+            }
+        }
+        remove(disk, &committed)?;
+        self.keeps_lock_file &= self.owner()? == Some(Owner::Quorate);
+        Ok(())
+    }
+
+    /// Moves the old log aside, under names that no program reads. Removes its spare files.
+    fn keep_log(&self, old: Owner) -> Result<(), Fault> {
+        let (disk, wal_dir) = (&*self.disk, self.layout.wal_dir());
+        let [_, kept] = old.kept_dirs(&self.layout);
+        create_dir(disk, &kept)?;
+        for name in list(disk, &wal_dir)? {
+            let path = wal_dir.join(&name);
+            match name.rsplit_once('.') {
+                _ if name == COMMITTED => {}
+                Some((_, "wal" | "broken")) => self.rename(&path, &kept.join(name + ".kept"))?,
+                Some((number, "tmp" | "spare")) if u64::from_str_radix(number, 16).is_ok() => {
+                    remove(disk, &path)?;
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn replace_data(&self, new: Owner) -> Result<(), Fault> {
+        let (disk, layout) = (&*self.disk, &self.layout);
+        let (staged, old) = (new.staged_data_dir(layout), new.other().data_dir(layout));
+        let [kept, _] = new.other().kept_dirs(layout);
+        if !exists(disk, &staged)? {
+            return Ok(());
+        }
+        if !exists(disk, &kept)? {
+            self.rename(&old, &kept)?;
+        }
+        // An etcd that was started by mistake makes its directory before it fails.
+        remove(disk, &Owner::Etcd.data_dir(layout))?;
+        remove(disk, &layout.member_dir().join(peer_notes::NAME))?;
+        self.rename(&staged, &new.data_dir(layout))
+    }
+
+    /// Renames durably.
+    fn rename(&self, from: &Path, to: &Path) -> Result<(), Fault> {
+        let renamed = self.disk.rename(from, to);
+        renamed.map_err(|error| Fault::write_failed(to.display(), &error))?;
+        sync_dir(&*self.disk, crate::disk::parent_of(to))?;
+        sync_dir(&*self.disk, crate::disk::parent_of(from))
+    }
+}
+
+impl Drop for Switch {
+    fn drop(&mut self) {
+        // etcd warns of files that it does not know.
+        if !self.keeps_lock_file {
+            let _ = self.disk.remove(&lock_path(&self.layout));
+        }
+    }
+}
+
+fn exists(disk: &dyn Disk, path: &Path) -> Result<bool, Fault> {
+    disk.exists(path).map_err(|error| no_access(path, &error))
+}
+
+fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<String>, Fault> {
+    disk.list(dir).map_err(|error| no_access(dir, &error))
+}
+
+/// Removes a file or a tree, durably. Returns whether there was one.
+fn remove(disk: &dyn Disk, path: &Path) -> Result<bool, Fault> {
+    if !exists(disk, path)? {
+        return Ok(false);
+    }
+    remove_all(disk, path).map_err(|error| Fault::write_failed(path.display(), &error))?;
+    sync_dir(disk, crate::disk::parent_of(path))?;
+    Ok(true)
+}
