@@ -13,6 +13,10 @@ use state::version::Version;
 use storage::disk::OsDisk;
 use storage::peer_notes;
 
+/// Advice for a peer that runs a release before 3.4.
+pub(crate) const OLD_ETCD: &str = "etcd 3.2 and 3.3 apply some entries differently, so Quorate takes no part beside them; stop \
+    that member, and start Quorate on its data directory";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Program {
     Quorate,

@@ -128,7 +128,7 @@ pub fn start(disk: Arc<dyn Disk>, params: Params) -> Result<Booted, Fault> {
     };
     refuse_removed(&params, &state)?;
     planted!(InstallLeftHalfDone: replaces_log = false);
-    if replaces_log && !holds(&log, state.applied()) {
+    if replaces_log && !log.holds(state.applied()) {
         finish_install(&mut wal, &mut log, &state)?;
     }
     let applied = state.applied().0;
@@ -143,6 +143,12 @@ pub fn start(disk: Arc<dyn Disk>, params: Params) -> Result<Booted, Fault> {
     }
     if params.force_new_cluster {
         go_on_alone(params.config.member.0, &mut wal, &mut log, &state)?;
+    } else if params.identity.is_of_backup()
+        && applied == log.last_index
+        && applied > 0
+        && state.view().members().get(params.config.member.0).is_none()
+    {
+        return Err(only_a_backup(&params.layout));
     }
     assert_eq!(
         wal.last_index(),
@@ -316,20 +322,26 @@ fn changes_to_be_alone(
         context: (!context.is_empty()).then(|| context.into()),
         ..Default::default()
     };
+    let is_member = all.contains(&me);
+    let own = |kind: Kind, urls: &[&str]| {
+        let member = Member {
+            id: me,
+            peer_urls: Some(urls.iter().map(ToString::to_string).collect()),
+            ..Member::default()
+        };
+        let is_promote = is_member;
+        change(kind, me, ChangeContext { member, is_promote }.to_json())
+    };
     let mut changes = Vec::new();
     if !voters.contains(&me) {
-        let context = ChangeContext {
-            member: Member {
-                id: me,
-                peer_urls: Some(vec!["http://localhost:2380".to_owned()]),
-                ..Member::default()
-            },
-            is_promote: all.contains(&me),
-        };
-        changes.push(change(Kind::ConfChangeAddNode, me, context.to_json()));
+        changes.push(own(Kind::ConfChangeAddNode, &[]));
     }
     let others = all.into_iter().filter(|id| *id != me);
     changes.extend(others.map(|id| change(Kind::ConfChangeRemoveNode, id, Vec::new())));
+    // The member of a backup. Until now another one may have had this URL.
+    if !is_member {
+        changes.push(own(Kind::ConfChangeUpdateNode, &["http://localhost:2380"]));
+    }
     changes
 }
 
@@ -349,14 +361,14 @@ fn refuse_removed(params: &Params, state: &State) -> Result<(), Fault> {
     ))
 }
 
-/// Whether the log reaches this entry: it has the entry, or a marker at or behind it.
-fn holds(log: &wal::Recovered, (index, term): (u64, u64)) -> bool {
-    let is_marked = log
-        .marker
-        .as_ref()
-        .is_some_and(|marker| marker.index >= index);
-    let is_entry = |entry: &raftpb::Entry| (entry.index(), entry.term()) == (index, term);
-    is_marked || log.entries.iter().any(is_entry)
+/// The fault of a start with the result of `etcdctl backup`, without `--force-new-cluster`.
+#[must_use]
+pub fn only_a_backup(layout: &Layout) -> Fault {
+    let dir = layout.data_dir().display();
+    let text = format!(
+        "data directory {dir}: is a backup, whose member belongs to no cluster; start it once with --force-new-cluster."
+    );
+    Fault::new(FaultKind::Identity, text)
 }
 
 /// Completes an installation of a snapshot that a crash interrupted: the store was replaced, the

@@ -118,7 +118,8 @@ impl Table {
 pub(crate) const QUARANTINE: i32 = AlarmType::None as i32;
 
 /// Whether a table row has a quarantine, which a member of etcd must not get.
-pub(crate) fn is_quarantine(key: &[u8]) -> bool {
+#[must_use]
+pub fn is_quarantine(key: &[u8]) -> bool {
     AlarmMember::decode(key).is_ok_and(|row| row.alarm == QUARANTINE)
 }
 

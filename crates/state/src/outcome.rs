@@ -256,6 +256,8 @@ pub enum Fact {
         /// The auth store's revision after the change.
         revision: u64,
     },
+    /// All members have the same auth revision; see [`crate::auth::Store::is_unsettled`].
+    AuthSettled,
     /// A user got a token. Every member stores it, for the time set in its configuration.
     TokenAssigned(Token),
     /// Tokens issued so far are no longer valid.

@@ -4,6 +4,8 @@
 //! Tables are read strictly: data that contradicts itself or is unknown stops the member before it
 //! can act on it. Start with [`state`] for a checkpoint, and with [`Importer`] for a backend file.
 
+mod takeover;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -28,6 +30,8 @@ use crate::tables::{self, Rows, Tables};
 use crate::version::{ClusterVersion, Version};
 use crate::view::SmallTables;
 use crate::{Params, State, alarm, auth, backup, v2};
+
+pub use takeover::ClusterPart;
 
 /// Builds the state from the segments, a loader that has seen all their records, and the rows of
 /// all tables.
@@ -202,9 +206,9 @@ impl Importer {
             _ => {}
         });
         if table == Table::Meta && key == tables::meta::CONSISTENT_INDEX {
-            self.applied.0 = number(key, &value)?;
+            self.applied.0 = number(table, key, &value)?;
         } else if table == Table::Meta && key == tables::meta::TERM {
-            self.applied.1 = number(key, &value)?;
+            self.applied.1 = number(table, key, &value)?;
         } else {
             self.rows.insert((table, key.to_vec()), value.to_vec());
         }
@@ -300,7 +304,7 @@ impl Importer {
         self.rows.insert(row, conf_state);
         self.replace_members(membership::Reported {
             members: members.to_vec(),
-            removed: Vec::new(),
+            ..Default::default()
         });
         self.applied = (members.len() as u64, term);
         Ok(keys)
@@ -426,10 +430,10 @@ pub(crate) fn revision_of(key: &[u8]) -> Result<(Revision, bool), Fault> {
     }
 }
 
-fn number(key: &[u8], value: &[u8]) -> Result<u64, Fault> {
+pub(crate) fn number(table: Table, key: &[u8], value: &[u8]) -> Result<u64, Fault> {
     let bytes = value
         .try_into()
-        .map_err(|_| damaged(Table::Meta, key, "the value has not 8 bytes"))?;
+        .map_err(|_| damaged(table, key, "the value has not 8 bytes"))?;
     Ok(u64::from_be_bytes(bytes))
 }
 

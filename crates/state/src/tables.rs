@@ -105,4 +105,6 @@ pub(crate) mod cluster {
 pub(crate) mod auth {
     pub(crate) const AUTH_ENABLED: &[u8] = b"authEnabled";
     pub(crate) const AUTH_REVISION: &[u8] = b"authRevision";
+    /// Not etcd's. See [`crate::auth::Store::is_unsettled`].
+    pub(crate) const UNSETTLED_AT: &[u8] = b"unsettledAt";
 }

@@ -458,6 +458,30 @@ async fn is_version_compatible(
     are_versions_compatible(&reported, is_downgrading)
 }
 
+/// Whether a server's version is that of etcd 3.2 or 3.3. Quorate advertises the version of its
+/// cluster, whose third number is 0.
+fn is_old_etcd(server: &str) -> bool {
+    Version::parse(server).is_some_and(|server| server < SERVER_VERSION_MIN && server.patch != 0)
+}
+
+/// A running member of etcd that must be stopped before this one takes over its own data, and its
+/// version. In a cluster of version 3.2 or 3.3 that is every member of etcd.
+pub async fn old_etcd_among(
+    others: &[Member],
+    peer_client: &PeerClient,
+) -> Option<(Member, String)> {
+    let asked = others.iter().map(async |other| {
+        let versions = peer_client.version(other.peer_urls(), TIMEOUT_PAST).await;
+        let Versions { server, cluster } = versions.ok()?;
+        let is_old = |text: &str| Version::parse(text).is_some_and(|v| v < SERVER_VERSION_MIN);
+        let is_etcd = Version::parse(&server).is_some_and(|version| version.patch != 0)
+            && server != config::VERSION_ETCD;
+        (is_old_etcd(&server) || is_etcd && is_old(&cluster)).then(|| (other.clone(), server))
+    });
+    let answers = futures_util::future::join_all(asked).await;
+    answers.into_iter().flatten().next()
+}
+
 fn are_versions_compatible(reported: &[(u64, Versions)], is_downgrading: bool) -> bool {
     let own = Version::parse(config::VERSION_ETCD)
         .expect("our own version is one")
@@ -472,13 +496,12 @@ fn are_versions_compatible(reported: &[(u64, Versions)], is_downgrading: bool) -
     let mut has_compatible = false;
     for (id, versions) in reported {
         let id = id_to_hex(*id);
-        let server = Version::parse(&versions.server);
-        if server.is_some_and(|server| server < SERVER_VERSION_MIN) {
+        if is_old_etcd(&versions.server) {
             tracing::warn!(
                 "remote-member-id" = id,
                 "remote-member-server-version" = versions.server,
                 "this member would stop the remote member, which is older than {SERVER_VERSION_MIN}: \
-                 upgrade it first, or restore a snapshot of it"
+                 stop all members of etcd, and start Quorate on their data directories"
             );
             return false;
         }

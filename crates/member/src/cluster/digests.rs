@@ -74,7 +74,8 @@ async fn compare(member: &Member, has_warned: &AtomicBool) -> Option<u64> {
         && !member.peers().is_empty()
         && member.raft.has_leader()
         && !member.raft.is_quarantined()
-        && !member.view.load().v2().is_unsettled();
+        && !member.view.load().v2().is_unsettled()
+        && !member.view.load().auth().is_unsettled();
     if !can_compare {
         return None;
     }
@@ -95,7 +96,7 @@ async fn compare(member: &Member, has_warned: &AtomicBool) -> Option<u64> {
             }
             tracing::warn!(
                 "peer-ids" = ids,
-                "members have different hashes of a password. Members of etcd 3.4 leave that \
+                "members have different hashes of a password. Members of etcd up to 3.4 leave that \
                  behind; `etcdctl user passwd` for each user ends it"
             );
             continue;

@@ -1254,6 +1254,9 @@ pub struct InternalRaftRequest {
     /// Every member hashes its data at this entry, for a comparison.
     #[prost(bool, tag = "20002")]
     pub mark: bool,
+    /// Gives all members the same auth revision, after members of etcd 3.2 or 3.3.
+    #[prost(bool, tag = "20003")]
+    pub settle_auth: bool,
 }
 /// Gives the v2 store the same index on all members.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

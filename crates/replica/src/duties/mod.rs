@@ -103,7 +103,8 @@ pub struct Duties {
     lease_checkpoints: LeaseCheckpoints,
     /// Revision of the auth store while authentication is enabled.
     auth_revision: Option<u64>,
-    /// Time of the last requests to publish and to set the version.
+    is_auth_unsettled: bool,
+    /// Time of the last requests of [`Duties::introduce`].
     asked_us: Option<u64>,
 }
 
@@ -121,6 +122,7 @@ impl Duties {
             is_quarantined: false,
             lease_checkpoints: LeaseCheckpoints::Keep,
             auth_revision: None,
+            is_auth_unsettled: false,
             asked_us: None,
             config,
         }
@@ -135,6 +137,7 @@ impl Duties {
             self.leases.known(id, lease.ttl_s, lease.remaining_s);
         }
         self.auth_known(view.auth().is_enabled(), view.auth().revision());
+        self.is_auth_unsettled = view.auth().is_unsettled();
         self.v2_keys_expire(view.v2().expiring() > 0);
         self.quota_alarm.restore(view);
         self.is_quarantined = view.alarms().is_quarantined(self.config.member.0);
@@ -189,6 +192,7 @@ impl Duties {
                     && member.client_urls == self.config.client_urls;
             }
             Fact::AuthChanged { enabled, revision } => self.auth_known(*enabled, *revision),
+            Fact::AuthSettled => self.is_auth_unsettled = false,
             Fact::Quarantine { member, is_on } if *member == self.config.member.0 => {
                 self.is_quarantined = *is_on;
             }
@@ -324,8 +328,16 @@ impl Duties {
         self.leases.time(now, id)
     }
 
-    /// Publishes this member. As leader also sets the version of a cluster that has none.
+    /// Publishes this member, and settles the auth revision. As leader also sets the version of a
+    /// cluster that has none.
     fn introduce(&mut self, now: Now, due: &mut Vec<Proposal>) {
+        if self.is_auth_unsettled {
+            due.push(Proposal {
+                request: state::auth::settlement(),
+                leader_only: false,
+            });
+            self.asked_us = Some(now.monotonic_us);
+        }
         if !self.published {
             due.push(Proposal {
                 request: membership::publish(

@@ -152,9 +152,8 @@ fn change(
     let changes = make(&mut auth)?;
     let before = &state.small.auth;
     let is_same = (auth.revision(), auth.is_enabled()) == (before.revision(), before.is_enabled());
-    assert_eq!(
-        is_same,
-        changes.rows.is_empty(),
+    assert!(
+        is_same == changes.rows.is_empty() || before.is_unsettled(),
         "rows are written for a change, and only then"
     );
     assert!(
@@ -188,6 +187,13 @@ fn change(
     }
     state.small_mut().auth = auth;
     Ok(())
+}
+
+/// Applies [`crate::auth::settlement`].
+pub(super) fn settle(state: &mut State, index: u64, outputs: &mut Outputs) {
+    change(state, outputs, None, |auth| Ok(auth.settle(index))).expect("it is never refused");
+    assert!(!state.small.auth.is_unsettled());
+    outputs.facts.push(Fact::AuthSettled);
 }
 
 /// Whether the user root exists and has the role root.

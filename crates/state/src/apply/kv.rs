@@ -121,6 +121,19 @@ pub(super) fn txn(
     quota::answer(state, room, Response::Txn(response), outputs)
 }
 
+/// The transaction that etcd 3.2 carries out for one of a newer client: the lease of a key is equal
+/// to every value.
+pub(super) fn as_in_3_2(request: &pb::TxnRequest) -> pb::TxnRequest {
+    let mut txn = request.clone();
+    for compare in &mut txn.compare {
+        if compare.target == pb::compare::CompareTarget::Lease as i32 {
+            // An unknown target.
+            compare.target = -1;
+        }
+    }
+    txn
+}
+
 pub(super) fn compaction(
     state: &mut State,
     request: &pb::CompactionRequest,

@@ -10,7 +10,7 @@
 //! | cluster version, downgrade | `version` |
 //! | users, roles, authentication | `auth`; permissions for all requests: [`crate::auth`] |
 //! | v2 request, raw or wrapped (up to 3.5) | `v2`, [`crate::v2`] |
-//! | beside another request: renumbering, mark | [`crate::v2`], [`crate::digest`] |
+//! | beside another request: renumbering, mark, settlement | [`crate::v2`], [`crate::digest`], `auth` |
 //! | joint configuration change | a fault: etcd never proposes one and stops at it |
 //! | anything else | a fault |
 //!
@@ -143,6 +143,20 @@ pub(crate) fn entry(state: &mut State, entry: &Entry) -> Result<Applied, Fault> 
     })
 }
 
+/// Whether the entry changes what etcd up to 3.5 keeps in its v2 store: members, the cluster's version
+/// and the keys of the v2 API.
+pub(crate) fn is_for_v2_store(entry: &Entry) -> bool {
+    let data = entry.data.clone().unwrap_or_default();
+    entry.r#type.unwrap_or_default() != EntryType::EntryNormal as i32
+        || request(&data).is_none_or(|request| {
+            request.v2.is_some()
+                || request.v2_renumber.is_some()
+                || request.mark
+                || request.cluster_version_set.is_some()
+                || request.cluster_member_attr_set.is_some()
+        })
+}
+
 /// The request of an entry. `None`: it has another form, or is malformed. It is decoded where it
 /// stays, because it has a place for every kind of request, and each copy takes time.
 fn request(data: &Bytes) -> Option<Box<InternalRaftRequest>> {
@@ -175,6 +189,9 @@ fn normal(
     if let Some(request) = &request.v2_renumber {
         state.v2.renumber(request, &mut outputs.v2);
     }
+    if request.settle_auth {
+        auth::settle(state, entry.index(), outputs);
+    }
     if request.mark {
         state.v2.mark(entry.index());
         let mark = Mark::of(state, entry.index());
@@ -201,7 +218,11 @@ fn normal(
     } else if let Some(request) = &request.delete_range {
         kv::delete_range(state, request, caller, outputs)
     } else if let Some(request) = &request.txn {
-        kv::txn(state, request, caller, outputs)
+        if state.small.auth.is_unsettled() && !state.small.version.is_at_least(3, 3) {
+            kv::txn(state, &kv::as_in_3_2(request), caller, outputs)
+        } else {
+            kv::txn(state, request, caller, outputs)
+        }
     } else if let Some(request) = &request.compaction {
         kv::compaction(state, request, outputs)
     } else if let Some(request) = &request.lease_grant {

@@ -26,6 +26,9 @@ pub(crate) struct Changes {
     pub rows: Vec<(Table, Vec<u8>, Option<Vec<u8>>)>,
 }
 
+/// Margin for the changes that a member of etcd has applied more than once.
+const SETTLED_ABOVE: u64 = 1_000_000;
+
 type Changed = Result<Changes, Rejected>;
 
 impl Store {
@@ -327,6 +330,17 @@ impl Store {
         }
         self.commit(&mut changes);
         changes
+    }
+
+    /// Moves to a revision that depends only on the `index` of the entry, and is above those of all
+    /// members.
+    pub(crate) fn settle(&mut self, index: u64) -> Changes {
+        self.revision = SETTLED_ABOVE.saturating_add(index);
+        let mut rows = vec![revision_row(self.revision)];
+        if self.unsettled_at.take().is_some() {
+            rows.push((Table::Auth, tables::auth::UNSETTLED_AT.into(), None));
+        }
+        Changes { rows }
     }
 
     fn commit(&mut self, changes: &mut Changes) {

@@ -23,6 +23,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use proto::authpb;
+use proto::etcdserverpb::InternalRaftRequest;
 
 pub(crate) use change::Changes;
 pub use change::{check_name, check_permission};
@@ -45,6 +46,8 @@ pub struct Store {
     /// Whether the cluster runs 3.7 or later. It matters only for unusual ranges, where etcd's
     /// answer depends on the shape of its tree; see [`interval_tree`].
     is_3_7: bool,
+    /// The revision in the file of etcd 3.2 or 3.3 that this member has taken over, until it is settled.
+    unsettled_at: Option<u64>,
 }
 
 /// A user as stored, with the merged permissions of the user's roles.
@@ -76,6 +79,13 @@ impl Store {
         self.revision
     }
 
+    /// Whether the log so far is that of etcd 3.2 or 3.3. These releases apply changes of users again
+    /// at each start, so members may differ in the revision. [`settlement`] ends that.
+    #[must_use]
+    pub fn is_unsettled(&self) -> bool {
+        self.unsettled_at.is_some()
+    }
+
     /// The user of this name.
     #[must_use]
     pub fn user(&self, name: &str) -> Option<&User> {
@@ -84,6 +94,13 @@ impl Store {
 
     pub(crate) fn user_names(&self) -> Vec<String> {
         self.users.keys().map(|name| text(name)).collect()
+    }
+
+    /// Names of the users that can authenticate only with a certificate.
+    #[must_use]
+    pub fn users_without_password(&self) -> Vec<String> {
+        let users = self.users.iter().filter(|(_, user)| user.has_no_password());
+        users.map(|(name, _)| text(name)).collect()
     }
 
     pub(crate) fn role(&self, name: &str) -> Option<&authpb::Role> {
@@ -129,6 +146,15 @@ impl User {
             .roles
             .binary_search_by(|role| role.as_str().cmp(ROOT))
             .is_ok()
+    }
+}
+
+/// The request after which all members have the same auth revision.
+#[must_use]
+pub fn settlement() -> InternalRaftRequest {
+    InternalRaftRequest {
+        settle_auth: true,
+        ..crate::digest::carrier()
     }
 }
 

@@ -173,7 +173,8 @@ impl Store {
         if caller.revision == 0 {
             return Err(Rejected(&error::USER_EMPTY));
         }
-        if caller.revision < self.revision {
+        // Changes of users that are applied a second time must not make later requests old.
+        if caller.revision < self.unsettled_at.unwrap_or(self.revision) {
             return Err(Rejected(&error::AUTH_OLD_REVISION));
         }
         let is_permitted = self.user(caller.user).is_some_and(|user| {
@@ -213,6 +214,10 @@ pub(crate) fn check_lease(
     leases: &lease::View,
     id: i64,
 ) -> Permitted {
+    // Before 3.2.31 the leader revokes an expired lease without a user (etcd #11689).
+    if store.is_unsettled() && caller == Caller::NOBODY {
+        return Ok(());
+    }
     if !store.enabled || leases.get(id).is_none() || store.may_administer(caller).is_ok() {
         return Ok(());
     }

@@ -8,7 +8,7 @@ use storage::catalog::Table;
 use storage::fault::Fault;
 
 use super::{Store, User};
-use crate::restore::damaged;
+use crate::restore::{damaged, number};
 use crate::tables::{self, Rows};
 
 /// Whether the rows have no auth revision. That is so only if no member has ever started with this
@@ -34,11 +34,10 @@ pub(crate) fn restore(rows: &Rows, is_3_7: bool) -> Result<(Store, MissingRevisi
                 _ => return Err(damaged(Table::Auth, key, "the value is neither 0 nor 1")),
             };
         } else if key == tables::auth::AUTH_REVISION {
-            let bytes = value
-                .try_into()
-                .map_err(|_| damaged(Table::Auth, key, "the value has not 8 bytes"))?;
-            store.revision = u64::from_be_bytes(bytes);
+            store.revision = number(Table::Auth, key, value)?;
             missing.0 = false;
+        } else if key == tables::auth::UNSETTLED_AT {
+            store.unsettled_at = Some(number(Table::Auth, key, value)?);
         }
     }
     for (key, value) in of(rows, Table::AuthRoles) {

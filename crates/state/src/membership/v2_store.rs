@@ -118,6 +118,8 @@ fn node(path: &str, value: &str, below: Option<impl IntoIterator<Item = String>>
 pub(crate) struct Reported {
     pub(crate) members: Vec<Member>,
     pub(crate) removed: Vec<u64>,
+    /// The cluster's version.
+    pub(crate) version: Option<String>,
 }
 
 /// Reads the members in a document. Ignores everything else in it without storing it.
@@ -132,6 +134,7 @@ pub(super) fn read(document: &[u8]) -> Result<Reported, String> {
     Ok(Reported {
         members: members.collect::<Result<_, _>>()?,
         removed: removed.map(|name| id(&name)).collect::<Result<_, _>>()?,
+        version: cluster.version.map(|node| node.value),
     })
 }
 
@@ -187,6 +190,7 @@ struct RootDir {
 struct ClusterDir {
     members: Option<Node<BTreeMap<String, Node<MemberDir>>>>,
     removed_members: Option<Node<BTreeMap<String, IgnoredAny>>>,
+    version: Option<Node<IgnoredAny>>,
 }
 
 #[derive(Default, Deserialize)]
@@ -220,6 +224,7 @@ mod tests {
         assert_eq!(
             read(&document),
             Ok(Reported {
+                version: Some("3.5.0".to_owned()),
                 members: vec![
                     members.members[&0xa1].clone(),
                     Member {

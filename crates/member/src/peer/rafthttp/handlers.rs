@@ -26,11 +26,11 @@ use super::headers::{self, CLUSTER_ID, RAFT_TO, SERVER_VERSION, text_of, version
 use super::membership::STRANGERS_MAX;
 use super::running::{Context, Running};
 use super::stream_out::StreamBody;
-use super::{probe, report, rows, snapshot_in};
+use super::{probe, report, snapshot_in};
 use crate::Member;
 use crate::peer::codec::{self, Kind};
 use crate::peer::response::{Rejection, TEXT, allow, not_found, refuse, with_type};
-use crate::programs::Program;
+use crate::programs::{OLD_ETCD, Program};
 
 /// Time limit for the body of a message.
 const BODY: Duration = Duration::from_secs(60);
@@ -263,6 +263,13 @@ impl Handlers {
     fn check(&self, request: &Request<Incoming>) -> Result<(), Rejection> {
         let own = &self.context.own;
         let version = self.context.member.version_for_peers();
+        let from = id_from_hex(text_of(request.headers(), &headers::SERVER_FROM));
+        if let Some(from) = from
+            && text_of(request.headers(), &CLUSTER_ID) == id_to_hex(own.cluster_id)
+            && let Some(running) = self.peers.borrow().get(&from)
+        {
+            (running.peer.takes_rows).set(headers::is_quorate(request.headers()));
+        }
         own.check(request.headers(), version).map_err(|refusal| {
             let headers = request.headers();
             tracing::warn!(
@@ -272,18 +279,12 @@ impl Handlers {
                 "remote-peer-server-name" = text_of(headers, &headers::SERVER_FROM),
                 "remote-peer-server-version" = text_of(headers, &SERVER_VERSION),
                 "remote-peer-cluster-id" = text_of(headers, &CLUSTER_ID),
+                hint = headers::is_old_etcd(headers).then_some(OLD_ETCD),
                 "request {}",
                 refusal.text()
             );
             refuse(StatusCode::PRECONDITION_FAILED, refusal.text())
-        })?;
-        if let Some(from) = id_from_hex(text_of(request.headers(), &headers::SERVER_FROM))
-            && let Some(running) = self.peers.borrow().get(&from)
-        {
-            let forms = text_of(request.headers(), &headers::SNAPSHOT_FORMS);
-            running.peer.takes_rows.set(forms == rows::ROWS);
-        }
-        Ok(())
+        })
     }
 
     /// Rejects a message that comes from a removed member, or is addressed to another member.

@@ -27,6 +27,8 @@ const RENUMBER: &str = "renumber";
 /// Oldest cluster version that supports this protocol. Source: upstream
 /// `api/version`, `MinClusterVersion`.
 const MIN_CLUSTER: &str = "3.0.0";
+/// Oldest release of etcd that applies entries as we do.
+const MIN_ETCD: &str = "3.4.0";
 /// Version of a sender without version headers.
 const VERSION_BEFORE_HEADERS: &str = "2.0.0";
 
@@ -78,11 +80,13 @@ impl Own {
     }
 
     /// Adds the headers of every request that this member sends. `version`
-    /// is the one it advertises.
-    pub(crate) fn introduce(&self, headers: &mut HeaderMap, version: Version) {
+    /// is the one it advertises. With these headers etcd 3.2 and 3.3 refuse the request. Quorate may
+    /// advertise such a version too, so a request `to_quorate` asks for less.
+    pub(crate) fn introduce(&self, headers: &mut HeaderMap, version: Version, to_quorate: bool) {
+        let wanted = if to_quorate { MIN_CLUSTER } else { MIN_ETCD };
         headers.insert(SERVER_FROM, hex(self.member_id));
         headers.insert(SERVER_VERSION, version_value(version));
-        headers.insert(MIN_CLUSTER_VERSION, HeaderValue::from_static(MIN_CLUSTER));
+        headers.insert(MIN_CLUSTER_VERSION, HeaderValue::from_static(wanted));
         headers.insert(CLUSTER_ID, self.cluster());
         headers.insert(SNAPSHOT_FORMS, HeaderValue::from_static(rows::ROWS));
         headers.insert(ENTRIES, HeaderValue::from_static(RENUMBER));
@@ -111,7 +115,8 @@ impl Own {
         let (remote, wanted) = (version(&SERVER_VERSION)?, version(&MIN_CLUSTER_VERSION)?);
         let local = (u64::from(local.major), u64::from(local.minor));
         let oldest = minor_of(MIN_CLUSTER).expect("our own version can be read");
-        if remote < oldest || wanted > local {
+        let local = local.max(minor_of(MIN_ETCD).expect("our own version can be read"));
+        if remote < oldest || wanted > local || is_old_etcd(headers) {
             return Err(PreconditionError::IncompatibleVersion);
         }
         if text_of(headers, &CLUSTER_ID) != id_to_hex(self.cluster_id) {
@@ -130,6 +135,11 @@ pub(crate) fn program(headers: &HeaderMap) -> Program {
         Some(version) if version >= (3, 6) => Program::EtcdWithoutV2,
         _ => Program::EtcdWithV2,
     }
+}
+
+/// Whether the sender is a release of etcd that can't be in one cluster with us.
+pub(crate) fn is_old_etcd(headers: &HeaderMap) -> bool {
+    !is_quorate(headers) && minor_of(text_of(headers, &SERVER_VERSION)) < minor_of(MIN_ETCD)
 }
 
 /// Whether the sender is Quorate, and not etcd.
@@ -206,7 +216,7 @@ mod tests {
     /// The refusal of a request whose header `name` is changed to `value`, or left out.
     fn check(name: HeaderName, value: Option<&'static str>) -> Option<PreconditionError> {
         let mut headers = HeaderMap::new();
-        own().introduce(&mut headers, local());
+        own().introduce(&mut headers, local(), false);
         match value {
             Some(value) => headers.insert(name, HeaderValue::from_static(value)),
             None => headers.remove(name),
@@ -217,7 +227,7 @@ mod tests {
     #[test]
     fn etcd_keeps_v2_keys_up_to_3_5_and_quorate_in_every_version() {
         let mut headers = HeaderMap::new();
-        own().introduce(&mut headers, local());
+        own().introduce(&mut headers, local(), false);
         assert_eq!(program(&headers), Program::Quorate);
         headers.remove(ENTRIES);
         assert_eq!(program(&headers), Program::EarlyQuorate);
@@ -267,7 +277,7 @@ mod tests {
     #[test]
     fn a_sender_can_be_reached_only_with_an_id_and_urls_that_can_be_read() {
         let mut headers = HeaderMap::new();
-        own().introduce(&mut headers, local());
+        own().introduce(&mut headers, local(), false);
         let (from, urls) = sender(&headers).expect("introduced");
         assert_eq!((from, urls.len()), (1, 1));
         for urls in ["", "ftp://a:1", "http://a:1,,"] {
@@ -285,7 +295,7 @@ mod tests {
     #[test]
     fn changed_headers_never_panic() {
         let mut good = HeaderMap::new();
-        own().introduce(&mut good, local());
+        own().introduce(&mut good, local(), false);
         let samples: Vec<&[u8]> = good.values().map(HeaderValue::as_bytes).collect();
         fuzz::target("peer-headers", &samples, |value| {
             let Ok(value) = HeaderValue::from_bytes(value) else {

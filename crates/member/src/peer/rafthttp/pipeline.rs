@@ -90,7 +90,7 @@ pub(crate) fn request<B>(
     *request.uri_mut() = http::Uri::from_static(path);
     let headers = request.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
-    peer.context.introduce(headers);
+    peer.introduce(headers);
     request
 }
 

@@ -35,11 +35,6 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    /// Adds the headers that identify this member.
-    pub(crate) fn introduce(&self, headers: &mut HeaderMap) {
-        self.own.introduce(headers, self.member.version_for_peers());
-    }
-
     /// Stops this member: a peer answered that it was removed from the cluster.
     pub(crate) fn report_removed(&self) {
         self.member.was_removed();
@@ -61,6 +56,12 @@ impl Peer {
     /// Ids of this member and the peer, as log lines show them.
     pub(crate) fn ids(&self) -> (String, String) {
         (id_to_hex(self.context.own.member_id), id_to_hex(self.id))
+    }
+
+    /// Adds the headers that identify this member.
+    pub(crate) fn introduce(&self, headers: &mut HeaderMap) {
+        let (own, version) = (&self.context.own, self.context.member.version_for_peers());
+        own.introduce(headers, version, self.takes_rows.get());
     }
 
     pub(crate) fn links(&self) -> &PeerQueues {

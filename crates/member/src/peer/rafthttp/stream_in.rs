@@ -19,6 +19,7 @@ use super::headers::{PreconditionError, RAFT_TO, cluster_of, hex};
 use super::report;
 use super::running::Peer;
 use crate::peer::codec::{Decoder, Frame, Kind};
+use crate::programs::OLD_ETCD;
 
 /// Least time between two attempts to connect. Source: upstream `DialRetryFrequency`.
 const RETRY: Duration = Duration::from_millis(100);
@@ -108,7 +109,7 @@ async fn dial_at(
     let mut request = Request::new(Bytes::new());
     *request.method_mut() = Method::GET;
     *request.uri_mut() = path.parse().expect("a path of letters and digits");
-    context.introduce(request.headers_mut());
+    peer.introduce(request.headers_mut());
     request.headers_mut().insert(RAFT_TO, hex(peer.id));
     let answer = connection.request(request, timeouts.read).await?;
     match answer.status() {
@@ -135,6 +136,7 @@ fn log_refused(peer: &Peer, why: &PeerError, theirs: &str) {
             "local-member-id" = local,
             "remote-peer-id" = remote,
             error = %why,
+            hint = OLD_ETCD,
             "request sent was ignored by remote peer due to server version incompatibility"
         ),
         PeerError::Refused(PreconditionError::ClusterIdMismatch) => tracing::warn!(
