@@ -19,6 +19,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("storage", &["proto"]),
     ("state", &["go", "proto", "storage"]),
     ("replica", &["proto", "storage", "state"]),
+    ("migrate", &["proto", "storage", "state"]),
     ("http2", &[]),
     ("logging", &["go"]),
     ("transport", &["go", "proto", "logging", "http2"]),
@@ -30,7 +31,15 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("api", API),
     (
         "ctl",
-        &["go", "client", "discovery", "proto", "storage", "state"],
+        &[
+            "go",
+            "client",
+            "discovery",
+            "migrate",
+            "proto",
+            "storage",
+            "state",
+        ],
     ),
     ("lifecycle", LIFECYCLE),
     ("quorate", QUORATE),
@@ -68,6 +77,7 @@ const LIFECYCLE: &[&str] = &[
     "go",
     "api",
     "member",
+    "migrate",
     "config",
     "proto",
     "storage",
@@ -109,7 +119,9 @@ const STOREYS: &[&[&str]] = &[
 ];
 
 /// Crates whose results depend only on their inputs.
-const CORE: &[&str] = &["go", "proto", "storage", "state", "replica", "http2"];
+const CORE: &[&str] = &[
+    "go", "proto", "storage", "state", "replica", "migrate", "http2",
+];
 
 /// Names that core crates must not use, with the reason. Only the file in `OS_DISK` may.
 const FORBIDDEN_IN_CORE: &[(&str, &str)] = &[

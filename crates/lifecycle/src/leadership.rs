@@ -126,6 +126,8 @@ pub(super) async fn until_published(member: &Member, name: &str, client_urls: &[
         let known = view.members().get(member.member_id);
         if known.is_some_and(|known| known.name == name && known.client_urls == client_urls)
             && member.raft.has_leader()
+            // Members might refuse different writes.
+            && !view.auth().is_unsettled()
         {
             break;
         }

@@ -20,6 +20,7 @@ mod rehearsal;
 mod running;
 mod settings;
 mod start;
+mod takeover;
 mod untouched;
 
 pub use control::Control;

@@ -12,14 +12,16 @@ use config::{Config, Finding, Report};
 use logging::{Level, Output};
 use member::auth::TokenKind;
 use member::traces::Traces;
-use storage::datadir::{DataDir, Layout, Permissions, State};
+use storage::datadir::{DataDir, Layout, Permissions, State, switch};
+use storage::disk::Disk as _;
+use storage::etcd;
 use transport::go_errors;
 use transport::listen::{Listener, SocketOptions};
 use transport::tls::{Acceptor, Address, Role, Setup};
 use transport::url::Url;
 
 use super::untouched::Untouched;
-use super::{certificates, is_proxy, settings};
+use super::{certificates, is_proxy, settings, takeover};
 
 /// Adds to `report` what the start of a member, or of a v2 proxy, would meet on this machine.
 /// The service manager makes `directories` before the start.
@@ -130,6 +132,10 @@ impl Rehearsal<'_> {
 
     fn data_dir(&mut self) -> Option<State> {
         let (config, disk) = (self.config, self.disk.clone());
+        let layout = Layout::new(&config.data_dir, config.wal_dir.clone());
+        if takeover::is_due(&*disk, &layout) {
+            return self.takeover(&layout);
+        }
         let acquire = |wal_dir| {
             let layout = Layout::new(&config.data_dir, wal_dir);
             DataDir::acquire(disk.clone(), layout, Permissions::Warn)
@@ -164,6 +170,33 @@ impl Rehearsal<'_> {
                 None
             }
         }
+    }
+
+    /// Reads the directory of etcd, which may still run.
+    fn takeover(&mut self, layout: &Layout) -> Option<State> {
+        let disk = self.disk.clone();
+        if switch::is_interrupted(&*disk, layout) == Ok(true) {
+            return Some(State::Member);
+        }
+        let _ = disk.lock(&etcd::backend_path(&layout.etcds_dir()));
+        let source = takeover::source(self.config, &*disk, layout).map_err(|why| why.to_string());
+        let Some(source) = self.check("data-dir", source)? else {
+            return Some(State::Fresh);
+        };
+        for dir in [layout.member_dir(), layout.wal_dir()] {
+            let denied = |why| format!("cannot access data directory: {}: {why}", dir.display());
+            self.check("data-dir", disk.may_write(&dir).map_err(denied))?;
+        }
+        let (dir, bytes) = (layout.member_dir(), source.size_max().bytes);
+        if migrate::need_space(&*disk, &dir, bytes).is_err() {
+            self.report
+                .warn("the space may not suffice; `quorate migrate check` measures it".to_owned());
+        }
+        let dir = layout.data_dir().display();
+        (self.report).warn(format!(
+            "{dir} has the data of etcd, which a start takes over"
+        ));
+        Some(State::Member)
     }
 
     /// Checks the options that count only without data.

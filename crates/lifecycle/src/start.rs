@@ -32,12 +32,12 @@ use storage::fault::FaultKind;
 use tokio::runtime::Runtime;
 use transport::Transport;
 
-use super::Control;
 use super::leadership::elect_early;
 use super::lines::{log_identity, log_start};
 use super::listeners::Sockets;
 use super::running::{Data, Running};
 use super::settings::{boot_params, file_limit, settings, transport_options, watch_limits};
+use super::{Control, takeover};
 
 /// Reasons for giving up a start. The texts are for the operator.
 #[derive(Debug, thiserror::Error)]
@@ -169,6 +169,7 @@ fn open_data(
     runtime: &Runtime,
     control: &Control,
 ) -> Result<(Bootstrapped, Booted), StartError> {
+    takeover::run(config, disk.clone(), peer_client, runtime, control)?;
     let begin = bootstrap::begin(config, &**disk, peer_client);
     let mut beginning = control.unless_stopped(runtime, begin)??;
     let params = || boot_params(config, &beginning, memory);
@@ -211,7 +212,7 @@ fn boot_when_there_is_room(
                 std::thread::sleep(NO_SPACE_RETRY);
                 control.check()?;
             }
-            booted => return booted.map_err(|fault| StartError::Data(fault.to_string())),
+            booted => return Ok(booted?),
         }
     }
 }

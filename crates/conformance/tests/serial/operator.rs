@@ -70,11 +70,11 @@ fn a_member_that_is_stopped_while_it_starts_removes_its_sockets() {
 fn a_member_that_fails_to_start_removes_its_sockets() {
     let program = need!("fail while starting", programs::quorate());
     let folder = tempfile::tempdir().expect("a folder");
-    std::fs::create_dir_all(folder.path().join("data/member/snap")).expect("a folder");
+    std::fs::create_dir_all(folder.path().join("data/member/snap/without-log")).expect("a folder");
     let (launch, sockets) = on_sockets(&program, folder.path(), &[]);
     let ended = launch.run_to_end();
     assert_eq!(ended.shell_status(), 1, "{}", ended.output);
-    assert!(ended.output.contains("an etcd member"), "{}", ended.output);
+    assert!(ended.output.contains("there is no log"), "{}", ended.output);
     for socket in &sockets {
         assert!(!socket.exists(), "{socket:?}");
     }
@@ -367,7 +367,8 @@ fn check_config_refuses_what_a_start_refuses_and_names_the_line() {
     let world = World::default();
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let taken = listener.local_addr().expect("an address").to_string();
-    std::fs::create_dir_all(world.folder.path("of-etcd/member/snap")).expect("a folder");
+    std::fs::create_dir_all(world.folder.path("of-etcd/member/snap/without-log"))
+        .expect("a folder");
     #[rustfmt::skip]
     let mistakes = [
         ("PEER_CERT_FILE=@none\nETCD_PEER_KEY_FILE=@server-key.pem", "none: no such file"),
@@ -381,7 +382,7 @@ fn check_config_refuses_what_a_start_refuses_and_names_the_line() {
         ("LOG_OUTPUTS=@none/log", "cannot open the log file"),
         ("AUDIT_LOG=@none/log", "No such file"),
         ("DATA_DIR=@ca.pem", "is not a directory"),
-        ("DATA_DIR=@of-etcd", "an etcd member"),
+        ("DATA_DIR=@of-etcd", "there is no log"),
         ("WAL_DIR=@ca.pem/wal", "ca.pem/wal"),
         ("FORCE_NEW_CLUSTER=true", "needs the data of a member"),
         ("INITIAL_CLUSTER_STATE=existing", "cannot fetch cluster info"),

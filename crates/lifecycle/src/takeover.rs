@@ -1,0 +1,128 @@
+//! The step of a start that takes over the data directory of etcd.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use config::Config;
+use member::cluster::bootstrap::old_etcd_among;
+use member::peer::client::PeerClient;
+use migrate::Source;
+use state::membership::id_to_hex;
+use storage::datadir::Layout;
+use storage::datadir::switch::{self, Owner, Switch};
+use storage::disk::Disk;
+use storage::fault::{Fault, FaultKind};
+use storage::{human, wal};
+use tokio::runtime::Runtime;
+
+use super::{Control, StartError};
+
+const PROGRESS_EVERY: Duration = Duration::from_secs(1);
+const ASK_EVERY: Duration = Duration::from_secs(1);
+/// A wait for other members is logged at each so many questions.
+const LOGGED_EVERY: u64 = 30;
+
+impl From<Fault> for StartError {
+    fn from(fault: Fault) -> Self {
+        StartError::Data(fault.to_string())
+    }
+}
+
+/// Whether a start has work here. A directory that can't be read is reported by the next step.
+pub(super) fn is_due(disk: &dyn Disk, layout: &Layout) -> bool {
+    layout.is_etcds(disk).unwrap_or(false) || switch::is_interrupted(disk, layout) == Ok(true)
+}
+
+/// Reads etcd's directory, and refuses what these options can't start.
+pub(super) fn source(
+    config: &Config,
+    disk: &dyn Disk,
+    layout: &Layout,
+) -> Result<Option<Source>, Fault> {
+    let source = Source::read(disk, layout)?;
+    match source {
+        Some(source) if source.is_backup && !config.force_new_cluster => {
+            Err(replica::boot::only_a_backup(layout))
+        }
+        source => Ok(source),
+    }
+}
+
+/// Makes the directory one of ours, if it is etcd's.
+pub(super) fn run(
+    config: &Config,
+    disk: Arc<dyn Disk>,
+    peer_client: &PeerClient,
+    runtime: &Runtime,
+    control: &Control,
+) -> Result<(), StartError> {
+    let layout = Layout::new(&config.data_dir, config.wal_dir.clone());
+    if !is_due(&*disk, &layout) {
+        return Ok(());
+    }
+    let mut switch = Switch::lock(disk.clone(), layout.clone())?;
+    if switch.owner()? != Some(Owner::Etcd) {
+        return Ok(());
+    }
+    let dir = config.data_dir.display();
+    tracing::info!("data-dir" = %dir, "found the data of etcd");
+    let Some(source) = source(config, &*disk, &layout)? else {
+        return Ok(switch.discard_blank()?);
+    };
+    if !config.force_new_cluster {
+        control.unless_stopped(runtime, until_old_etcd_is_gone(&source, peer_client))?;
+    }
+    source.warning().inspect(|text| tracing::warn!("{text}"));
+    let (begun, mut logged) = (Instant::now(), Instant::now());
+    tracing::info!(
+        "local-member-id" = id_to_hex(source.identity().member_id),
+        "cluster-version" = source.version().map(|version| version.to_string()),
+        "last-index" = source.last_index(),
+        "torn-last-record" = source.is_torn(),
+        "taking over the data of etcd"
+    );
+    let mut progress = |done, total| {
+        if logged.elapsed() >= PROGRESS_EVERY {
+            logged = Instant::now();
+            let [read, of] = [done, total].map(human::size);
+            tracing::info!(read, "of-at-most" = of, "taking over the data of etcd");
+        }
+        (control.check()).map_err(|why| Fault::new(FaultKind::WriteFailed, why.to_string()))
+    };
+    let options = wal::Options::default();
+    let done = migrate::take_over(&disk, &layout, &mut switch, &source, options, &mut progress);
+    control.check()?;
+    done?;
+    let [data, log] = Owner::Etcd.kept_dirs(&layout);
+    tracing::info!(
+        took = ?begun.elapsed(),
+        "kept-data" = %data.display(),
+        "kept-log" = %log.display(),
+        "took over the data of etcd; `quorate migrate back` leads back, `quorate migrate clean` removes etcd's files"
+    );
+    Ok(())
+}
+
+/// Waits while a member of etcd runs that can't be in one cluster with ours.
+async fn until_old_etcd_is_gone(source: &Source, peer_client: &PeerClient) {
+    if !source.is_before_3_4() {
+        return;
+    }
+    let mut others = source.committed.members().list();
+    others.retain(|member| member.id != source.identity().member_id);
+    for asked in 0_u64.. {
+        let Some((member, version)) = old_etcd_among(&others, peer_client).await else {
+            return;
+        };
+        if asked.is_multiple_of(LOGGED_EVERY) {
+            tracing::error!(
+                "remote-member-name" = member.name,
+                "remote-member-id" = id_to_hex(member.id),
+                "remote-member-server-version" = version,
+                "waiting until ALL members of etcd are stopped: a cluster of 3.2 or 3.3 applies some entries differently. Until \
+                 then this member takes no part, and etcd's files are unchanged"
+            );
+        }
+        tokio::time::sleep(ASK_EVERY).await;
+    }
+}

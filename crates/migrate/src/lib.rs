@@ -1,0 +1,53 @@
+//! Makes the data directory of a member of etcd one of ours, and the other way round.
+//!
+//! ```text
+//!   etcd's files --Source::read--> Source --take_over--> store and log --back--> etcd's files
+//! ```
+//!
+//! The member keeps its id, term, vote and entries. A refusal comes before the first change, and says
+//! how to go on. `storage::datadir::switch` makes the change atomic.
+#![forbid(unsafe_code)]
+#![warn(unreachable_pub)]
+
+mod back;
+mod backup;
+mod source;
+mod takeover;
+#[cfg(test)]
+mod tests;
+
+use std::path::Path;
+
+use storage::disk::Disk;
+use storage::fault::{Fault, FaultKind};
+use storage::human;
+
+pub use back::{Returned, back};
+pub use backup::backup;
+pub use source::{Size, Source};
+pub use takeover::take_over;
+
+/// Gets the bytes done so far and in all. An error ends the work, and leaves the directory as it was.
+pub type Progress<'a> = dyn FnMut(u64, u64) -> Result<(), Fault> + 'a;
+
+fn refusal(text: String) -> Fault {
+    Fault::new(FaultKind::Format, text)
+}
+
+/// Refuses if the file system of `dir` lacks `bytes`.
+///
+/// # Errors
+/// A fault of kind `NoSpace` with both numbers.
+pub fn need_space(disk: &dyn Disk, dir: &Path, bytes: u64) -> Result<(), Fault> {
+    let free = disk.free_space(dir);
+    let free = free.map_err(|error| Fault::read_failed(dir.display(), &error))?;
+    if free >= bytes {
+        return Ok(());
+    }
+    let [needed, more, free] = [bytes, bytes - free, free].map(human::size);
+    let dir = dir.display();
+    let text = format!(
+        "the new files need about {needed} beside the old ones, and {dir} has {free} free; free {more} more"
+    );
+    Err(Fault::new(FaultKind::NoSpace, text))
+}

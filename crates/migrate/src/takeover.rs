@@ -1,0 +1,141 @@
+//! Writes our store and log from a [`Source`].
+
+use std::ops::ControlFlow;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use proto::raftpb::HardState;
+use state::{Importer, Params};
+use storage::bolt::Entry;
+use storage::catalog::Catalog;
+use storage::datadir::Layout;
+use storage::datadir::switch::{Owner, Switch, is_interrupted};
+use storage::disk::Disk;
+use storage::fault::Fault;
+use storage::segments::SegmentsOptions;
+use storage::wal::{self, Batch, Marker, Wal};
+
+use crate::source::explained;
+use crate::{Progress, Source, need_space};
+
+/// Bytes of entries that are written at once, and of rows between two reports of progress.
+const STEP_BYTES: u64 = 1 << 20;
+
+/// Replaces the files of etcd, which `source` has read under the lock of `switch`. The entries that the
+/// backend file lacks are applied by the next start.
+///
+/// # Errors
+/// Damage in the backend file, too little space, those of `progress` and of the disk.
+pub fn take_over(
+    disk: &Arc<dyn Disk>,
+    layout: &Layout,
+    switch: &mut Switch,
+    source: &Source,
+    options: wal::Options,
+    progress: &mut Progress<'_>,
+) -> Result<(), Fault> {
+    let mut bytes = source.size_max().bytes;
+    if need_space(&**disk, &layout.member_dir(), bytes).is_err() {
+        bytes = source.size(layout)?.bytes;
+    }
+    let done = need_space(&**disk, &layout.member_dir(), bytes)
+        .and_then(|()| need_space(&**disk, &layout.wal_dir(), source.log_bytes()))
+        .and_then(|()| {
+            switch.to(Owner::Quorate, |staging| {
+                write_store(disk, &staging.data, source, progress)?;
+                write_log(disk, &staging.log, source, options)
+            })
+        });
+    done.map_err(|fault| {
+        let is_unchanged =
+            is_interrupted(&**disk, layout) == Ok(false) && switch.owner() == Ok(Some(Owner::Etcd));
+        match is_unchanged {
+            true => explained(layout, &fault),
+            false => fault,
+        }
+    })
+}
+
+fn write_store(
+    disk: &Arc<dyn Disk>,
+    dir: &Path,
+    source: &Source,
+    progress: &mut Progress<'_>,
+) -> Result<(), Fault> {
+    let options = SegmentsOptions {
+        salt: source.identity().member_id as u32,
+        ..SegmentsOptions::default()
+    };
+    let (mut catalog, _) = Catalog::open(disk.clone(), dir)?;
+    let mut importer = Importer::new(Params::default(), disk.clone(), dir, options)?;
+    if let Some(backend) = &source.backend {
+        let (mut done, mut reported, mut result) = (0, 0, Ok(()));
+        let mut row = |bucket: &[u8], key: &[u8], value: &[u8]| {
+            let bucket = std::str::from_utf8(bucket).unwrap_or_default();
+            done += (key.len() + value.len()) as u64;
+            if done >= reported + STEP_BYTES {
+                reported = done;
+                progress(done, backend.bytes())?;
+            }
+            importer.row(bucket, key, Bytes::copy_from_slice(value))
+        };
+        backend.for_each(|entry| {
+            if let Entry::Row { bucket, key, value } = entry {
+                result = row(bucket, key, value);
+            }
+            match result {
+                Ok(()) => ControlFlow::Continue(()),
+                Err(_) => ControlFlow::Break(()),
+            }
+        })?;
+        result?;
+    }
+    importer.adopt(&source.applied, source.is_before_3_4());
+    let (_, mut checkpoint) = importer.finish()?;
+    checkpoint.run(&mut catalog).map(drop)
+}
+
+fn write_log(
+    disk: &Arc<dyn Disk>,
+    dir: &Path,
+    source: &Source,
+    options: wal::Options,
+) -> Result<(), Fault> {
+    let mut wal = Wal::create(disk.clone(), dir, options, source.identity())?;
+    let (base, applied) = (source.log_base(), source.applied.applied());
+    let marker = Marker {
+        index: base,
+        term: (source.log.term_and_bytes(base)).map_or(applied.1, |(term, _)| term),
+        conf_state: source.applied.members().conf_state(),
+        restart: true,
+    };
+    let before_entries = HardState {
+        commit: Some(base),
+        ..source.hard_state
+    };
+    wal.append(&Batch {
+        hard_state: Some(&before_entries),
+        marker: (base > 0).then_some(&marker),
+        ..Batch::default()
+    })?;
+    let (mut entries, mut bytes) = (Vec::new(), 0);
+    for index in base + 1..=source.last_index() {
+        let entry = source.log.entry(index)?;
+        bytes += entry.data().len() as u64;
+        entries.push(entry);
+        if bytes >= STEP_BYTES || index == source.last_index() {
+            wal.append(&Batch {
+                entries: &std::mem::take(&mut entries),
+                ..Batch::default()
+            })?;
+            bytes = 0;
+        }
+    }
+    assert_eq!(wal.last_index(), source.last_index());
+    wal.append(&Batch {
+        hard_state: Some(&source.hard_state),
+        sync: true,
+        ..Batch::default()
+    })
+}
