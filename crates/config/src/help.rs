@@ -37,6 +37,9 @@ pub(super) const USAGE: &str = "Usage:
   quorate etcdctl | etcdutl | gateway | verify --help
     The tools for clients and for data directories, and the TCP gateway.
 
+  quorate migrate check | back | clean --data-dir DIR
+    Check the data directory of etcd, which a start takes over; write one for etcd again; remove what was kept aside.
+
   quorate completion SHELL | man DIR
     Write a completion script, or the manual pages.
 

@@ -1,5 +1,5 @@
 //! The command line tools: `etcdctl` for clusters, `etcdutl` for snapshot files and data
-//! directories, and `quorate verify` for a data directory.
+//! directories, and `quorate verify` and `quorate migrate` for a data directory.
 //!
 //! Arguments, output, messages and exit codes equal those of etcd 3.7's tools, and for the v2 API
 //! those of 3.4's `etcdctl`; `docs/compat.md` lists the differences.
@@ -33,6 +33,8 @@ pub enum Persona {
     Etcdutl,
     /// `quorate verify DATA-DIR`: the arguments after the word `verify`.
     Verify,
+    /// `quorate migrate`: the arguments after that word.
+    Migrate,
 }
 
 impl Persona {
@@ -42,6 +44,7 @@ impl Persona {
             "etcdctl" => Some(Persona::Etcdctl),
             "etcdutl" => Some(Persona::Etcdutl),
             "verify" => Some(Persona::Verify),
+            "migrate" => Some(Persona::Migrate),
             _ => None,
         }
     }
@@ -59,6 +62,7 @@ pub fn run(persona: Persona, args: &[impl AsRef<OsStr>]) -> ExitCode {
         Persona::Etcdctl => etcdctl::run(&args),
         Persona::Etcdutl => offline::etcdutl::run(&args),
         Persona::Verify => offline::verify::run(&texts()),
+        Persona::Migrate => offline::migrate::run(&texts()),
     };
     end(result)
 }

@@ -80,6 +80,7 @@ const ETCDUTL: Flags = &[
     ("", "timeout:duration write-out/w"),
     ("defrag", "data-dir"),
     ("hashkv", "rev:int"),
+    ("migrate", "data-dir target-version force:bool"),
     ("snapshot restore", RESTORE),
 ];
 
@@ -89,6 +90,10 @@ const V2: Flags = &[
         "",
         "debug:bool no-sync:bool output/o discovery-srv/D insecure-discovery:bool peers/C endpoint \
          endpoints cert-file key-file ca-file username/u timeout:duration total-timeout:duration",
+    ),
+    (
+        "backup",
+        "data-dir wal-dir backup-dir backup-wal-dir with-v3:bool",
     ),
     ("cluster-health", "forever/f:bool"),
     ("exec-watch", "after-index:int recursive/r:bool"),

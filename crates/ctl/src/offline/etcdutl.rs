@@ -12,7 +12,7 @@ use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{ArgAction, ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use go::{parse_bool, read_duration};
 
-use super::{defrag, hashkv, restore, status};
+use super::{defrag, hashkv, restore, status, storage_version};
 use crate::flags::{self, Given as _, parse_duration, parse_int, parse_uint};
 use crate::line::{Line, Syntax};
 use crate::print::columns::Printer;
@@ -86,6 +86,20 @@ enum Command {
             value_parser = parse_int
         )]
         rev: i64,
+    },
+    /// Migrates schema of etcd data dir files to make them compatible with different etcd version
+    Migrate {
+        /// Path to the etcd data dir
+        #[arg(long, value_name = "string", value_parser = path(), value_hint = clap::ValueHint::DirPath)]
+        data_dir: Option<PathBuf>,
+        /// Ignore migration failure and forcefully override storage version. Not recommended.
+        #[arg(long, value_name = "bool", action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true", value_parser = parse_bool)]
+        force: bool,
+        /// Target etcd version to migrate contents of data dir. Minimal value 3.5. Format "X.Y" for example 3.6.
+        #[arg(long, value_name = "string")]
+        target_version: Option<String>,
+        #[arg(hide = true)]
+        rest: Vec<String>,
     },
     /// Manages etcd node snapshots
     Snapshot {
@@ -178,6 +192,21 @@ pub(crate) fn run(args: &[OsString]) -> Result<(), CommandError> {
                 .ok_or_else(|| format!("accepts 1 arg(s), received {}", file.len()))
                 .map_err(|why| usage::complain(&line, &[], &why))?;
             hashkv::run(file, rev, Printer::new(&write_out)?)
+        }
+        Command::Migrate {
+            data_dir,
+            force,
+            target_version,
+            ..
+        } => {
+            let missing = match (data_dir, target_version) {
+                (Some(dir), Some(target)) => return storage_version::run(&dir, &target, force),
+                (Some(_), None) => r#""target-version""#,
+                (None, Some(_)) => r#""data-dir""#,
+                (None, None) => r#""data-dir", "target-version""#,
+            };
+            let why = format!("required flag(s) {missing} not set");
+            Err(usage::complain(&line, &[], &why))
         }
         Command::Snapshot { command } => snapshot(command, &write_out),
         Command::Version { .. } => {

@@ -14,7 +14,7 @@ use storage::disk::{Disk, Lock, OsDisk};
 use storage::segments;
 use storage::wal::{Tail, Verified as Log, Wal};
 
-use crate::print::{say, show};
+use crate::print::say;
 use crate::{CommandError, os_error};
 
 #[derive(Parser)]
@@ -35,18 +35,8 @@ struct Verify {
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
 pub(crate) fn run(args: &[String]) -> Result<(), CommandError> {
-    let named = std::iter::once("quorate verify").chain(args.iter().map(String::as_str));
-    let given = match Verify::try_parse_from(named) {
-        Ok(given) => given,
-        Err(error) if !error.use_stderr() => {
-            show!("{error}");
-            return Ok(());
-        }
-        Err(error) => {
-            let text = error.to_string();
-            let text = text.trim_start_matches("error: ").trim_end().to_owned();
-            return Err(CommandError::from(text).with_code(2));
-        }
+    let Some::<Verify>(given) = super::own_command("quorate verify", args)? else {
+        return Ok(());
     };
     let layout = Layout::new(&given.data_dir, given.wal_dir);
     let _held = reserve(&layout)?;

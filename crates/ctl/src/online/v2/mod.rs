@@ -17,18 +17,18 @@ use clap::{ArgMatches, Command};
 
 use crate::flags::Given as _;
 use crate::line::{Line, Mistake};
+use crate::offline::backup;
 use crate::print::{say, show};
 use crate::usage::Groups;
 use crate::{CommandError, flags, usage};
 
 /// Exit code for an unknown command.
 const EXIT_UNKNOWN: u8 = 3;
-const NO_BACKUP: &str = "backup copies files in etcd's format, and does not exist here. Use \
-    \"ETCDCTL_API=3 etcdctl snapshot save FILE\": a snapshot of Quorate has the keys and users of both APIs.";
 const VERSION: &str = "3.4.23";
 
 /// Commands that the v3 API does not have.
-const ONLY_HERE: [&str; 11] = [
+const ONLY_HERE: [&str; 12] = [
+    "backup",
     "cluster-health",
     "exec-watch",
     "ls",
@@ -59,23 +59,14 @@ const GROUPS: Groups = &[
         ],
     ),
     ("Changes", &["exec-watch", "watch"]),
-    ("Cluster", &["cluster-health", "member"]),
+    ("Cluster", &["backup", "cluster-health", "member"]),
     ("Access", &["auth", "role", "user"]),
     ("More", &["help", "options"]),
 ];
 
 /// Whether the command of a line that was read against [`table`] exists only in this API.
 pub(crate) fn has_own_command(line: &Line) -> bool {
-    is_backup(line)
-        || line
-            .path()
-            .first()
-            .is_some_and(|name| ONLY_HERE.contains(name))
-}
-
-fn is_backup(line: &Line) -> bool {
-    line.path().is_empty()
-        && matches!(&line.mistake, Some(Mistake::UnknownCommand(word)) if word == "backup")
+    (line.path().first()).is_some_and(|name| ONLY_HERE.contains(name))
 }
 
 /// All commands and flags.
@@ -87,7 +78,7 @@ pub(crate) fn table() -> Command {
         .subcommands(keys::commands())
         .subcommands(watch::commands())
         .subcommands([auth::auth(), auth::role(), auth::user()])
-        .subcommands([health::command(), members::command()])
+        .subcommands([backup::command(), health::command(), members::command()])
         .subcommand(Command::new("options").about("Show the global command-line flags"))
 }
 
@@ -100,9 +91,6 @@ pub(super) fn commands_only_here() -> impl Iterator<Item = Command> {
 
 /// Runs the command of a line that was read against [`table`].
 pub(crate) fn run(mut line: Line) -> Result<(), CommandError> {
-    if is_backup(&line) {
-        return Err(CommandError::bare(NO_BACKUP, EXIT_UNKNOWN));
-    }
     if line.path().is_empty() && line.matches().is_ok_and(|given| given.is_on("version")) {
         say!("etcdctl version: {VERSION}\nAPI version: 2");
         return Ok(());
@@ -128,6 +116,7 @@ pub(crate) fn run(mut line: Line) -> Result<(), CommandError> {
 async fn run_command(name: &str, given: &ArgMatches) -> Result<(), CommandError> {
     match name {
         "auth" | "role" | "user" => auth::run(name, given).await,
+        "backup" => backup::run(given),
         "cluster-health" => health::run(given).await,
         "exec-watch" | "watch" => watch::run(name, given).await,
         "member" => members::run(given).await,

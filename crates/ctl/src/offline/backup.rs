@@ -1,0 +1,43 @@
+//! `etcdctl backup` of the v2 API: a copy of a data directory, from which a new cluster can start.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use clap::{ArgMatches, Command};
+use storage::datadir::Layout;
+use storage::disk::{Disk, OsDisk};
+
+use crate::CommandError;
+use crate::flags::{self, Given as _};
+
+pub(crate) fn command() -> Command {
+    Command::new("backup")
+        .about("backup an etcd directory")
+        .args([
+            flags::text("data-dir", "Path to the etcd data dir"),
+            flags::text("wal-dir", "Path to the etcd wal dir"),
+            flags::text("backup-dir", "Path to the backup dir"),
+            flags::text("backup-wal-dir", "Path to the backup wal dir"),
+            flags::switch(
+                "with-v3",
+                "Accepted and without effect: a backup always has the data of v3",
+            ),
+        ])
+}
+
+pub(crate) fn run(given: &ArgMatches) -> Result<(), CommandError> {
+    let dir = |flag| {
+        Some(given.text(flag))
+            .filter(|dir| !dir.is_empty())
+            .map(PathBuf::from)
+    };
+    let layout = |data, wal| Layout::new(dir(data).unwrap_or_else(|| ".".into()), dir(wal));
+    let (from, to) = (
+        layout("data-dir", "wal-dir"),
+        layout("backup-dir", "backup-wal-dir"),
+    );
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    let disk: Arc<dyn Disk> = Arc::new(OsDisk);
+    Ok(migrate::backup(&disk, &from, &to, now.as_micros() as u32)?)
+}
