@@ -214,6 +214,16 @@ impl Cluster {
         self.members[member].spawn(&self.flags)
     }
 
+    /// Later starts of the member run another program, with the same flags.
+    pub fn switch_to(&mut self, member: usize, program: &Program) {
+        self.members[member].program = program.clone();
+    }
+
+    /// The data directory of a member.
+    pub fn data_dir(&self, member: usize) -> PathBuf {
+        self.members[member].data_dir()
+    }
+
     /// Starts it again and waits until it serves.
     pub fn start_again(&mut self, member: usize) -> Result<(), String> {
         self.start(member)?;

@@ -247,6 +247,12 @@ impl Witness {
         self.shared.seen().acknowledged
     }
 
+    /// Calls so far that have no answer, including those in progress.
+    pub fn failed(&self) -> usize {
+        let is_failed = |op: &&Op| matches!(op.outcome, Outcome::Unknown | Outcome::Failed);
+        self.shared.seen().ops.iter().filter(is_failed).count()
+    }
+
     /// The highest revision in any answer. A healthy member may be below it only for a short time.
     pub fn revision(&self) -> i64 {
         self.shared.seen().revision

@@ -270,6 +270,11 @@ impl Server {
         self.wait_ready()
     }
 
+    /// Later starts run another program, with the same flags.
+    pub fn switch_to(&mut self, program: &Program) {
+        self.launch.program = program.clone();
+    }
+
     /// Starts it again on the same folder and ports.
     pub fn start_without_waiting(&mut self) -> Result<(), String> {
         assert!(self.child.is_none(), "stop it first");

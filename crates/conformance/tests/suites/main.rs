@@ -21,6 +21,7 @@ mod proxy;
 mod quota;
 mod snapshot;
 mod snapshot_restore;
+mod takeover;
 mod tls;
 mod tls_peers;
 mod v2;

@@ -12,11 +12,12 @@
 use conformance::cluster::{Cluster, Plan, admin};
 use conformance::ctl::Ctl;
 use conformance::history::{Witness, Workload};
-use conformance::need;
 use conformance::programs::{self, Program};
 use conformance::server::{http, http_get};
 use conformance::suite::{note, seed};
+use conformance::{need, wait};
 use proto::etcdserverpb::Member;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// Number of entries after which a member makes a snapshot. After its first one, an etcd member can
@@ -120,6 +121,63 @@ fn who_comes_by_a_snapshot_of_etcd_3_5_1_knows_who_votes() {
     mixed.judge();
 }
 
+#[test]
+fn members_of_etcd_3_5_are_replaced_in_place_and_come_back() {
+    replace_in_place("etcd-3.5.1", "3.5");
+}
+
+#[test]
+#[ignore = "needs etcd 3.6 and 3.7 in the peers' folders etcd-3.6 and etcd-3.7"]
+fn members_of_other_releases_are_replaced_in_place_and_come_back() {
+    for release in ["3.4", "3.6", "3.7"] {
+        replace_in_place(&format!("etcd-{release}"), release);
+    }
+}
+
+/// Stops each member, and starts our program on its data directory. Then the same way back.
+fn replace_in_place(folder: &str, release: &str) {
+    let suite = format!("in place of {folder}");
+    let ours = need!(&suite, programs::quorate());
+    let theirs = need!(&suite, programs::etcd(folder));
+    let ctl = need!(&suite, programs::peer("etcd-3.5.1", "etcdctl"));
+    let mut mixed = Mixed::found(suite, &theirs, 3, &ctl);
+    mixed.witness.speed_up();
+    let version = format!("\"etcdcluster\":\"{release}.0\"");
+    wait::until(RECOVERY, "the cluster has its version", || {
+        http_get(mixed.cluster.address(0), "/version").is_ok_and(|r| r.body.contains(&version))
+    });
+    for (program, back) in [(&ours, None), (&theirs, Some(release))] {
+        for member in 0..3 {
+            // The clients know of the stop, as those behind a balancer do.
+            mixed.voters.retain(|voter| *voter != member);
+            mixed.serve();
+            let failed = mixed.witness.in_silence(|| mixed.witness.failed());
+            let was_leader = ok(mixed.cluster.leader()) == member;
+            ok(mixed.cluster.stop(member));
+            if let Some(release) = back {
+                let mut command = Command::new(&ours.path);
+                command.args(["migrate", "back", "--to", release, "--data-dir"]);
+                let done = command.arg(mixed.cluster.data_dir(member)).output();
+                assert!(
+                    done.as_ref().is_ok_and(|done| done.status.success()),
+                    "{done:?}"
+                );
+            }
+            mixed.cluster.switch_to(member, program);
+            ok(mixed.cluster.start_again(member));
+            mixed.voters.push(member);
+            mixed.serve();
+            let failed = mixed.witness.in_silence(|| mixed.witness.failed()) - failed;
+            let role = if was_leader { "leader" } else { "follower" };
+            mixed.compare(&format!(
+                "{role} {member} runs {}, {failed} calls failed",
+                program.name
+            ));
+        }
+    }
+    mixed.judge();
+}
+
 /// etcd 3.7 makes up a v2 store for each snapshot. Each new member gets another one.
 #[test]
 #[ignore = "needs etcd 3.7 in the peers' folder etcd-3.7"]
@@ -201,6 +259,7 @@ struct Mixed {
     voters: Vec<usize>,
     ctl: Program,
     users: usize,
+    has_v2: bool,
     begin: Instant,
 }
 
@@ -208,12 +267,13 @@ impl Mixed {
     fn found(suite: String, theirs: &Program, size: usize, ctl: &Program) -> Mixed {
         let seed = seed();
         note(&format!("{suite}: QUORATE_SEED={seed}"));
+        let has_v2 = !["etcd-3.6", "etcd-3.7"].contains(&theirs.name.as_str());
         let plan = Plan::new(&vec![theirs.clone(); size]);
         let cluster = plan
             .flags(["--snapshot-count", &SNAPSHOT_COUNT.to_string()])
             // The old log format of 3.4 has other texts.
             .flags(["--logger", "zap"])
-            .flags(["--enable-v2"])
+            .flags(has_v2.then_some("--enable-v2"))
             .start()
             .unwrap_or_else(|error| panic!("{error}"));
         let workload = Workload {
@@ -231,6 +291,7 @@ impl Mixed {
             voters: (0..size).collect(),
             ctl: ctl.clone(),
             users: 0,
+            has_v2,
             begin: Instant::now(),
         };
         mixed.check("founded");
@@ -341,9 +402,21 @@ impl Mixed {
         }
     }
 
-    /// Checks the cluster: it accepts writes, users and roles; members of etcd can read their log
-    /// again; all voters have the same members and history.
+    /// Like [`Mixed::compare`]. Also, members of etcd can read their log again.
     fn check(&mut self, what: &str) {
+        self.write(what);
+        self.reads_its_log(what);
+        self.same_data(what);
+    }
+
+    /// Checks the cluster: it accepts writes, and all voters have the same members and history.
+    fn compare(&mut self, what: &str) {
+        self.write(what);
+        self.same_data(what);
+    }
+
+    /// Waits for writes of the clients, and adds users, roles and v2 keys.
+    fn write(&mut self, what: &str) {
         let (before, until) = (self.witness.acknowledged(), Instant::now() + RECOVERY);
         while self.witness.acknowledged() < before + 50 {
             assert!(
@@ -353,8 +426,12 @@ impl Mixed {
             std::thread::sleep(Duration::from_millis(10));
         }
         self.auth_entries(what);
-        self.v2_entries(what);
-        self.reads_its_log(what);
+        if self.has_v2 {
+            self.v2_entries(what);
+        }
+    }
+
+    fn same_data(&self, what: &str) {
         self.same_members(what);
         let voters = &self.voters;
         let same = self
