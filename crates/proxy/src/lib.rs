@@ -8,5 +8,7 @@
 
 #![forbid(unsafe_code)]
 
+mod flags;
 pub mod gateway;
+mod srv;
 pub mod v2;

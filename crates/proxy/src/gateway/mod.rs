@@ -12,15 +12,13 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use discovery::srv;
 use logging::{Level, LogConfig, Logger, Note};
 use tokio::net::TcpStream;
-use transport::dial::{Dialer, connect_any, prepare};
+use transport::dial::{connect_any, prepare};
 use transport::dns::{self, Srv};
 use transport::go_errors;
 use transport::listen::{self, Listener, SocketOptions};
 use transport::service_manager;
-use transport::tls::{Connector, ToolOptions};
 use transport::url::Url;
 
 use options::{Options, Parsed};
@@ -28,7 +26,7 @@ use servers::{Server, Servers};
 
 /// Time limit for connecting to a server. etcd waits for the kernel, which takes minutes when a
 /// host is gone.
-const CONNECT_MAX: Duration = Duration::from_secs(5);
+pub(crate) const CONNECT_MAX: Duration = Duration::from_secs(5);
 
 /// Runs the gateway until a signal ends the process. `args` are those after the word `gateway`.
 pub fn run(args: &[String]) -> ExitCode {
@@ -71,7 +69,14 @@ async fn serve(options: Options) -> Result<std::convert::Infallible, String> {
     let records = if options.discovery_srv.is_empty() {
         Vec::new()
     } else {
-        discover(&options).await?
+        let found = crate::srv::discover(
+            &options.discovery_srv,
+            &options.discovery_srv_name,
+            options.insecure_discovery,
+            options.trusted_ca_file.clone(),
+        );
+        let found = found.await?.into_iter();
+        found.map(|endpoint| endpoint.record).collect()
     };
     let records = if records.is_empty() {
         options
@@ -135,7 +140,7 @@ async fn carry(mut client: listen::Stream, servers: &Servers) {
     }
 }
 
-async fn connect(address: &str) -> Result<TcpStream, String> {
+pub(crate) async fn connect(address: &str) -> Result<TcpStream, String> {
     let failed = |why: &str| format!("dial tcp {address}: {why}");
     let dial = async {
         let found = dns::addresses(address).await;
@@ -147,82 +152,6 @@ async fn connect(address: &str) -> Result<TcpStream, String> {
     let stream = stream.map_err(|_| failed("i/o timeout"))??;
     prepare(&stream).map_err(|why| failed(&why.to_string()))?;
     Ok(stream)
-}
-
-/// Servers by SRV records. Without `--insecure-discovery` only those with TLS and a good
-/// certificate count; none at all is no error, as in etcd.
-async fn discover(options: &Options) -> Result<Vec<Srv>, String> {
-    let domain = &options.discovery_srv;
-    let found = srv::clients(domain, &options.discovery_srv_name).await?;
-    let shown = |found: &[srv::Endpoint]| -> Vec<String> {
-        found
-            .iter()
-            .map(|endpoint| endpoint.url.to_string())
-            .collect()
-    };
-    let note = |level, text: &str, found: &[srv::Endpoint]| {
-        Note::new(level, text)
-            .with("srv-server", domain.as_str())
-            .with("endpoints", shown(found))
-    };
-    logging::note(&note(Level::Info, "discovered cluster from SRV", &found));
-    let records = |found: Vec<srv::Endpoint>| found.into_iter().map(|endpoint| endpoint.record);
-    if options.insecure_discovery {
-        return Ok(records(found).collect());
-    }
-    let connector = Connector::for_tool(&ToolOptions {
-        authorities: options.trusted_ca_file.clone(),
-        ..ToolOptions::default()
-    })?;
-    let dialer = Dialer::new(CONNECT_MAX, None, connector.clone());
-    let (mut good, mut errors) = (Vec::new(), Vec::new());
-    for endpoint in found {
-        match verify(&endpoint.url, domain, &dialer, &connector).await {
-            Ok(()) => good.push(endpoint),
-            Err(why) => errors.push(why),
-        }
-    }
-    logging::note(&if errors.is_empty() {
-        note(
-            Level::Info,
-            "using validated discovered SRV endpoints",
-            &good,
-        )
-    } else {
-        note(
-            Level::Warn,
-            "failed to validate discovered endpoints",
-            &good,
-        )
-        .with("error", errors.join(","))
-    });
-    Ok(records(good).collect())
-}
-
-/// Checks that a server has a certificate that is good for its host or for the domain. etcd only
-/// checks that it accepts connections (audit finding TOB-ETCD-001).
-async fn verify(
-    url: &Url,
-    domain: &str,
-    dialer: &Dialer,
-    connector: &Connector,
-) -> Result<(), String> {
-    if !url.is_tls() {
-        return Err(format!("\"{url}\" is insecure"));
-    }
-    let Err(why) = dialer.dial(url).await else {
-        return Ok(());
-    };
-    let named = url.with_host(format!("{domain}:{}", url.port_text()));
-    if let Ok(stream) = connect(url.host_port()).await
-        && connector.secure(&named, stream).await.is_ok()
-    {
-        return Ok(());
-    }
-    Err(format!(
-        "\"{url}\" failed to dial ({})",
-        go_errors::of_io(&why)
-    ))
 }
 
 /// An endpoint as people write it, with or without a scheme.
