@@ -63,7 +63,7 @@ struct Service(Rc<Shard>);
 impl Handler for Service {
     fn handle(self: Rc<Self>, head: Rc<Parts>, body: Incoming, caller: Rc<Caller>) -> Answering {
         let shard = self.0.clone();
-        match (caller.protocols, grpc::is_grpc(&head)) {
+        match (caller.protocols, transport::grpc::refusals::is_grpc(&head)) {
             (Protocols::Both | Protocols::Grpc, true) => {
                 Box::pin(grpc::serve(shard, caller, head, body))
             }

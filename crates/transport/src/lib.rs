@@ -21,6 +21,7 @@ mod http1;
 mod http2;
 pub mod http_client;
 mod incoming;
+pub mod json;
 pub mod listen;
 pub mod open_files;
 pub mod origins;

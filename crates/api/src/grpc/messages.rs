@@ -11,9 +11,8 @@ use member::{Error, Overload};
 use transport::grpc::body::Body;
 use transport::grpc::compression::{self, Encoding};
 use transport::grpc::frame::{self, Messages};
-use transport::grpc::status::Status;
 
-use super::status;
+use super::{error, status};
 use crate::admission::{Anonymous, Client, Cost, admit_now, refused};
 use crate::call::Call;
 use crate::message::{Encoded, Requests, Response, Responses};
@@ -82,10 +81,6 @@ impl Arriving {
         self.gives_way = None;
         Poll::Ready(Err(refused(client, Overload::Memory).into()))
     }
-}
-
-fn error(status: Status) -> Error {
-    Error::new(status.code, status.message)
 }
 
 /// The body for the response of a unary method.

@@ -7,4 +7,5 @@ pub mod compression;
 pub mod frame;
 pub mod metadata;
 mod mismatched;
+pub mod refusals;
 pub mod status;

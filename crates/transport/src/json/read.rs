@@ -21,7 +21,7 @@ const LENGTH_BYTES: usize = 5;
 ///
 /// # Errors
 /// The text that etcd answers.
-pub(crate) fn message(text: &[u8], schema: &Message) -> Result<Vec<u8>, String> {
+pub fn message(text: &[u8], schema: &Message) -> Result<Vec<u8>, String> {
     let mut reader = Reader {
         text,
         at: 0,

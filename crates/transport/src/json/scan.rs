@@ -8,7 +8,7 @@ const DEPTH_MAX: usize = 10_000;
 
 /// Reads one value.
 #[derive(Debug)]
-pub(crate) struct Scanner {
+pub struct Scanner {
     state: State,
     /// What is open, from the outside.
     open: Vec<Open>,
@@ -63,7 +63,7 @@ impl Scanner {
     ///
     /// # Errors
     /// Go's text for what is wrong.
-    pub(crate) fn read(&mut self, text: &[u8]) -> Result<Option<usize>, String> {
+    pub fn read(&mut self, text: &[u8]) -> Result<Option<usize>, String> {
         for (at, byte) in text.iter().enumerate() {
             if self.is_over() {
                 return Ok(Some(at));
@@ -76,14 +76,14 @@ impl Scanner {
     }
 
     /// Whether the text may end here: a number at the end has no other sign of its end.
-    pub(crate) fn may_end(&self) -> bool {
+    pub fn may_end(&self) -> bool {
         use State::{Digits, End, ExponentDigits, Fraction, Zero};
         self.open.is_empty()
             && matches!(self.state, End | Zero | Digits | Fraction | ExponentDigits)
     }
 
     /// Whether nothing but blanks has come.
-    pub(crate) fn is_blank(&self) -> bool {
+    pub fn is_blank(&self) -> bool {
         self.open.is_empty() && self.state == State::Value
     }
 

@@ -6,17 +6,18 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Buf as _;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use proto::schema::{Field, Kind, Message};
-use state::v2::write_string;
+
+use super::write_string;
 
 /// Appends a message. `None`: `binary` is not the encoding of such a message.
-pub(crate) fn message(out: &mut Vec<u8>, binary: &[u8], schema: &Message) -> Option<()> {
+pub fn message(out: &mut Vec<u8>, binary: &[u8], schema: &Message) -> Option<()> {
     let mut writer = Writer::begin(out, schema);
     writer.fields(out, binary)?;
     writer.end(out)
 }
 
 /// Writes a message whose fields arrive one after the other.
-pub(crate) struct Writer<'a> {
+pub struct Writer<'a> {
     schema: &'a Message,
     /// The field that was written last. The values of a list follow each other.
     last: Option<&'a Field>,
@@ -25,7 +26,7 @@ pub(crate) struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    pub(crate) fn begin(out: &mut Vec<u8>, schema: &'a Message) -> Self {
+    pub fn begin(out: &mut Vec<u8>, schema: &'a Message) -> Self {
         out.push(b'{');
         Writer {
             schema,
@@ -36,7 +37,7 @@ impl<'a> Writer<'a> {
 
     /// Appends the next fields. They may end between two fields of an inner message. `None`: they
     /// are malformed.
-    pub(crate) fn fields(&mut self, out: &mut Vec<u8>, mut binary: &[u8]) -> Option<()> {
+    pub fn fields(&mut self, out: &mut Vec<u8>, mut binary: &[u8]) -> Option<()> {
         while !binary.is_empty() {
             if let Some((mut inner, lacking)) = self.inner.take() {
                 let fields;
@@ -91,7 +92,7 @@ impl<'a> Writer<'a> {
     }
 
     /// `None`: an inner message is not complete.
-    pub(crate) fn end(self, out: &mut Vec<u8>) -> Option<()> {
+    pub fn end(self, out: &mut Vec<u8>) -> Option<()> {
         self.inner.is_none().then(|| {
             end_list(out, self.last);
             out.push(b'}');

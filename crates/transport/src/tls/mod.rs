@@ -41,7 +41,7 @@ pub use hosts::Names;
 pub use identity::{Counts, TlsIdentity};
 pub use limiter::PendingHandshake;
 pub use options::{Generated, Options, Setup, TlsVersion};
-pub use suites::not_offered;
+pub use suites::{CIPHER_SUITES, not_offered};
 
 /// The other end of the connections of a [`TlsIdentity`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

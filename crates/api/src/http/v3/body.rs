@@ -10,10 +10,10 @@ use member::Error;
 use proto::error::Code;
 use proto::schema::{self, Message};
 use tokio::sync::mpsc;
+use transport::json::read;
+use transport::json::scan::Scanner;
 use transport::{Aborted, Incoming};
 
-use super::read;
-use super::scan::Scanner;
 use super::websocket::Part;
 use crate::admission::Anonymous;
 use crate::admission::body_limit::{self, BodyLimiter};

@@ -1,95 +1,38 @@
 //! The JSON gateway: every method of the v3 API as `POST /v3/…` with a JSON body.
 //!
-//! A request is found in [`ROUTES`], its body is converted by [`read`], and [`crate::invoke`]
-//! answers it like a gRPC call. [`write`] converts the answer. Streams answer one line for each
-//! message; [`body`] reads theirs while they run. Texts and codes are those of etcd 3.7's gateway.
+//! [`transport::json`] finds the method and converts the body, [`crate::invoke`] answers it like a
+//! gRPC call, and the answer is converted back. Streams answer one line for each message;
+//! [`body`] reads theirs while they run. Texts and codes are those of etcd 3.7's gateway.
 //! Beside it, [`text`] serves keys as plain text.
 //! Source: grpc-gateway v2.29, `runtime`; upstream `server/embed/serve.go`.
 
 mod body;
-mod read;
-mod scan;
 pub(crate) mod text;
 mod websocket;
-mod write;
 
 use std::rc::Rc;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
-use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, Version, header};
+use http::{HeaderMap, Response, StatusCode, Version, header};
 use member::Error;
 use proto::error::Code;
 use proto::methods::{Kind, Method};
 use proto::schema::{self, Message};
-use state::v2::write_string;
 use tokio::sync::mpsc;
 use transport::grpc::body::Body;
 use transport::grpc::metadata::Metadata;
+use transport::json::write::Writer;
+use transport::json::{self, answered, convert, end_at_once, http_status, line};
 use transport::{Caller, Tunnel, streams};
 
 use super::routes::Exchange;
 use crate::call::Call;
+use crate::grpc::{error, status};
 use crate::invoke;
 use crate::message::{self, Pieces};
 use crate::shard::Shard;
 use body::{Source, Values};
-use write::Writer;
-
-/// The path of each method below `/v3/`.
-const ROUTES: &[(&str, Method)] = &[
-    ("kv/range", Method::Range),
-    ("kv/put", Method::Put),
-    ("kv/deleterange", Method::DeleteRange),
-    ("kv/txn", Method::Txn),
-    ("kv/compaction", Method::Compact),
-    ("watch", Method::Watch),
-    ("lease/grant", Method::LeaseGrant),
-    ("lease/revoke", Method::LeaseRevoke),
-    ("kv/lease/revoke", Method::LeaseRevoke),
-    ("lease/keepalive", Method::LeaseKeepAlive),
-    ("lease/timetolive", Method::LeaseTimeToLive),
-    ("kv/lease/timetolive", Method::LeaseTimeToLive),
-    ("lease/leases", Method::LeaseLeases),
-    ("kv/lease/leases", Method::LeaseLeases),
-    ("cluster/member/add", Method::MemberAdd),
-    ("cluster/member/remove", Method::MemberRemove),
-    ("cluster/member/update", Method::MemberUpdate),
-    ("cluster/member/list", Method::MemberList),
-    ("cluster/member/promote", Method::MemberPromote),
-    ("maintenance/alarm", Method::Alarm),
-    ("maintenance/status", Method::Status),
-    ("maintenance/defragment", Method::Defragment),
-    ("maintenance/hash", Method::Hash),
-    ("maintenance/hashkv", Method::HashKV),
-    ("maintenance/snapshot", Method::Snapshot),
-    ("maintenance/transfer-leadership", Method::MoveLeader),
-    ("maintenance/downgrade", Method::Downgrade),
-    ("auth/enable", Method::AuthEnable),
-    ("auth/disable", Method::AuthDisable),
-    ("auth/status", Method::AuthStatus),
-    ("auth/authenticate", Method::Authenticate),
-    ("auth/user/add", Method::UserAdd),
-    ("auth/user/get", Method::UserGet),
-    ("auth/user/list", Method::UserList),
-    ("auth/user/delete", Method::UserDelete),
-    ("auth/user/changepw", Method::UserChangePassword),
-    ("auth/user/grant", Method::UserGrantRole),
-    ("auth/user/revoke", Method::UserRevokeRole),
-    ("auth/role/add", Method::RoleAdd),
-    ("auth/role/get", Method::RoleGet),
-    ("auth/role/list", Method::RoleList),
-    ("auth/role/delete", Method::RoleDelete),
-    ("auth/role/grant", Method::RoleGrantPermission),
-    ("auth/role/revoke", Method::RoleRevokePermission),
-    ("lock/lock", Method::Lock),
-    ("lock/unlock", Method::Unlock),
-    ("election/campaign", Method::Campaign),
-    ("election/proclaim", Method::Proclaim),
-    ("election/leader", Method::Leader),
-    ("election/observe", Method::Observe),
-    ("election/resign", Method::Resign),
-];
 
 /// Answer to a client whose certificate would name its user in gRPC. In etcd the gateway is a client
 /// of its own server, and so cannot pass the certificate on.
@@ -149,7 +92,7 @@ async fn respond(
     asked: GatewayRequest<'_>,
     source: &mut Option<Source>,
 ) -> Response<Body> {
-    let Some((_, method)) = ROUTES.iter().find(|(known, _)| *known == asked.path) else {
+    let Some(method) = json::method_at(asked.path) else {
         return refuse(&Error::new(Code::NotFound, "Not Found"));
     };
     if !asked.is_post {
@@ -159,7 +102,7 @@ async fn respond(
         Ok(metadata) => metadata,
         Err(status) => return refuse(&status),
     };
-    let call = Call::new(shard.clone(), caller.clone(), *method, metadata);
+    let call = Call::new(shard.clone(), caller.clone(), method, metadata);
     let call = call.traced(asked.headers);
     let values = Values::new(source.take(), &call);
     if method.info().kind == Kind::Unary {
@@ -213,7 +156,7 @@ async fn unary(call: &Call, mut values: Values, rest: &mut Option<Source>) -> Re
     let written = outcome.and_then(|answer| match answer {
         message::Response::Whole(encoded) => {
             let (mut text, (message, hold)) = (Vec::new(), encoded.into_message());
-            convert(&mut text, &message, schema)?;
+            convert(&mut text, &message, schema).map_err(error)?;
             Ok(Body::Full(Some(hold.attach(text))))
         }
         message::Response::Large(_, pieces) => {
@@ -256,129 +199,33 @@ async fn stream(call: Call, mut values: Values, version: Version) -> Response<Bo
     };
     let mut answers = match invoke::stream(call, requests).await {
         Ok(responses) => message::each(responses),
-        Err(status) => return end_at_once(&status),
+        Err(why) => return end_at_once(status(why)),
     };
     let first = match answers.next().await {
-        Some(Err(status)) => return end_at_once(&status),
+        Some(Err(why)) => return end_at_once(status(why)),
         first => first,
     };
     let all = futures_util::stream::iter(first).chain(answers);
     let lines = all.map(move |answer| match answer {
         Ok((message, hold)) => hold.attach(line(Ok(message), schema)),
-        Err(why) => line(Err(why), schema),
+        Err(why) => line(Err(status(why)), schema),
     });
     let mut response = answered(Body::Empty);
     streams::respond_with(&mut response, lines, streams::json_filler(version));
     response
 }
 
-/// A successful answer, with the header that etcd's gateway passes on from its server.
-fn answered(body: Body) -> Response<Body> {
-    let name = HeaderName::from_static("grpc-metadata-content-type");
-    let mut response = json(body);
-    let kind = HeaderValue::from_static("application/grpc");
-    response.headers_mut().insert(name, kind);
-    response
-}
-
-/// One line of a streaming answer: a message, or the error that ends it.
-fn line(answer: Result<Bytes, Error>, schema: &Message) -> Bytes {
-    let mut text = b"{\"result\":".to_vec();
-    let written = answer.and_then(|answer| convert(&mut text, &answer, schema));
-    if let Err(status) = written {
-        text.clear();
-        text.extend(b"{\"error\":");
-        write_status(&mut text, &status);
-    }
-    text.extend(b"}\n");
-    text.into()
-}
-
-fn convert(text: &mut Vec<u8>, answer: &[u8], schema: &Message) -> Result<(), Error> {
-    let written = write::message(text, answer, schema);
-    written.ok_or_else(not_written)
-}
-
 fn not_written() -> Error {
-    Error::internal("failed to marshal the answer")
+    error(json::not_written())
 }
 
 /// The headers of a gRPC call that these headers stand for.
 fn metadata(headers: &HeaderMap) -> Result<Metadata, Error> {
-    let mut metadata = HeaderMap::new();
-    for (name, value) in headers {
-        let known = match name.as_str() {
-            "authorization" => "authorization",
-            "grpc-timeout" => "grpc-timeout",
-            "grpc-metadata-authorization" => "authorization",
-            "grpc-metadata-token" => "token",
-            "grpc-metadata-hasleader" => "hasleader",
-            "grpc-metadata-client-api-version" => "client-api-version",
-            _ => continue,
-        };
-        metadata.entry(known).or_insert_with(|| value.clone());
-    }
-    Metadata::read(&metadata).map_err(|_| {
-        let timeout = headers.get("grpc-timeout").map(HeaderValue::as_bytes);
-        let timeout = String::from_utf8_lossy(timeout.unwrap_or_default());
-        let why = format!("invalid grpc-timeout: {timeout}");
-        Error::new(Code::InvalidArgument, why)
-    })
+    json::metadata(headers).map_err(error)
 }
 
-fn json(body: Body) -> Response<Body> {
-    let mut response = Response::new(body);
-    let kind = HeaderValue::from_static("application/json");
-    response.headers_mut().insert(header::CONTENT_TYPE, kind);
-    response
-}
-
-/// The answer to a call that failed.
-fn refuse(status: &Error) -> Response<Body> {
-    let mut text = Vec::new();
-    write_status(&mut text, status);
-    let mut response = json(Body::Full(Some(text.into())));
-    *response.status_mut() = http_status(status.code());
-    if status.code() == Code::Unauthenticated
-        && let Ok(why) = HeaderValue::from_str(&status.message())
-    {
-        response.headers_mut().insert(header::WWW_AUTHENTICATE, why);
-    }
-    response
-}
-
-/// The answer to a stream that failed before its first message.
-fn end_at_once(status: &Error) -> Response<Body> {
-    let schema = schema::of(Method::Watch).1;
-    let line = line(Err(status.clone()), schema);
-    let mut response = json(Body::Full(Some(line)));
-    *response.status_mut() = http_status(status.code());
-    response
-}
-
-fn write_status(text: &mut Vec<u8>, status: &Error) {
-    text.extend(format!("{{\"code\":{},\"message\":", status.code().number()).into_bytes());
-    write_string(text, status.message().as_bytes());
-    text.push(b'}');
-}
-
-/// Source: grpc-gateway, `HTTPStatusFromCode`.
-fn http_status(code: Code) -> StatusCode {
-    let number = match code {
-        Code::Ok => 200,
-        Code::Canceled => 499,
-        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => 400,
-        Code::DeadlineExceeded => 504,
-        Code::NotFound => 404,
-        Code::AlreadyExists | Code::Aborted => 409,
-        Code::PermissionDenied => 403,
-        Code::Unauthenticated => 401,
-        Code::ResourceExhausted => 429,
-        Code::Unimplemented => 501,
-        Code::Unavailable => 503,
-        Code::Unknown | Code::Internal | Code::DataLoss => 500,
-    };
-    StatusCode::from_u16(number).expect("a status")
+fn refuse(why: &Error) -> Response<Body> {
+    json::refuse(&status(why.clone()))
 }
 
 #[cfg(test)]
@@ -389,43 +236,6 @@ mod tests {
     use proto::mvccpb::KeyValue;
 
     use super::*;
-
-    #[test]
-    fn every_method_of_etcds_gateway_has_a_path() {
-        let has_path = |method: &&Method| ROUTES.iter().any(|(_, known)| known == *method);
-        let without: Vec<&Method> = proto::methods::ALL
-            .iter()
-            .filter(|method| !has_path(method))
-            .collect();
-        let expected = [
-            &Method::RangeStream,
-            &Method::HealthCheck,
-            &Method::HealthList,
-            &Method::HealthWatch,
-            &Method::Reflect,
-            &Method::ReflectAlpha,
-        ];
-        assert_eq!(without, expected);
-    }
-
-    #[test]
-    fn headers_become_metadata() {
-        let read = |name: &'static str, value: &'static str| {
-            let headers = [(
-                HeaderName::from_static(name),
-                HeaderValue::from_static(value),
-            )];
-            metadata(&headers.into_iter().collect())
-        };
-        for name in ["authorization", "grpc-metadata-token"] {
-            let token = read(name, "abc").expect("good headers").token;
-            assert_eq!(token, Some(HeaderValue::from_static("abc")), "{name}");
-        }
-        let leader = read("grpc-metadata-hasleader", "true");
-        assert!(leader.expect("good headers").wants_leader);
-        let why = read("grpc-timeout", "soon").expect_err("no time").message();
-        assert_eq!(why, "invalid grpc-timeout: soon");
-    }
 
     #[tokio::test]
     async fn a_large_answer_is_converted_piece_by_piece() {
@@ -468,15 +278,5 @@ mod tests {
         assert_eq!(text(None).await, Ok(expected));
         let why = Error::from(&error::COMPACTED);
         assert_eq!(text(Some(why.clone())).await, Err(why));
-    }
-
-    #[test]
-    fn an_error_in_a_stream_is_its_last_line() {
-        let status = Error::new(Code::OutOfRange, "a \"b\"");
-        let line = line(Err(status), schema::of(Method::Watch).1);
-        assert_eq!(
-            line,
-            "{\"error\":{\"code\":11,\"message\":\"a \\\"b\\\"\"}}\n"
-        );
     }
 }
