@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use http::request::Builder;
 use http::{HeaderValue, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{self, SendRequest};
@@ -31,7 +32,7 @@ use crate::stream::Stream;
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// How long an endpoint may take before the next one is tried beside it.
-const HEAD_START: Duration = Duration::from_millis(100);
+pub(crate) const HEAD_START: Duration = Duration::from_millis(100);
 /// The same for the first connection of a channel that spreads. etcd's client connects to all
 /// endpoints at once, so one that hangs must cost next to nothing.
 const HEAD_START_SPREADING: Duration = Duration::from_millis(3);
@@ -47,7 +48,7 @@ const GREETING_MAX: Duration = Duration::from_secs(20);
 /// that do.
 const PING_EVERY_MIN: Duration = Duration::from_secs(10);
 /// Messages of a stream that wait for the connection. Senders wait when it is full.
-const WAITING_MAX: usize = 16;
+pub(crate) const WAITING_MAX: usize = 16;
 /// The API that we speak, which servers count their clients by.
 const API_VERSION: HeaderValue = HeaderValue::from_static("3.7");
 
@@ -105,6 +106,16 @@ impl Options {
             message_bytes_max: (2 << 20, i32::MAX as usize),
         }
     }
+
+    /// Refuses a request of this size if it is too large.
+    pub(crate) fn check_request(&self, size: usize) -> Result<(), Status> {
+        let limit = self.message_bytes_max.0;
+        if size > limit {
+            let why = format!("trying to send message larger than max ({size} vs. {limit})");
+            return Err(Status::new(Code::ResourceExhausted, why));
+        }
+        Ok(())
+    }
 }
 
 /// A connection to a cluster that moves to another endpoint when it breaks.
@@ -125,10 +136,45 @@ struct State {
 }
 
 #[derive(Clone, Debug)]
-struct Connected {
+pub(crate) struct Connected {
     requests: SendRequest<Body>,
     /// `http://host:port`.
     base: String,
+}
+
+impl Connected {
+    pub(crate) fn is_closed(&self) -> bool {
+        self.requests.is_closed()
+    }
+
+    /// A call with the headers that all have.
+    pub(crate) fn request(&self, path: &str) -> Builder {
+        Request::post(format!("{}{path}", self.base))
+            .header("content-type", "application/grpc")
+            .header("te", "trailers")
+            .header("user-agent", "quorate-client")
+            .header("client-api-version", API_VERSION)
+    }
+
+    /// Waits until the server has begun to answer.
+    pub(crate) async fn send(
+        &self,
+        request: Builder,
+        body: Body,
+    ) -> Result<Response<Incoming>, Error> {
+        let request = request
+            .body(body)
+            .map_err(|why| Status::internal(why.to_string()))?;
+        let answer = self.requests.clone().send_request(request).await;
+        let answer = answer.map_err(|why| broken(&why))?;
+        if let Some(outcome) = Status::read(answer.headers()) {
+            outcome?;
+        }
+        match answer.status() {
+            StatusCode::OK => Ok(answer),
+            status => Err(not_grpc(status).into()),
+        }
+    }
 }
 
 impl Channel {
@@ -249,11 +295,7 @@ impl Channel {
     }
 
     fn encode(&self, request: &impl Message) -> Result<Bytes, Error> {
-        let (size, limit) = (request.encoded_len(), self.options.message_bytes_max.0);
-        if size > limit {
-            let why = format!("trying to send message larger than max ({size} vs. {limit})");
-            return Err(Status::new(Code::ResourceExhausted, why).into());
-        }
+        self.options.check_request(request.encoded_len())?;
         Ok(frame::encode(request))
     }
 
@@ -393,11 +435,7 @@ impl Channel {
         body: Body,
         deadline: Option<Instant>,
     ) -> Result<Response<Incoming>, Error> {
-        let mut request = Request::post(format!("{}{path}", connected.base))
-            .header("content-type", "application/grpc")
-            .header("te", "trailers")
-            .header("user-agent", "quorate-client")
-            .header("client-api-version", API_VERSION);
+        let mut request = connected.request(path);
         if path == Method::Watch.info().path {
             // A member without a leader would be silent for ever.
             request = request.header("hasleader", "true");
@@ -411,18 +449,7 @@ impl Channel {
         {
             request = request.header("token", token.clone());
         }
-        let request = request
-            .body(body)
-            .map_err(|why| Status::internal(why.to_string()))?;
-        let answer = connected.requests.clone().send_request(request).await;
-        let answer = answer.map_err(|why| broken(&why))?;
-        if let Some(outcome) = Status::read(answer.headers()) {
-            outcome?;
-        }
-        match answer.status() {
-            StatusCode::OK => Ok(answer),
-            status => Err(not_grpc(status).into()),
-        }
+        connected.send(request, body).await
     }
 
     /// A connection to some endpoint. Waits until there is one.
@@ -442,13 +469,13 @@ impl Channel {
         // Held while connecting, so that calls made at the same time share one connection.
         let mut state = self.state.lock().await;
         if let Some(connected) = &state.connected
-            && !connected.requests.is_closed()
+            && !connected.is_closed()
         {
             return Ok(connected.clone());
         }
         let open = |endpoint| {
             let connections = self.connections.clone();
-            open_boxed(connections, endpoint, self.options.keepalive)
+            open_boxed(connections, endpoint, self.options.keepalive, false)
         };
         // After a failure the next endpoint gets its time: the one that failed may be faster.
         let head_start = if self.options.spreads && state.next == 0 {
@@ -497,12 +524,13 @@ impl Channel {
 
 /// [`open`], compiled here with all of hyper's client and not in each crate that awaits a call.
 #[inline(never)]
-fn open_boxed(
+pub(crate) fn open_boxed(
     connections: Connections,
     endpoint: Endpoint,
     keepalive: (Duration, Duration),
+    pings_when_idle: bool,
 ) -> std::pin::Pin<Box<dyn Future<Output = Result<Connected, String>> + Send>> {
-    Box::pin(open(connections, endpoint, keepalive))
+    Box::pin(open(connections, endpoint, keepalive, pings_when_idle))
 }
 
 /// Connects to a server, and waits until it speaks. One that hangs accepts connections all the same.
@@ -510,6 +538,7 @@ async fn open(
     connections: Connections,
     endpoint: Endpoint,
     (every, timeout): (Duration, Duration),
+    pings_when_idle: bool,
 ) -> Result<Connected, String> {
     let stream = connections.connect(&endpoint).await;
     let stream = stream.map_err(|why| transport::go_errors::of_io(&why))?;
@@ -522,6 +551,9 @@ async fn open(
         } else {
             timeout
         })
+        .keep_alive_while_idle(pings_when_idle)
+        // Answers that are on their way when a call is cancelled would count as errors.
+        .max_local_error_reset_streams(None)
         .initial_stream_window_size(4 << 20)
         .initial_connection_window_size(16 << 20);
     let (stream, greeting) = Greeted::new(stream);
@@ -548,7 +580,7 @@ async fn open(
 }
 
 /// Whether a call may be made twice. Source: upstream `client/v3/retry.go`.
-fn may_repeat(method: Method) -> bool {
+pub(crate) fn may_repeat(method: Method) -> bool {
     matches!(
         method,
         Method::Range

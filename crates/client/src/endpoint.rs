@@ -123,6 +123,10 @@ impl Endpoint {
         }
     }
 
+    pub(crate) fn require_tls(&mut self) {
+        self.is_tls = Some(true);
+    }
+
     /// What a request names as its server.
     pub(crate) fn authority(&self) -> &str {
         self.address.as_ref().map_or("", Address::authority)

@@ -40,6 +40,15 @@ impl From<Status> for Error {
     }
 }
 
+impl From<Error> for Status {
+    fn from(why: Error) -> Self {
+        match why {
+            Error::Status(status) => status,
+            Error::DeadlineExceeded { .. } => Status::from(&error::CONTEXT_DEADLINE_EXCEEDED),
+        }
+    }
+}
+
 impl Error {
     /// The text in gRPC's long form, which etcd's client leaves to some errors of streams.
     pub fn in_full(&self) -> String {

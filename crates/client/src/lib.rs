@@ -1,7 +1,7 @@
 //! Calls etcd servers: gRPC over HTTP/2 for the v3 API, HTTP/1 for the v2 API.
 //!
-//! The command line tools, discovery and the server use it. It knows endpoints, certificates, tokens, time
-//! limits and which calls may be repeated. It never prints, and it knows no member: everything it
+//! The tools, discovery, the gRPC proxy and the server use it. It knows endpoints, certificates, tokens,
+//! time limits and which calls may be repeated. It never prints, and it knows no member: everything it
 //! learns, it learns from servers.
 //!
 //! Start with [`Channel::unary`] for v3 and [`http1::Http::send`] for v2.
@@ -17,12 +17,14 @@ mod error;
 mod greeting;
 pub mod http1;
 pub mod lease;
+mod relay;
 mod stream;
 pub mod watch;
 
 pub use channel::{Channel, Credentials, Options};
 pub use endpoint::{Connections, Endpoint, shuffle};
 pub use error::Error;
+pub use relay::{Relay, Relayed};
 pub use stream::{Sender, Stream};
 /// The address of `host:port`.
 pub use transport::dns::first_address;

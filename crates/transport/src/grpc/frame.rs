@@ -232,6 +232,14 @@ pub fn encode<M: Message>(message: &M) -> Bytes {
     framed.freeze()
 }
 
+/// An encoded message with its prefix.
+pub fn prefixed(message: &[u8]) -> Bytes {
+    let mut framed = BytesMut::with_capacity(PREFIX_BYTES + message.len());
+    put_prefix(&mut framed, message.len());
+    framed.extend_from_slice(message);
+    framed.freeze()
+}
+
 /// Appends a message with its prefix.
 pub fn append<M: Message>(framed: &mut BytesMut, message: &M) {
     let length = message.encoded_len();

@@ -20,6 +20,7 @@ use tokio_rustls::{TlsConnector, TlsStream};
 
 use super::Role;
 use super::files::{Files, Kind};
+use super::hosts::Names;
 use super::identity::TlsIdentity;
 use super::loaded::{Loaded, Terms};
 use super::suites::Offer;
@@ -56,6 +57,34 @@ pub struct ToolOptions {
     pub protocols: Vec<Vec<u8>>,
 }
 
+impl ToolOptions {
+    /// The common name of the certificate; empty without one.
+    ///
+    /// # Errors
+    /// As [`Connector::for_tool`].
+    pub fn common_name(&self) -> Result<String, String> {
+        let contents = self.files().read()?;
+        let Some((chain, _)) = contents.pair(Kind::ClientCertificate, Kind::ClientKey)? else {
+            return Ok(String::new());
+        };
+        let names = Names::of(&chain[0]).ok_or("the certificate cannot be read")?;
+        Ok(names.common_name)
+    }
+
+    fn files(&self) -> Files {
+        let mut files = Files::default();
+        if let Some((certificate, key)) = &self.certificate {
+            files.0.push((Kind::ClientCertificate, certificate.clone()));
+            files.0.push((Kind::ClientKey, key.clone()));
+        }
+        let authorities = self.authorities.clone();
+        files
+            .0
+            .extend(authorities.map(|path| (Kind::Authorities, path)));
+        files
+    }
+}
+
 impl Connector {
     /// For connections between members.
     pub fn new(identity: Arc<TlsIdentity>) -> Self {
@@ -69,15 +98,6 @@ impl Connector {
     /// # Errors
     /// A file cannot be read or does not hold what it should.
     pub fn for_tool(options: &ToolOptions) -> Result<Self, String> {
-        let mut files = Files::default();
-        if let Some((certificate, key)) = &options.certificate {
-            files.0.push((Kind::ClientCertificate, certificate.clone()));
-            files.0.push((Kind::ClientKey, key.clone()));
-        }
-        let authorities = options.authorities.clone();
-        files
-            .0
-            .extend(authorities.map(|path| (Kind::Authorities, path)));
         let terms = Terms {
             role: Role::Clients,
             offer: Offer::new(&[], (None, None))?,
@@ -87,7 +107,7 @@ impl Connector {
             is_self_signed: options.skips_verification,
             is_http1_only: false,
         };
-        let loaded = Loaded::new(&terms, &files.read()?)?;
+        let loaded = Loaded::new(&terms, &options.files().read()?)?;
         let mut config = ClientConfig::clone(&loaded.client);
         config.alpn_protocols = options.protocols.clone();
         Ok(Connector {

@@ -1,0 +1,288 @@
+//! Calls on behalf of others, for a proxy: messages stay encoded, and each call has its own token.
+//!
+//! All calls share one connection. After the status `Unavailable` new calls go to the next endpoint.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use proto::error::Code;
+use proto::methods::Method;
+use tokio::sync::{Mutex, mpsc};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use transport::grpc::frame;
+use transport::grpc::metadata::Metadata;
+use transport::grpc::status::Status;
+
+use crate::body::Body;
+use crate::channel::{Connected, HEAD_START, Options, WAITING_MAX, may_repeat, open_boxed};
+use crate::endpoint::{Connections, Endpoint, first_open, shuffle};
+use crate::stream::{Sender, Stream};
+
+/// Shortest time between two attempts to connect, however many calls wait.
+const DIAL_GAP: Duration = Duration::from_millis(100);
+
+/// The way of a proxy to a cluster.
+#[derive(Debug)]
+pub struct Relay {
+    options: Options,
+    pings_when_idle: bool,
+    connections: Connections,
+    endpoints: std::sync::Mutex<Vec<Endpoint>>,
+    /// Held while connecting, so that calls share one connection.
+    state: Mutex<State>,
+    /// Why the last attempt to connect failed.
+    unreachable: std::sync::Mutex<Option<String>>,
+}
+
+#[derive(Debug)]
+struct State {
+    link: Option<Link>,
+    /// The endpoint to begin with.
+    next: usize,
+    dialed: Instant,
+}
+
+#[derive(Clone, Debug)]
+struct Link {
+    connected: Connected,
+    has_failed: Arc<AtomicBool>,
+}
+
+impl Link {
+    fn note(&self, why: impl Into<Status>) -> Status {
+        let why = why.into();
+        if why.code == Code::Unavailable {
+            self.has_failed.store(true, Ordering::Relaxed);
+        }
+        why
+    }
+}
+
+/// A call of a [`Relay`] in progress. Unread answers fill the window of its connection.
+pub struct Relayed {
+    stream: Stream,
+    link: Link,
+}
+
+impl Relayed {
+    /// The next message; `None` when the call has ended without an error.
+    ///
+    /// # Errors
+    /// The call has failed.
+    pub async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+        let next = self.stream.next_bytes().await;
+        next.map_err(|why| self.link.note(why))
+    }
+
+    /// A way to send more messages.
+    pub fn sender(&self) -> Sender {
+        self.stream.sender()
+    }
+}
+
+impl Relay {
+    /// Reads the certificates. A call waits up to `dial_timeout` for a connection. The credentials
+    /// of `options` are not used.
+    ///
+    /// # Errors
+    /// A file cannot be read or does not hold what it should.
+    pub fn new(mut options: Options, pings_when_idle: bool) -> Result<Self, String> {
+        assert!(!options.endpoints.is_empty(), "there is an endpoint");
+        Endpoint::follow_first(&mut options.endpoints);
+        let relay = Relay {
+            pings_when_idle,
+            connections: Connections::new(options.tls.as_ref(), &[b"h2"], None)?,
+            endpoints: std::sync::Mutex::default(),
+            state: Mutex::new(State {
+                link: None,
+                next: 0,
+                dialed: Instant::now() - DIAL_GAP,
+            }),
+            unreachable: std::sync::Mutex::default(),
+            options,
+        };
+        relay.set_endpoints(relay.options.endpoints.clone());
+        Ok(relay)
+    }
+
+    /// The present endpoints.
+    pub fn endpoints(&self) -> Vec<Endpoint> {
+        lock(&self.endpoints).clone()
+    }
+
+    /// Sets the endpoints of later connections. If the first of all had TLS, these have it too.
+    pub fn set_endpoints(&self, mut endpoints: Vec<Endpoint>) {
+        assert!(!endpoints.is_empty(), "there is an endpoint");
+        if self.connections.is_secure(&self.options.endpoints[0]) {
+            endpoints.iter_mut().for_each(Endpoint::require_tls);
+        }
+        if self.options.spreads {
+            shuffle(&mut endpoints);
+        }
+        *lock(&self.endpoints) = endpoints;
+    }
+
+    /// Sends one message and waits for one. A call that may be made twice is tried at each endpoint.
+    ///
+    /// # Errors
+    /// The server's answer, or there is no connection.
+    pub async fn unary(
+        &self,
+        method: Method,
+        metadata: &Metadata,
+        request: &[u8],
+    ) -> Result<Bytes, Status> {
+        let framed = self.framed(request)?;
+        let repeats = may_repeat(method) || method == Method::LeaseKeepAlive;
+        let mut repeats = if repeats {
+            lock(&self.endpoints).len()
+        } else {
+            0
+        };
+        loop {
+            let link = self.link().await?;
+            let answer = async {
+                let (unused, _) = mpsc::channel(1);
+                let body = Body::Whole(Some(framed.clone()));
+                let mut call = self.send(link, method, metadata, body, unused).await?;
+                match (call.next().await?, call.next().await?) {
+                    (Some(message), None) => Ok(message),
+                    _ => Err(Status::internal(
+                        "cardinality violation: expected one message",
+                    )),
+                }
+            };
+            match answer.await {
+                Err(why) if why.code == Code::Unavailable && repeats > 0 => repeats -= 1,
+                answer => return answer,
+            }
+        }
+    }
+
+    /// Opens a stream and sends its first message. A snapshot gets a connection of its own, so it
+    /// may be read slowly.
+    ///
+    /// # Errors
+    /// As [`Relay::unary`].
+    pub async fn stream(
+        &self,
+        method: Method,
+        metadata: &Metadata,
+        first: &[u8],
+    ) -> Result<Relayed, Status> {
+        let first = self.framed(first)?;
+        let (sender, receiver) = mpsc::channel(WAITING_MAX);
+        let body = if method.info().kind.client_streams() {
+            sender.try_send(first).expect("a new queue has room");
+            Body::Messages(receiver)
+        } else {
+            Body::Whole(Some(first))
+        };
+        let mut link = self.link().await?;
+        if method == Method::Snapshot {
+            let next = self.state.lock().await.next;
+            link = self.dial(next).await.map_err(unavailable)?.1;
+        }
+        self.send(link, method, metadata, body, sender).await
+    }
+
+    fn framed(&self, message: &[u8]) -> Result<Bytes, Status> {
+        self.options.check_request(message.len())?;
+        Ok(frame::prefixed(message))
+    }
+
+    async fn send(
+        &self,
+        link: Link,
+        method: Method,
+        metadata: &Metadata,
+        body: Body,
+        sender: mpsc::Sender<Bytes>,
+    ) -> Result<Relayed, Status> {
+        let mut request = link.connected.request(method.info().path);
+        if metadata.wants_leader {
+            request = request.header("hasleader", "true");
+        }
+        if let Some(token) = &metadata.token {
+            request = request.header("token", token);
+        }
+        let answer = link.connected.send(request, body).await;
+        let answer = answer.map_err(|why| link.note(why))?;
+        let stream = Stream::new(answer, self.options.message_bytes_max.1, sender);
+        Ok(Relayed { stream, link })
+    }
+
+    /// The shared connection.
+    async fn link(&self) -> Result<Link, Status> {
+        let connect = async {
+            let mut state = self.state.lock().await;
+            if let Some(link) = &state.link
+                && !link.has_failed.load(Ordering::Relaxed)
+                && !link.connected.is_closed()
+            {
+                return link.clone();
+            }
+            state.next += usize::from(state.link.take().is_some());
+            sleep_until(state.dialed + DIAL_GAP).await;
+            loop {
+                state.dialed = Instant::now();
+                match self.dial(state.next).await {
+                    Ok((index, link)) => {
+                        *lock(&self.unreachable) = None;
+                        state.next = index;
+                        return state.link.insert(link).clone();
+                    }
+                    Err(why) => *lock(&self.unreachable) = Some(why),
+                }
+                sleep(DIAL_GAP).await;
+            }
+        };
+        let link = timeout(self.options.dial_timeout, connect).await;
+        link.map_err(|_| {
+            let why = lock(&self.unreachable).clone();
+            unavailable(why.unwrap_or_else(|| "i/o timeout".to_owned()))
+        })
+    }
+
+    async fn dial(&self, first: usize) -> Result<(usize, Link), String> {
+        let open = |endpoint| {
+            let (connections, keepalive) = (self.connections.clone(), self.options.keepalive);
+            open_boxed(connections, endpoint, keepalive, self.pings_when_idle)
+        };
+        let (index, connected) = first_open(&self.endpoints(), first, HEAD_START, open).await?;
+        let has_failed = Arc::default();
+        Ok((
+            index,
+            Link {
+                connected,
+                has_failed,
+            },
+        ))
+    }
+}
+
+fn unavailable(why: String) -> Status {
+    Status::new(
+        Code::Unavailable,
+        format!("the proxy reaches no member: {why}"),
+    )
+}
+
+fn lock<T>(value: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    value.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_endpoints_never_take_tls_away() {
+        let first = vec![Endpoint::in_list("https://a:1")];
+        let relay = Relay::new(Options::to(first), false).expect("no files");
+        relay.set_endpoints(vec![Endpoint::in_list("http://b:1")]);
+        assert!(relay.connections.is_secure(&relay.endpoints()[0]));
+    }
+}
