@@ -34,8 +34,8 @@ pub(super) const USAGE: &str = "Usage:
   quorate --config-file FILE
     Start a member with the options of a YAML file. With it, every other flag and variable is ignored.
 
-  quorate etcdctl | etcdutl | gateway | verify --help
-    The tools for clients and for data directories, and the TCP gateway.
+  quorate etcdctl | etcdutl | gateway | grpc-proxy | verify --help
+    The tools for clients and for data directories, the TCP gateway and the gRPC proxy.
 
   quorate migrate check | back | clean --data-dir DIR
     Check the data directory of etcd, which a start takes over; write one for etcd again; remove what was kept aside.

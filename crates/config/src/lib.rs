@@ -139,12 +139,6 @@ impl Exit {
 /// option whose flag is not given.
 /// Source: upstream `server/etcdmain/config.go`, `parse`.
 pub fn read(args: &[String], env: &Env<'_>) -> Outcome {
-    if let Some(command @ "grpc-proxy") = args.first().map(String::as_str) {
-        return failed(
-            Vec::new(),
-            vec![format!("the command {command:?} is not available yet")],
-        );
-    }
     let (flags, positional) = match given::read_flags(args) {
         Ok((Flags::Start(given), positional)) => (given, positional),
         Ok((Flags::Help, _)) => {

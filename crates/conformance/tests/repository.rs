@@ -25,7 +25,10 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("transport", &["go", "proto", "logging", "http2"]),
     ("client", &["go", "proto", "transport"]),
     ("discovery", &["go", "client", "proto", "transport"]),
-    ("proxy", &["go", "discovery", "transport", "logging"]),
+    (
+        "proxy",
+        &["go", "client", "discovery", "proto", "transport", "logging"],
+    ),
     ("config", &["go", "state", "logging", "transport"]),
     ("member", MEMBER),
     ("api", API),

@@ -43,6 +43,10 @@ fn main() -> ExitCode {
     if args.first().is_some_and(|word| word == "gateway") {
         return proxy::gateway::run(&args[1..]);
     }
+    if args.first().is_some_and(|word| word == "grpc-proxy") {
+        use_small_pages();
+        return proxy::grpc::run(&args[1..]);
+    }
     if args.first().is_some_and(|word| word == "check-config") {
         return config::check(&args[1..], &Env::of_this_process(), &rehearse).act();
     }

@@ -118,10 +118,6 @@ fn positional_arguments_are_refused() {
         mistakes(&exit(&["--pre-vote", "true"], &[], None)),
         ["\"true\" is not a valid flag"]
     );
-    assert_eq!(
-        mistakes(&exit(&["grpc-proxy", "start"], &[], None)),
-        ["the command \"grpc-proxy\" is not available yet"]
-    );
 }
 
 #[test]

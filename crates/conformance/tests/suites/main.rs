@@ -12,6 +12,7 @@ mod discovery;
 mod etcdctl;
 mod etcdutl;
 mod gateway;
+mod grpc_proxy;
 mod keep_alive;
 mod operations;
 mod peers;
