@@ -4,6 +4,7 @@
 use crate::compare::Settings;
 use crate::engine::Target;
 use crate::figures::{self, Sizes};
+use crate::grpc_proxy;
 use crate::load::Watched;
 use crate::load::keys::Keyspace;
 use crate::load::messages::User;
@@ -115,6 +116,8 @@ pub enum Command {
     PutBesideList(Common),
     /// Run a suite on two servers in turn and print the ratios
     Compare(Box<Compare>),
+    /// Compare two gRPC proxies under many watchers of one prefix
+    GrpcProxy(grpc_proxy::Settings),
     /// Draw the JSON of a comparison as SVG, or print it as a Markdown table
     Plot {
         /// File written by `compare --out`
@@ -401,7 +404,7 @@ impl Command {
             Command::JsonPut(common) => (Workload::JsonPut, common),
             Command::Login(common) => (Workload::Login, common),
             Command::PutBesideList(common) => (Workload::PutBesideList, common),
-            Command::Compare(_) | Command::Plot { .. } => return None,
+            Command::Compare(_) | Command::GrpcProxy(_) | Command::Plot { .. } => return None,
         })
     }
 }

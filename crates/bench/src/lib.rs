@@ -17,6 +17,7 @@ pub mod compare;
 mod edge;
 pub mod engine;
 pub mod figures;
+pub mod grpc_proxy;
 pub mod load;
 pub mod members;
 pub mod memory_group;

@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 use bench::args::{Cli, Command, Compare};
 use bench::compare::{self, Comparison};
 use bench::workload::{self, Workload};
-use bench::{plot, report, servers, table};
+use bench::{grpc_proxy, plot, report, servers, table};
 use clap::Parser;
 use serde::Serialize;
 use std::path::Path;
@@ -24,6 +24,11 @@ fn run(command: &Command) -> Result<ExitCode> {
     raise_open_files();
     match command {
         Command::Compare(compare) => return run_compare(compare),
+        Command::GrpcProxy(settings) => {
+            servers::clean_up_on_signal()?;
+            print!("{}", grpc_proxy::compare(settings)?);
+            return Ok(ExitCode::SUCCESS);
+        }
         Command::Plot { input, svg } => return run_plot(input, svg.as_deref()),
         _ => {}
     }
