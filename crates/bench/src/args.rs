@@ -118,6 +118,8 @@ pub enum Command {
     Compare(Box<Compare>),
     /// Compare two gRPC proxies under many watchers of one prefix
     GrpcProxy(grpc_proxy::Settings),
+    /// Compare a restart of etcd with the takeover of its data directory
+    Takeover(crate::takeover::Settings),
     /// Draw the JSON of a comparison as SVG, or print it as a Markdown table
     Plot {
         /// File written by `compare --out`
@@ -404,7 +406,10 @@ impl Command {
             Command::JsonPut(common) => (Workload::JsonPut, common),
             Command::Login(common) => (Workload::Login, common),
             Command::PutBesideList(common) => (Workload::PutBesideList, common),
-            Command::Compare(_) | Command::GrpcProxy(_) | Command::Plot { .. } => return None,
+            Command::Compare(_)
+            | Command::GrpcProxy(_)
+            | Command::Takeover(_)
+            | Command::Plot { .. } => return None,
         })
     }
 }

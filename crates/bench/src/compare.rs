@@ -158,7 +158,7 @@ impl Row {
 }
 
 /// The median; the mean of the middle two of an even number. 0 for none.
-fn median(values: &[f64]) -> f64 {
+pub(crate) fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
     match sorted.len() {

@@ -2,14 +2,15 @@
 //!
 //! The member counts the watches that a proxy has there.
 
+use crate::compare::median;
 use crate::engine::connect;
 use crate::load::Watched;
 use crate::load::keys::Keyspace;
 use crate::servers::{Server, Spec};
+use crate::table;
 use crate::workload::{self, Options, Workload};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use std::fmt::Write as _;
 use std::io::{Write as _, read_to_string};
 use std::time::Duration;
 
@@ -59,14 +60,7 @@ pub fn compare(settings: &Settings) -> Result<String> {
             );
         }
     }
-    let mut table = format!("{:32} {:>10} {:>10} {:>7}\n", "", "A", "B", "B/A");
-    for (index, figure) in FIGURES.iter().enumerate() {
-        let [a, b] = runs
-            .each_ref()
-            .map(|runs| median(runs.iter().map(|run| run[index]).collect()));
-        writeln!(table, "{figure:32} {a:10.2} {b:10.2} {:7.2}", b / a)?;
-    }
-    Ok(table)
+    Ok(table::medians(FIGURES, &runs))
 }
 
 fn measure(settings: &Settings, program: &str) -> Result<[f64; FIGURES.len()]> {
@@ -127,7 +121,7 @@ fn measure(settings: &Settings, program: &str) -> Result<[f64; FIGURES.len()]> {
     );
     let memory = report.server_memory.context("the proxy has ended")?;
     Ok([
-        median(watches),
+        median(&watches),
         report.events_per_s,
         report.server_cpu_us_per_op.context("the proxy has ended")?,
         memory.rss_anon as f64 / 1e6,
@@ -148,9 +142,4 @@ fn watches_at(member: &str) -> Result<f64> {
         .next()
         .context("the member does not count its watchers")?
         .parse()?)
-}
-
-fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
 }

@@ -28,5 +28,6 @@ pub mod report;
 pub mod servers;
 pub mod stats;
 pub mod table;
+pub mod takeover;
 pub mod transport;
 pub mod workload;

@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 use bench::args::{Cli, Command, Compare};
 use bench::compare::{self, Comparison};
 use bench::workload::{self, Workload};
-use bench::{grpc_proxy, plot, report, servers, table};
+use bench::{grpc_proxy, plot, report, servers, table, takeover};
 use clap::Parser;
 use serde::Serialize;
 use std::path::Path;
@@ -27,6 +27,11 @@ fn run(command: &Command) -> Result<ExitCode> {
         Command::GrpcProxy(settings) => {
             servers::clean_up_on_signal()?;
             print!("{}", grpc_proxy::compare(settings)?);
+            return Ok(ExitCode::SUCCESS);
+        }
+        Command::Takeover(settings) => {
+            servers::clean_up_on_signal()?;
+            print!("{}", takeover::compare(settings)?);
             return Ok(ExitCode::SUCCESS);
         }
         Command::Plot { input, svg } => return run_plot(input, svg.as_deref()),

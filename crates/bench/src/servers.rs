@@ -283,6 +283,11 @@ impl Server {
         })
     }
 
+    /// Later starts run another command.
+    pub fn switch_to(&mut self, spec: Spec) {
+        self.spec = spec;
+    }
+
     /// Starts an ended process again on the same directory. Does not wait.
     pub fn start_again(&mut self) -> Result<()> {
         self.child = spawn(&self.spec, &self.place, self.dir.path())?;

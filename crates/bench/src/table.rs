@@ -1,9 +1,20 @@
 //! A comparison as text for a terminal, or as Markdown for a document.
 
-use crate::compare::{Comparison, Row};
+use crate::compare::{Comparison, Row, median};
 use crate::figures::Better;
 use crate::report::number;
 use std::fmt::Write;
+
+/// The medians of the runs of two programs, each run with a value for each figure.
+pub fn medians<const N: usize>(figures: [&str; N], runs: &[Vec<[f64; N]>; 2]) -> String {
+    let mut table = format!("{:32} {:>10} {:>10} {:>7}\n", "", "A", "B", "B/A");
+    for (index, figure) in figures.iter().enumerate() {
+        let values = |runs: &Vec<[f64; N]>| runs.iter().map(|run| run[index]).collect::<Vec<_>>();
+        let [a, b] = runs.each_ref().map(|runs| median(&values(runs)));
+        let _ = writeln!(table, "{figure:32} {a:10.2} {b:10.2} {:7.2}", b / a);
+    }
+    table
+}
 
 /// The comparison as text, with ratios, bars and missed bars.
 pub fn text(comparison: &Comparison) -> String {

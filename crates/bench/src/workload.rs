@@ -651,7 +651,7 @@ fn memory(options: &Options) -> Result<Option<Usage>> {
 }
 
 /// Whether exactly the keys of the load exist in their range.
-fn filled(options: &Options) -> Result<bool> {
+pub(crate) fn filled(options: &Options) -> Result<bool> {
     let (mut first, mut end) = (Vec::new(), Vec::new());
     options.keys.key(0, &mut first);
     options.keys.key(options.keys.count - 1, &mut end);
