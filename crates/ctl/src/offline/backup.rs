@@ -13,6 +13,7 @@ use crate::flags::{self, Given as _};
 
 pub(crate) fn command() -> Command {
     Command::new("backup")
+        .arg(flags::rest())
         .about("backup an etcd directory")
         .args([
             flags::text("data-dir", "Path to the etcd data dir"),
