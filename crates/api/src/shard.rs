@@ -25,6 +25,7 @@ use crate::users::Users;
 /// Access of one connection thread to the member.
 pub(crate) struct Shard {
     pub member: Arc<Member>,
+    number: usize,
     calls: Rc<Calls>,
     pub watches: Rc<Streams>,
     pub leadership: Rc<Leadership>,
@@ -50,6 +51,7 @@ impl Shard {
             metrics: member.metrics.of_thread(),
             audit: member.audit.clone().map(audit::Batch::new),
             member,
+            number,
             calls: Calls::new(number),
             watches: Streams::new(number, hubs),
             leadership: Rc::default(),
@@ -109,7 +111,12 @@ impl Shard {
             self.member.is_closing().await;
             self.watches.fail_all();
         };
-        let budgets = self.limits.budgets.follow(&self.member);
+        // All threads share them.
+        let budgets = async {
+            if self.number == 0 {
+                self.limits.budgets.follow(&self.member).await;
+            }
+        };
         let users = self.users.run();
         let audit = async {
             if let Some(audit) = &self.audit {
@@ -199,7 +206,7 @@ impl Shard {
 }
 
 /// The replica has one error for all of its bounds.
-fn refused(why: &'static RpcError) -> Error {
+pub(crate) fn refused(why: &'static RpcError) -> Error {
     match *why {
         error::TOO_MANY_REQUESTS => Overload::Log.into(),
         _ => why.into(),

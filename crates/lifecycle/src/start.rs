@@ -30,7 +30,6 @@ use storage::datadir::Layout;
 use storage::disk::{Disk, OsDisk, OsDiskUnsynced};
 use storage::fault::FaultKind;
 use tokio::runtime::Runtime;
-use transport::Transport;
 
 use super::leadership::elect_early;
 use super::lines::{log_identity, log_start};
@@ -133,7 +132,9 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
     let peers =
         Peers::start(peer_options, member.clone(), snapshots, sockets.peers).map_err(no_thread)?;
     let options = transport_options(&config, cores, files, &memory);
-    let transport = start_shards(&options, member.clone(), queues).map_err(no_thread)?;
+    let api = Api::new(member.clone(), queues.hubs, options.threads);
+    let transport = api.start(&options, queues.answers, queues.deliveries);
+    let transport = transport.map_err(no_thread)?;
     spawn_tasks(&runtime, &config, member, is_new, beginning.remotes);
     Ok(Running {
         config,
@@ -262,16 +263,6 @@ fn start_workers(
     };
     let threads = Threads::start(workers, inboxes, context)?;
     Ok((Data::new(member, disk, booted.data_dir), threads))
-}
-
-/// Starts the connection threads.
-fn start_shards(
-    options: &transport::Options,
-    member: Arc<Member>,
-    queues: Queues,
-) -> io::Result<Transport> {
-    let api = Api::new(member, queues.hubs, options.threads);
-    api.start(options, queues.answers, queues.deliveries)
 }
 
 /// Adds the tasks that run while the member serves. `remotes` are the members of the cluster that this

@@ -19,10 +19,10 @@ use replica::{Reply, Request};
 use tokio::task::JoinHandle;
 
 use crate::access;
-use crate::admission::{Cost, Permit, admit_now};
+use crate::admission::{self, Cost, Permit, admit_now};
 use crate::call::Call;
 use crate::message::{self, Encoded, Encoder, Requests, Responses};
-use crate::shard::Shard;
+use crate::shard::{Shard, refused};
 
 /// Keepalives of one stream that may wait for their answers. Further requests stay in the
 /// connection's buffer.
@@ -73,9 +73,8 @@ impl Renewal {
         if !member.raft.get().is_leader {
             return Ok(Renewal::forwarded(member, id));
         }
-        Ok(Renewal::Here(
-            shard.send(permit, Request::LeaseRenew { id })?,
-        ))
+        let call = shard.send(permit, Request::LeaseRenew { id });
+        Ok(Renewal::Here(call.map_err(refused)?))
     }
 
     fn forwarded(member: &Arc<Member>, id: i64) -> Self {
@@ -107,7 +106,7 @@ impl Renewal {
                     Err(why) if forward::is_not_leading(why) => {
                         *self = Renewal::forwarded(member, id);
                     }
-                    Err(why) => return Poll::Ready(Err(Error::from(why))),
+                    Err(why) => return Poll::Ready(Err(refused(why))),
                 },
                 Renewal::Forwarded(task) => {
                     return Poll::Ready(match ready!(Pin::new(task).poll(cx)) {
@@ -134,6 +133,14 @@ impl KeepAlives {
         self.call.member()
     }
 
+    /// Counts a refusal by the replica, as a permit does for other calls.
+    fn noted(&self, why: Error) -> Error {
+        match why {
+            Error::Overload(why) => admission::refused(&*self.call, why).into(),
+            other => other,
+        }
+    }
+
     /// Reads the client's requests while fewer than [`UNDER_WAY_MAX`] are waiting.
     fn poll_questions(&mut self, cx: &mut Context<'_>) -> Result<(), Error> {
         while !self.is_over && self.under_way.len() < UNDER_WAY_MAX {
@@ -154,7 +161,8 @@ impl KeepAlives {
                 .permit(&view, |auth, user| auth.may_renew(user, view.leases(), id))?;
             let header = self.member().header(view.revision());
             let permit = admit_now(&*self.call, Cost::Request)?;
-            let renewal = Renewal::begin(&self.call.shard, &permit, id)?;
+            let renewal = Renewal::begin(&self.call.shard, &permit, id);
+            let renewal = renewal.map_err(|why| self.noted(why))?;
             self.under_way.push_back(UnderWay {
                 id,
                 header,
@@ -177,7 +185,7 @@ impl KeepAlives {
                 self.under_way.pop_front().expect("the front was just seen");
             match answer {
                 Ok(ttl) => answers.push(&pb::LeaseKeepAliveResponse { header, id, ttl }, &[]),
-                Err(status) => self.failed = Some(status),
+                Err(status) => self.failed = Some(self.noted(status)),
             }
         }
         answers

@@ -41,11 +41,13 @@ pub struct Log {
     pub is_torn: bool,
     /// The commit index of the last hard state, reached or not.
     commit_written: u64,
-    files: Vec<(PathBuf, Arc<dyn File>)>,
+    files: Vec<Opened>,
     /// The index before the first of `entries`.
     base: u64,
     entries: Vec<Place>,
 }
+
+type Opened = (PathBuf, Arc<dyn File>);
 
 /// The frame of an entry.
 #[derive(Clone, Copy)]
@@ -244,7 +246,7 @@ impl Log {
 }
 
 /// The files of the log in `dir`, in order.
-fn files_in(disk: &dyn Disk, dir: &Path) -> Result<Vec<(PathBuf, Arc<dyn File>)>, Fault> {
+fn files_in(disk: &dyn Disk, dir: &Path) -> Result<Vec<Opened>, Fault> {
     let names = match disk.list(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         listed => listed.map_err(|error| unreadable(dir, &error))?,
