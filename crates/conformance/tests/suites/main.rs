@@ -14,6 +14,7 @@ mod etcdutl;
 mod gateway;
 mod grpc_proxy;
 mod keep_alive;
+mod machine;
 mod operations;
 mod peers;
 mod peers_mixed;
