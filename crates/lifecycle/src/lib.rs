@@ -16,6 +16,8 @@ mod control;
 mod leadership;
 mod lines;
 mod listeners;
+mod neighbours;
+mod presence;
 mod rehearsal;
 mod running;
 mod settings;
@@ -32,6 +34,11 @@ use config::{Config, ProxyMode};
 
 /// etcd's text for [`End::Removed`].
 pub const REMOVED: &str = "the member has been permanently removed from the cluster";
+
+/// The directory in the data directory that has the member.
+pub fn member_dir(config: &Config) -> std::path::PathBuf {
+    storage::datadir::Layout::new(&config.data_dir, None).member_dir()
+}
 
 /// Whether `config` asks for the v2 proxy instead of a member.
 ///

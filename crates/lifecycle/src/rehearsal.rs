@@ -209,6 +209,7 @@ impl Rehearsal<'_> {
             );
             self.stop(Finding::new("force-new-cluster", text));
         }
+        self.check("data-dir", super::neighbours::check(config));
         if config.bootstrap.discovery.is_some() {
             return;
         }

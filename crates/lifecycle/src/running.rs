@@ -18,6 +18,7 @@ use super::Control;
 use super::leadership::{hand_over, until_published};
 use super::lines::{log_closing, log_ready, log_removed, urls};
 use super::listeners::{Listening, accept_all, accept_local};
+use super::presence::Presence;
 
 /// Time limits of a graceful stop: for open calls, then for the last checkpoint.
 const DRAIN: Duration = Duration::from_secs(5);
@@ -36,6 +37,8 @@ pub enum End {
     Removed,
     /// The fault's text for the operator.
     Fault(String),
+    /// The member's directories were deleted or moved. The text is for the operator.
+    DataGone(String),
 }
 
 /// A member that has started. The fields are dropped in their order, the data last.
@@ -76,11 +79,13 @@ impl Running {
                 accept_local(local, transport)
             );
         };
-        self.runtime.block_on(async {
+        let mut presence = Presence::new(config);
+        let end = self.runtime.block_on(async {
             tokio::select! {
                 () = self.control.stop_requested() => End::Requested,
                 () = member.removed.notified() => End::Removed,
                 fault = self.threads.fault() => End::Fault(fault),
+                loss = presence.until_lost() => End::DataGone(loss),
                 _ = futures_util::future::join(serve_clients, serve_metrics) => {
                     End::Fault("the listeners ended without an error".to_owned())
                 }
@@ -88,7 +93,12 @@ impl Running {
                     End::Fault("the task that reloads TLS files has ended".to_owned())
                 }
             }
-        })
+        });
+        match end {
+            // A write may have met the loss first.
+            End::Fault(_) => presence.loss().map_or(end, End::DataGone),
+            end => end,
+        }
     }
 
     /// Stops the member. Each step has a time limit, so threads may be left.
@@ -99,7 +109,7 @@ impl Running {
             End::Requested => {}
             End::Removed => log_removed(&config),
             // The data can't be trusted any more. Answer and write nothing more.
-            End::Fault(_) => {
+            End::Fault(_) | End::DataGone(_) => {
                 threads.abort();
                 member.close_records();
                 return Remains { threads, data };

@@ -171,6 +171,7 @@ fn open_data(
     control: &Control,
 ) -> Result<(Bootstrapped, Booted), StartError> {
     takeover::run(config, disk.clone(), peer_client, runtime, control)?;
+    super::neighbours::check(config).map_err(StartError::Data)?;
     let begin = bootstrap::begin(config, &**disk, peer_client);
     let mut beginning = control.unless_stopped(runtime, begin)??;
     let params = || boot_params(config, &beginning, memory);

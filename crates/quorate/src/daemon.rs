@@ -10,6 +10,10 @@ use transport::service_manager;
 use crate::signals::{self, Signals};
 use crate::{fatal, v2_proxy};
 
+/// `EX_NOINPUT` of `sysexits.h`. After this status `etcd.service` does not restart the member, which
+/// would begin with an empty store.
+const EXIT_DATA_GONE: u8 = 66;
+
 /// Runs a member until a signal, its removal or a fault ends it.
 pub(crate) fn run(config: &Config) -> ExitCode {
     let signals = match Signals::handle() {
@@ -47,6 +51,10 @@ pub(crate) fn run(config: &Config) -> ExitCode {
         End::Requested => signals::die_by(signals.first()),
         End::Removed => ExitCode::SUCCESS,
         End::Fault(why) => fatal(why),
+        End::DataGone(why) => {
+            fatal(why);
+            ExitCode::from(EXIT_DATA_GONE)
+        }
     }
 }
 

@@ -1,0 +1,91 @@
+//! Notices that the directories of a running member were deleted, moved or replaced.
+//!
+//! Writes to an open file succeed after its name is gone. The member would go on acknowledging changes
+//! that no restart finds.
+
+use std::fs::{File, Metadata};
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime};
+
+use config::Config;
+use storage::datadir::Layout;
+
+/// Time between two looks.
+const PERIOD: Duration = Duration::from_millis(250);
+
+/// The directories of the log and of the store.
+pub(super) struct Presence(Vec<Dir>);
+
+struct Dir {
+    path: PathBuf,
+    /// Some file systems keep the number of an inode only while it is open.
+    open: Option<File>,
+    /// Time of the last change after which the directory still had files.
+    filled: Option<SystemTime>,
+}
+
+impl Presence {
+    pub(super) fn new(config: &Config) -> Presence {
+        let layout = Layout::new(&config.data_dir, config.wal_dir.clone());
+        let dirs = [layout.wal_dir(), layout.store_dir()].map(|path| Dir {
+            open: File::open(&path).ok(),
+            path,
+            filled: None,
+        });
+        Presence(dirs.into())
+    }
+
+    /// Waits for [`Presence::loss`].
+    pub(super) async fn until_lost(&mut self) -> String {
+        loop {
+            tokio::time::sleep(PERIOD).await;
+            if let Some(loss) = self.loss() {
+                return loss;
+            }
+        }
+    }
+
+    /// The message for the operator, if a directory is gone.
+    pub(super) fn loss(&mut self) -> Option<String> {
+        let mut dirs = self.0.iter_mut();
+        let path = dirs.find_map(|dir| dir.is_gone().then_some(dir.path.display()))?;
+        Some(format!(
+            "{path} was deleted, moved or replaced while the member ran, so it stops. If the data still exists, \
+             put it back and start the member. If not, remove the member from its cluster and add it again, or \
+             restore from a snapshot: started as it is, a sole member would serve an empty store."
+        ))
+    }
+}
+
+impl Dir {
+    /// Other errors say nothing about the directory, and the next write reports them.
+    fn is_gone(&mut self) -> bool {
+        let now = match std::fs::metadata(&self.path) {
+            Ok(now) => now,
+            Err(why) => {
+                return matches!(why.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory);
+            }
+        };
+        let id = |of: &Metadata| (of.dev(), of.ino());
+        let held = self.open.as_ref().and_then(|open| open.metadata().ok());
+        if held.is_some_and(|held| id(&held) != id(&now)) {
+            return true;
+        }
+        // A listing may wait for the disk, so it is made only after a change.
+        let changed = now.modified().ok();
+        if changed == self.filled {
+            return false;
+        }
+        let Ok(mut entries) = std::fs::read_dir(&self.path) else {
+            return false;
+        };
+        if entries.next().is_none() {
+            return true;
+        }
+        // Times are coarse: a change just after the listing may get the same one.
+        self.filled = changed.filter(|time| time.elapsed().map_or(true, |age| age > PERIOD));
+        false
+    }
+}
