@@ -23,6 +23,7 @@ mod gates;
 mod given;
 mod help;
 mod hints;
+mod shell_file;
 mod slips;
 mod systemd;
 mod table;
@@ -47,6 +48,7 @@ pub use finding::{Finding, Report};
 pub use gates::FeatureGates;
 pub use help::{VERSION_ETCD, current_options};
 pub use logging::{Level, Note};
+pub use shell_file::{Assignment, assignments};
 
 use std::io;
 use std::net::UdpSocket;
@@ -241,7 +243,11 @@ pub fn resolve(host_port: &str) -> Option<String> {
 /// Largest configuration file that is read.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-fn read_small_file(path: &str) -> io::Result<Vec<u8>> {
+/// Reads a configuration file.
+///
+/// # Errors
+/// It can't be read, or is too large to be one.
+pub fn read_small_file(path: &str) -> io::Result<Vec<u8>> {
     use std::io::Read as _;
     let mut bytes = Vec::new();
     std::fs::File::open(path)?

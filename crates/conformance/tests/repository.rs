@@ -37,6 +37,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         &[
             "go",
             "client",
+            "config",
             "discovery",
             "migrate",
             "proto",

@@ -6,6 +6,7 @@
 
 use std::ffi::OsString;
 
+use crate::defaults::Defaults;
 use crate::line::{Line, Mistake, Syntax};
 use crate::offline::etcdutl;
 use crate::online::{self, v2};
@@ -20,8 +21,18 @@ enum Tool {
 
 /// Runs the command named by `args`.
 pub(crate) fn run(args: &[OsString]) -> Result<(), CommandError> {
-    let api = std::env::var_os("ETCDCTL_API").unwrap_or_default();
-    let (tool, mut line) = choose(args, &api.to_string_lossy())?;
+    let (defaults, mistake) = match Defaults::read() {
+        Ok(defaults) => (defaults, None),
+        Err(mistake) => (Defaults::default(), Some(mistake)),
+    };
+    let (tool, mut line) = choose(args, &defaults.api())?;
+    let is_local = matches!(line.path()[..], [] | ["completion" | "options" | "version"]);
+    if tool != Tool::Offline && !is_local && !line.wants_help {
+        if let Some(mistake) = mistake {
+            return Err(mistake.into());
+        }
+        defaults.apply(&mut line);
+    }
     match tool {
         Tool::V2 => v2::run(line),
         Tool::V3 => online::run(line),

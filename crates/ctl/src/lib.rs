@@ -8,6 +8,7 @@
 //! running member uses, and never connects. Both read their arguments through [`mod@line`], print
 //! through [`print`] and explain themselves through [`usage`]. Start with [`run`].
 
+mod defaults;
 mod documents;
 mod etcdctl;
 mod flags;

@@ -23,13 +23,13 @@ mod member;
 mod move_leader;
 mod put;
 mod role;
-mod session;
+pub(crate) mod session;
 mod snapshot;
 mod turn;
 mod txn;
 mod user;
 pub(crate) mod v2;
-mod variables;
+pub(crate) mod variables;
 mod watch;
 
 use clap::{ArgMatches, Command};

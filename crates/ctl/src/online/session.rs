@@ -17,7 +17,7 @@ use crate::print::Printer;
 use crate::{CommandError, EXIT_BAD_CONNECTION, terminal};
 
 /// Flags of every command. Source: upstream `etcdctl/ctlv3/ctl.go`.
-pub(super) fn flags() -> Vec<Arg> {
+pub(crate) fn flags() -> Vec<Arg> {
     use flags::{duration, list, number, switch, text};
     let flags = vec![
         text(

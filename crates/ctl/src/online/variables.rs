@@ -17,7 +17,7 @@ const OTHERS: [&str; 3] = [
 ];
 
 /// The name of the variable that sets a flag.
-pub(super) fn name_of(flag: &str) -> String {
+pub(crate) fn name_of(flag: &str) -> String {
     format!("{PREFIX}{}", flag.to_uppercase().replace('-', "_"))
 }
 

@@ -1,0 +1,65 @@
+//! A member serves no empty store because its data is somewhere else, and acknowledges nothing into files
+//! that have lost their names.
+
+use conformance::server::{Launch, Server};
+use conformance::{need, programs};
+use std::fs;
+use std::path::Path;
+
+const SUITE: &str = "the place of the data";
+
+#[test]
+fn no_cluster_is_founded_beside_the_data_of_etcd() {
+    let program = need!(SUITE, programs::quorate());
+    let etcd = need!(SUITE, programs::etcd("etcd-3.4"));
+    let folder = tempfile::tempdir().expect("a folder");
+    let [old, own] = ["default", "default.etcd"].map(|name| folder.path().join(name));
+    Launch::new(&etcd).data_dir(&old).start().kill();
+    for wrong in [&own, folder.path(), &old.join("data")] {
+        let ended = Launch::new(&program).data_dir(wrong).run_to_end();
+        assert_eq!(ended.shell_status(), 1);
+        let advice = format!("--data-dir={}", old.display());
+        assert!(ended.output.contains(&advice), "{}", ended.output);
+        assert!(!wrong.join("member").exists());
+    }
+
+    // A member that has data starts whatever lies beside it.
+    let aside = folder.path().join("default.old");
+    fs::rename(&old, &aside).expect("a move");
+    let mut server = Launch::new(&program).data_dir(&own).start();
+    server.kill();
+    fs::rename(&aside, &old).expect("a move");
+    server.start_again().expect("it starts");
+}
+
+#[test]
+fn a_member_whose_directory_is_gone_stops() {
+    let program = need!(SUITE, programs::quorate());
+    let losses: [fn(&Path, &Path); 4] = [
+        |data, _| fs::remove_dir_all(data).expect("a removal"),
+        |data, _| fs::rename(data, data.with_extension("old")).expect("a move"),
+        |data, _| {
+            let copy = data.join("copy");
+            fs::create_dir_all(copy.join("store/some")).expect("a folder");
+            let (here, exchange) = (rustix::fs::CWD, rustix::fs::RenameFlags::EXCHANGE);
+            rustix::fs::renameat_with(here, copy, here, data.join("member"), exchange)
+                .expect("a swap");
+        },
+        |_, log| {
+            for file in fs::read_dir(log).expect("a listing").flatten() {
+                fs::remove_file(file.path()).expect("a removal");
+            }
+        },
+    ];
+    for lose in losses {
+        let folder = tempfile::tempdir().expect("a folder");
+        let [data, log] = ["data", "log"].map(|name| folder.path().join(name));
+        let launch = Launch::new(&program).data_dir(&data);
+        let mut server: Server = launch
+            .flags([format!("--wal-dir={}", log.display())])
+            .start();
+        lose(&data, &log);
+        assert_eq!(server.wait_end().expect("it stops").code(), Some(66));
+        assert!(server.log().contains("put it back and start the member"));
+    }
+}

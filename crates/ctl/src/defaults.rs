@@ -1,0 +1,215 @@
+//! Defaults for `etcdctl` from files: the machine's, and above it the user's.
+//!
+//! The files have the names of `etcdctl`'s variables. A default becomes a flag of the line, unless a flag
+//! or a variable says something about the same matter. Start with [`Defaults::read`].
+
+use std::io::ErrorKind;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use crate::flags::Kind;
+use crate::line::Line;
+use crate::online::{self, variables::name_of};
+use crate::os_error;
+
+const OF_MACHINE: &str = "/etc/etcd/etcdctl.conf";
+/// Below `$XDG_CONFIG_HOME`, or `~/.config`.
+const OF_USER: &str = "etcd/etcdctl.conf";
+/// Names one file to read instead of both. If it is empty, none is read.
+const ONLY_FILE: &str = "QUORATE_ETCDCTL_CONF";
+
+const API: &str = "ETCDCTL_API";
+/// Flags of the v2 API that have a variable.
+const OF_V2: [&str; 9] = [
+    "ca-file",
+    "cert-file",
+    "key-file",
+    "discovery-srv",
+    "insecure-discovery",
+    "endpoint",
+    "endpoints",
+    "peers",
+    "username",
+];
+/// Flags of the v2 API, each with the flag of v3 that means the same. A file may have either name.
+const SAME: [(&str, &str); 5] = [
+    ("ca-file", "cacert"),
+    ("cert-file", "cert"),
+    ("key-file", "key"),
+    ("endpoint", "endpoints"),
+    ("peers", "endpoints"),
+];
+const PATHS: [&str; 3] = ["cacert", "cert", "key"];
+/// A flag, and others that make its default void. Without this a default would win over them, or
+/// one user's password would be sent for another one.
+const VOIDED_BY: [(&str, &[&str]); 5] = [
+    ("endpoints", &["discovery-srv"]),
+    ("discovery-srv", &["endpoints"]),
+    ("user", &["auth-jwt-token"]),
+    ("password", &["user", "auth-jwt-token"]),
+    ("auth-jwt-token", &["user", "password"]),
+];
+
+/// What the files say, one value for each flag.
+#[derive(Debug, Default)]
+pub(crate) struct Defaults(Vec<Setting>);
+
+#[derive(Debug)]
+struct Setting {
+    /// The name in v3 if there is one. `api` for [`API`].
+    flag: String,
+    value: String,
+}
+
+impl Defaults {
+    /// Reads the files of this machine and user. Prints warnings.
+    pub(crate) fn read() -> Result<Defaults, String> {
+        let variable = |name| std::env::var(name).ok().filter(|text| !text.is_empty());
+        let home = variable("HOME");
+        let mut defaults = Defaults::default();
+        if let Some(path) = std::env::var_os(ONLY_FILE).map(PathBuf::from) {
+            if !path.as_os_str().is_empty() {
+                let bytes = bytes_of(&path).map_err(|why| os_error("open", &path, &why))?;
+                defaults.add(&path, &bytes, home.as_deref())?;
+            }
+            return Ok(defaults);
+        }
+        let of_user = variable("XDG_CONFIG_HOME").filter(|dir| dir.starts_with('/'));
+        let usual = home.as_ref().map(|home| Path::new(home).join(".config"));
+        let of_user = of_user
+            .map(PathBuf::from)
+            .or(usual)
+            .map(|dir| dir.join(OF_USER));
+        let paths = std::iter::once(OF_MACHINE.into()).chain(of_user);
+        for path in paths.filter(|path| path.symlink_metadata().is_ok()) {
+            match bytes_of(&path) {
+                Ok(bytes) => defaults.add(&path, &bytes, home.as_deref())?,
+                // A file with a password is not for every user of the machine.
+                Err(why) if why.kind() == ErrorKind::PermissionDenied => {
+                    let why = os_error("open", &path, &why);
+                    eprintln!("warning: {why}; its defaults are not used");
+                }
+                Err(why) => return Err(os_error("open", &path, &why)),
+            }
+        }
+        Ok(defaults)
+    }
+
+    /// The value of `ETCDCTL_API`, from the variable or else from a file.
+    pub(crate) fn api(&self) -> String {
+        match std::env::var_os(API) {
+            Some(api) => api.to_string_lossy().into_owned(),
+            None => self.value("api").unwrap_or_default().to_owned(),
+        }
+    }
+
+    /// Adds flags to a line of either API. An empty variable switches its default off.
+    pub(crate) fn apply(&self, line: &mut Line) {
+        let flags = line.inherited_flags().filter_map(clap::Arg::get_long);
+        let flags: Vec<String> = flags.map(str::to_owned).collect();
+        let is_v2 = flags.iter().any(|flag| flag == "no-sync");
+        let flags = flags.iter().map(String::as_str);
+        let flags: Vec<_> = flags
+            .filter(|flag| !is_v2 || OF_V2.contains(flag))
+            .collect();
+        let variable = |flag: &str| std::env::var_os(name_of(flag));
+        let has_value = |flag: &&str| {
+            !line.values(flag).is_empty() || variable(flag).is_some_and(|text| !text.is_empty())
+        };
+        let given: Vec<_> = flags.iter().copied().filter(has_value).map(in_v3).collect();
+        let switched_off = flags
+            .iter()
+            .copied()
+            .filter(|flag| variable(flag).is_some());
+        let switched_off: Vec<_> = switched_off.map(in_v3).collect();
+        for flag in flags {
+            let name = in_v3(flag);
+            let is_used = !is_voided(name, &given) && !switched_off.contains(&name);
+            let Some(mut value) = self.value(name).filter(|_| is_used) else {
+                continue;
+            };
+            if name == "user" && given.contains(&"password") {
+                value = value.split_once(':').map_or(value, |(user, _)| user);
+            }
+            line.set(flag.to_owned(), value.into());
+        }
+    }
+
+    fn value(&self, flag: &str) -> Option<&str> {
+        let last = self.0.iter().rfind(|setting| setting.flag == flag)?;
+        Some(last.value.as_str()).filter(|value| !value.is_empty())
+    }
+
+    /// Puts the settings of a file above those that are there.
+    fn add(&mut self, path: &Path, bytes: &[u8], home: Option<&str>) -> Result<(), String> {
+        let at = |line: usize, text: &str| format!("line {line} of {}: {text}", path.display());
+        let assignments = config::assignments(bytes, home);
+        let flags = online::session::flags();
+        let mut settings = Vec::new();
+        for found in assignments.map_err(|(line, cause)| at(line, &cause))? {
+            let (name, value) = (found.name, found.value);
+            let Some(flag) = name.strip_prefix("ETCDCTL_") else {
+                let text = format!("{name} does not begin with ETCDCTL_, so it sets nothing");
+                eprintln!("warning: {}", at(found.line, &text));
+                continue;
+            };
+            let flag = flag.to_lowercase().replace('_', "-");
+            let flag = in_v3(&flag).to_owned();
+            let kind = flags.iter().find(|known| known.get_id() == &flag);
+            let checked = match kind.map(Kind::of) {
+                _ if flag == "api" => match value.as_str() {
+                    "" | "2" | "3" => Ok(()),
+                    _ => Err(format!("{API} must be 2 or 3")),
+                },
+                None if flag == "username" => Ok(()),
+                // With a misspelled name for the endpoints, the command would reach another cluster.
+                None => Err(format!(
+                    "no flag has the variable {name}; \"etcdctl options\" lists the flags"
+                )),
+                Some(_) if value.is_empty() => Ok(()),
+                Some(kind) => kind
+                    .check(&value)
+                    .map_err(|why| format!("invalid value for {name}: {why}")),
+            };
+            checked.map_err(|why| at(found.line, &why))?;
+            let is_path = PATHS.contains(&flag.as_str()) && !value.is_empty();
+            let value = match path.parent().filter(|_| is_path) {
+                Some(dir) => dir.join(value).to_string_lossy().into_owned(),
+                None => value,
+            };
+            settings.push(Setting { flag, value });
+        }
+        let filled = settings.iter().filter(|new| !new.value.is_empty());
+        let given: Vec<_> = filled.map(|new| new.flag.as_str()).collect();
+        self.0.retain(|old| !is_voided(&old.flag, &given));
+        if given.contains(&"password") {
+            for old in self.0.iter_mut().filter(|old| old.flag == "user") {
+                old.value
+                    .truncate(old.value.find(':').unwrap_or(old.value.len()));
+            }
+        }
+        self.0.extend(settings);
+        Ok(())
+    }
+}
+
+/// Refuses a file by which any user could send commands and passwords to a server of their own.
+fn bytes_of(path: &Path) -> std::io::Result<Vec<u8>> {
+    let found = path.metadata()?;
+    if found.is_file() && found.permissions().mode() & 0o002 != 0 {
+        let why = "every user may change this file; run chmod o-w on it";
+        return Err(std::io::Error::other(why));
+    }
+    config::read_small_file(&path.to_string_lossy())
+}
+
+fn in_v3(flag: &str) -> &str {
+    let same = SAME.iter().find(|(of_v2, _)| *of_v2 == flag);
+    same.map_or(flag, |(_, of_v3)| of_v3)
+}
+
+fn is_voided(flag: &str, given: &[&str]) -> bool {
+    let row = VOIDED_BY.iter().find(|(voided, _)| *voided == flag);
+    let mut others = row.into_iter().flat_map(|(_, others)| *others);
+    given.contains(&flag) || others.any(|other| given.contains(other))
+}
