@@ -11,7 +11,8 @@ RUN scripts/build-static.sh && scripts/image-root.sh target/static/quorate /imag
 FROM scratch
 COPY --from=build /image /
 ENV PATH=/usr/local/bin
-USER 10001:10001
+# No USER, as in etcd's image: kubeadm gives the member a directory and keys of root. On a volume of this user, the member becomes that user.
+ENV QUORATE_IMAGE_USER=10001
 WORKDIR /var/lib/etcd
 VOLUME /var/lib/etcd
 EXPOSE 2379 2380

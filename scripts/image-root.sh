@@ -17,8 +17,8 @@ done
 # Authorities that clients and members are checked with if the configuration names none.
 cp --dereference /etc/ssl/certs/ca-certificates.crt "$root/etc/ssl/certs/"
 
-echo 'etcd:x:10001:10001::/var/lib/etcd:/' >"$root/etc/passwd"
-echo 'etcd:x:10001:' >"$root/etc/group"
-chown 10001:10001 "$root"/var/{etcd,lib/etcd}
-chmod 0700 "$root"/var/{etcd,lib/etcd}
+printf '%s\n' 'root:x:0:0::/:/' 'etcd:x:10001:10001::/var/lib/etcd:/' >"$root/etc/passwd"
+printf '%s\n' 'root:x:0:' 'etcd:x:10001:' >"$root/etc/group"
+# Any user may run the container. The member makes its own directory in these, for that user alone.
+chmod 0777 "$root"/var/{etcd,lib/etcd}
 chmod 1777 "$root/tmp"

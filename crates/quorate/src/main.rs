@@ -11,6 +11,7 @@ mod allocator;
 mod daemon;
 #[cfg(any(bundled_aws_lc, test))]
 mod entropy;
+mod image_user;
 mod signals;
 mod unit;
 mod v2_proxy;
@@ -51,7 +52,6 @@ fn main() -> ExitCode {
         return config::check(&args[1..], &Env::of_this_process(), &rehearse).act();
     }
     use_small_pages();
-    return_memory_at_rest();
     match config::read(&args, &Env::of_this_process()) {
         Outcome::Exit(exit) => exit.act(),
         Outcome::Run(config, notes) => serve(*config, &notes),
@@ -130,6 +130,11 @@ fn options() -> Vec<ctl::ServerOption> {
 
 /// Opens the log, logs the notes about the configuration, and runs the member or the v2 proxy.
 fn serve(config: config::Config, notes: &[config::Note]) -> ExitCode {
+    if let Err(why) = image_user::resume(&config) {
+        eprintln!("{why}");
+        return ExitCode::FAILURE;
+    }
+    return_memory_at_rest();
     let log = match logging::Logger::open(&config.log) {
         Ok(log) => log,
         Err(why) => {
