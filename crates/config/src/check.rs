@@ -7,17 +7,34 @@ use std::fmt::Write as _;
 
 use super::env_file::{EnvFile, PATH, PLACES};
 use super::finding::Report;
-use super::given::Given;
+use super::given::{self, Flags, Given};
 use super::{Config, Env, Exit, Level, load, yaml};
+
+/// The settings of `etcd.service` that bear on a member's options. Without the service it is empty.
+#[derive(Debug, Default)]
+pub struct Service {
+    /// Its files of variables.
+    pub files: Vec<String>,
+    /// The variables that it sets itself. Those of the files win.
+    pub variables: Vec<(String, String)>,
+    /// Whether its command has the flags in [`FLAGS`].
+    pub takes_flags: bool,
+}
+
+/// The variable in which Debian's service has flags.
+const FLAGS: &str = "DAEMON_ARGS";
 
 /// Runs the command. `rehearse` gets the file's name and its configuration, if that is valid, and
 /// adds what a start would meet.
 pub fn check(
     args: &[String],
     process: &Env<'_>,
+    unit: &Service,
     rehearse: &dyn Fn(&str, &Config, &mut Report),
 ) -> Exit {
-    let usual = process.variable(PATH).unwrap_or(PLACES[0]);
+    let is_read = |path: &str| unit.files.iter().any(|file| file == path);
+    let of_unit = PLACES.into_iter().find(|place| is_read(place));
+    let usual = process.variable(PATH).or(of_unit).unwrap_or(PLACES[0]);
     let path = match args {
         [] => usual,
         [path] if !path.starts_with('-') => path.as_str(),
@@ -39,6 +56,10 @@ pub fn check(
     } else {
         let file = EnvFile::new(path, &bytes);
         let mut env = file.environment();
+        let is_kept = |(name, _): &&(String, String)| env.iter().all(|(set, _)| set != name);
+        let of_unit = unit.variables.iter().filter(|_| is_read(path));
+        let of_unit: Vec<_> = of_unit.filter(is_kept).cloned().collect();
+        env.extend(of_unit);
         // An empty variable is no value, and common in these files.
         env.retain(|(_, value)| !value.is_empty());
         (file, env)
@@ -55,7 +76,13 @@ pub fn check(
         default_host: process.default_host,
     };
     let mut report = Report::default();
-    if let Some(config) = load(Given::default(), &service, &file, &mut report) {
+    if let Some(other) = of_unit.filter(|_| PLACES.contains(&path) && !is_read(path)) {
+        report.warn(format!("etcd.service does not read this file, but {other}"));
+    }
+    let flags = service.variable(FLAGS);
+    let flags = flags.filter(|_| unit.takes_flags && is_read(path));
+    let flags = read_flags(flags.unwrap_or_default(), &mut report);
+    if let Some(config) = load(flags, &service, &file, &mut report) {
         config
             .not_yet()
             .into_iter()
@@ -63,6 +90,20 @@ pub fn check(
         rehearse(path, &config, &mut report);
     }
     verdict(path, &report)
+}
+
+fn read_flags(text: &str, report: &mut Report) -> Given {
+    let words = text.split_whitespace();
+    let words: Vec<_> = words.map(|word| word.replace(['"', '\''], "")).collect();
+    let mistakes = match given::read_flags(&words) {
+        Ok((Flags::Start(given), rest)) if rest.is_empty() => return given,
+        Ok(_) => vec!["has a word that is no option of a member".to_owned()],
+        Err(mistakes) => mistakes,
+    };
+    for mistake in mistakes {
+        report.stop(format!("{FLAGS}: {mistake}"));
+    }
+    Given::default()
 }
 
 fn usage(args: &[String], usual: &str) -> Exit {

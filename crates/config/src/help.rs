@@ -142,7 +142,7 @@ DOORS
 ## Check a file
 
 ```
-quorate check-config                      # /etc/etcd/etcd.conf, or the file that QUORATE_ENV_FILE names
+quorate check-config                      # the file that QUORATE_ENV_FILE names or etcd.service reads; else /etc/etcd/etcd.conf
 quorate check-config /etc/etcd/etcd.yml
 ```
 

@@ -17,6 +17,7 @@ mod unit;
 mod v2_proxy;
 
 use config::{Env, Outcome};
+use unit::Unit;
 
 #[global_allocator]
 static ALLOCATOR: api::heap::Allocator<allocator::Mimalloc> =
@@ -49,7 +50,7 @@ fn main() -> ExitCode {
         return proxy::grpc::run(&args[1..]);
     }
     if args.first().is_some_and(|word| word == "check-config") {
-        return config::check(&args[1..], &Env::of_this_process(), &rehearse).act();
+        return check_config(&args[1..]);
     }
     use_small_pages();
     match config::read(&args, &Env::of_this_process()) {
@@ -163,13 +164,25 @@ fn fatal(why: String) -> ExitCode {
     ExitCode::FAILURE
 }
 
+fn check_config(args: &[String]) -> ExitCode {
+    let unit = Unit::find();
+    let options = unit.as_ref().map(Unit::options).unwrap_or_default();
+    let rehearse = |path: &str, config: &config::Config, report: &mut config::Report| {
+        rehearse(
+            unit.as_ref().filter(|unit| unit.reads(path)),
+            config,
+            report,
+        );
+    };
+    config::check(args, &Env::of_this_process(), &options, &rehearse).act()
+}
+
 /// Takes the steps of [`serve`] that change nothing.
-fn rehearse(path: &str, config: &config::Config, report: &mut config::Report) {
-    let unit = unit::Unit::reading(path);
-    if let Some(user) = unit.as_ref().and_then(unit::Unit::enter) {
+fn rehearse(unit: Option<&Unit>, config: &config::Config, report: &mut config::Report) {
+    if let Some(user) = unit.and_then(Unit::enter) {
         report.warn(format!("checked as {user}, the user of etcd.service"));
     }
-    let directories = unit.map(|unit| unit.directories()).unwrap_or_default();
+    let directories = unit.map(Unit::directories).unwrap_or_default();
     lifecycle::rehearse(config, &directories, report);
 }
 

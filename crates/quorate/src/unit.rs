@@ -9,8 +9,8 @@ use std::process::Command;
 use rustix::process::{Gid, Uid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
-const PROPERTIES: &str = "--property=EnvironmentFiles,ExecStart,User,Group,SupplementaryGroups,\
-                          WorkingDirectory,StateDirectory,LogsDirectory,RuntimeDirectory";
+const PROPERTIES: &str = "--property=Environment,EnvironmentFiles,ExecStart,User,Group,\
+                          SupplementaryGroups,WorkingDirectory,StateDirectory,LogsDirectory,RuntimeDirectory";
 
 /// Settings that name directories which systemd makes before each start, and where it makes them.
 const DIRECTORIES: [(&str, &str); 3] = [
@@ -23,20 +23,41 @@ const DIRECTORIES: [(&str, &str); 3] = [
 pub(crate) struct Unit(String);
 
 impl Unit {
-    /// The service, if systemd runs and the service reads the file `path`.
-    pub(crate) fn reading(path: &str) -> Option<Unit> {
-        let path = std::path::absolute(path).ok()?;
+    /// The service, if systemd runs.
+    pub(crate) fn find() -> Option<Unit> {
         if !Path::new("/run/systemd/system").is_dir() {
             return None;
         }
-        let unit = Unit(output("systemctl", &["show", PROPERTIES, "etcd.service"])?);
-        let words = unit
-            .words("EnvironmentFiles")
-            .chain(unit.words("ExecStart"));
+        output("systemctl", &["show", PROPERTIES, "etcd.service"]).map(Unit)
+    }
+
+    /// Whether the service reads the file `path`.
+    pub(crate) fn reads(&self, path: &str) -> bool {
+        let words = self.files().chain(self.words("ExecStart"));
         let mut files = words.filter_map(|word| word.rsplit('=').next());
-        let is_read = files.any(|file| Path::new(file) == path);
-        drop(files);
-        is_read.then_some(unit)
+        std::path::absolute(path).is_ok_and(|path| files.any(|file| Path::new(file) == path))
+    }
+
+    /// Where the service has its options from.
+    pub(crate) fn options(&self) -> config::Service {
+        let variables = self.words("Environment");
+        let variables = variables.filter_map(|word| word.split_once('='));
+        let variables = variables.filter(|(name, _)| name.starts_with("ETCD_"));
+        config::Service {
+            files: self.files().map(str::to_owned).collect(),
+            variables: variables
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                .collect(),
+            takes_flags: self.words("ExecStart").any(|word| word == "$DAEMON_ARGS"),
+        }
+    }
+
+    /// systemd 219 prints the setting's name without the s.
+    fn files(&self) -> impl Iterator<Item = &str> {
+        let words = self
+            .words("EnvironmentFiles")
+            .chain(self.words("EnvironmentFile"));
+        words.filter(|word| word.starts_with('/'))
     }
 
     /// The directories that systemd makes for the service.

@@ -36,11 +36,16 @@ fn read_unit(file: &str) -> Outcome {
 /// Exit code and output of `check-config`, for a member without data.
 fn checked(file: impl AsRef<[u8]>) -> (u8, String) {
     let exit = beside(Vec::new(), file.as_ref(), |env| {
-        check(&[], env, &|_, config, report| {
-            for text in config.check_bootstrap(&|_| None) {
-                report.stop(text);
-            }
-        })
+        check(
+            &[],
+            env,
+            &crate::Service::default(),
+            &|_, config, report| {
+                for text in config.check_bootstrap(&|_| None) {
+                    report.stop(text);
+                }
+            },
+        )
     });
     (exit.code, exit.stdout)
 }
