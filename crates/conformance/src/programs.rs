@@ -103,7 +103,8 @@ pub fn target_folder() -> PathBuf {
         .map_or_else(|| repository().join("target"), Path::to_path_buf)
 }
 
-fn peers_folder() -> PathBuf {
+/// The folder of the peers: `QUORATE_PEERS`, or `peers` in the target folder.
+pub fn peers_folder() -> PathBuf {
     std::env::var_os("QUORATE_PEERS").map_or_else(|| target_folder().join("peers"), PathBuf::from)
 }
 

@@ -1,14 +1,19 @@
 //! Machines for tests of packages: the real systemd with the files of this machine. `machine/boot.sh`
 //! keeps them apart from it.
 
-use conformance::programs;
+pub mod packages;
+
+use conformance::{programs, wait};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 pub const ADDRESSES: [&str; 2] = ["192.168.126.135", "192.168.126.136"];
-/// Time limit for a machine to boot.
-const TIMEOUT: Duration = Duration::from_secs(30);
+/// Time limit for a machine to boot, and for what it is waited for.
+const TIMEOUT: Duration = Duration::from_secs(120);
+/// The service's log goes to a file, because these machines have no journal.
+pub const LOG: &str = "[Service]\nStandardError=append:/var/log/etcd.log\n";
 
 /// A machine: systemd, and everything that it starts.
 pub struct Machine {
@@ -21,6 +26,13 @@ pub struct Machine {
 }
 
 impl Machine {
+    /// A machine with the first address, and no neighbour.
+    pub fn one() -> Result<Machine, String> {
+        let machine = Machine::boot(0)?;
+        machine.insist(&format!("ip address add {}/32 dev lo", ADDRESSES[0]));
+        Ok(machine)
+    }
+
     /// Two machines, connected by a virtual cable.
     pub fn two() -> Result<[Machine; 2], String> {
         let machines = [Machine::boot(0)?, Machine::boot(1)?];
@@ -50,13 +62,16 @@ impl Machine {
     }
 
     fn boot(number: usize) -> Result<Machine, String> {
+        static BOOTED: AtomicUsize = AtomicUsize::new(0);
+        run(Command::new("unshare").args(["--mount", "--net", "--cgroup", "true"]))?;
         let mounts = std::fs::read_to_string("/proc/mounts").map_err(|why| why.to_string())?;
         let mut mounts = mounts.lines().map(|line| line.split(' '));
         let groups = mounts.find_map(|mut mount| {
             let place = mount.nth(1)?;
             (mount.next() == Some("cgroup2")).then_some(place)
         });
-        let name = format!("quorate-walkthrough-{}-{number}", std::process::id());
+        let count = BOOTED.fetch_add(1, Ordering::Relaxed);
+        let name = format!("quorate-machine-{}-{count}", std::process::id());
         let group = Path::new(groups.ok_or("no control groups of version 2")?).join(name);
         std::fs::create_dir(&group).map_err(|why| format!("{}: {why}", group.display()))?;
         let folder = tempfile::tempdir().map_err(|why| why.to_string())?;
@@ -117,8 +132,35 @@ impl Machine {
         insist(command, &self.run(command))
     }
 
+    /// All that a command prints if it fails, as it must.
+    pub fn refuse(&self, command: &str) -> String {
+        let done = self.run(&format!("exec 2>&1; {command}"));
+        let text = String::from_utf8_lossy(&done.stdout).into_owned();
+        assert!(!done.status.success(), "{command}: succeeded\n{text}");
+        text
+    }
+
+    /// Repeats a command until it succeeds.
+    pub fn wait_for(&self, command: &str) {
+        wait::until(TIMEOUT, command, || self.run(command).status.success());
+    }
+
+    /// Copies a file or folder of this machine.
+    pub fn bring(&self, from: &Path, to: &str) {
+        let to = format!("/proc/{}/root{to}", self.systemd);
+        let mut copy = Command::new("cp");
+        run(copy.arg("-aT").arg(from).arg(to)).expect("a copy");
+    }
+
+    /// Adds settings to `etcd.service`, as `systemctl edit` does.
+    pub fn edit_service(&self, name: &str, settings: &str) {
+        let path = format!("/etc/systemd/system/etcd.service.d/{name}.conf");
+        self.write(&path, settings.as_bytes());
+        self.insist("systemctl daemon-reload");
+    }
+
     pub fn write(&self, path: &str, content: &[u8]) {
-        let mut command = self.command(&format!("cat >{path}"));
+        let mut command = self.command(&format!("mkdir -p $(dirname {path}) && cat >{path}"));
         let mut child = command.stdin(Stdio::piped()).spawn().expect("nsenter runs");
         let mut input = child.stdin.take().expect("a pipe");
         std::io::Write::write_all(&mut input, content).expect("it reads");
@@ -141,7 +183,7 @@ impl Machine {
         inside
             .env_clear()
             .env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin")
-            .env("ETCDCTL_API", "3");
+            .env("HOME", "/root");
         inside
     }
 

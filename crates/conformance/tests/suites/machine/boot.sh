@@ -22,6 +22,9 @@ cd root
 # No service of this machine starts, only the one that is tested.
 rm -rf etc/fstab etc/systemd/system/* lib/systemd/system/*.wants lib/systemd/system-generators/*
 printf '[Unit]\nDefaultDependencies=no\n' >etc/systemd/system/empty.target
+# Packages behave as on a new machine: they start services, ask about changed files, and come from no archive.
+rm -rf usr/sbin/policy-rc.d etc/dpkg/dpkg.cfg.d/* etc/apt/{apt.conf.d,sources.list.d}/* etc/apt/sources.list
+echo force-unsafe-io >etc/dpkg/dpkg.cfg.d/in-memory
 hostname walkthrough
 ip link set lo up
 

@@ -1,0 +1,42 @@
+# shellcheck shell=sh
+# What the scripts of the .deb and of the .rpm both do with etcd.service. All of it works with systemd 219.
+
+drop_ins=/etc/systemd/system/etcd.service.d
+
+has_systemd() { [ -d /run/systemd/system ]; }
+
+# The user and the directories of an earlier installation stay as they are. systemd before 235 makes no directories.
+prepare_service() {
+    getent group etcd >/dev/null || groupadd --system etcd
+    getent passwd etcd >/dev/null ||
+        useradd --system --gid etcd --home-dir /var/lib/etcd --no-create-home --shell /usr/sbin/nologin --comment "etcd and Quorate" etcd
+    [ -d /var/lib/etcd ] || install -d -m 0700 -o etcd -g etcd /var/lib/etcd
+    [ -d /var/log/etcd ] || install -d -m 0750 -o etcd -g etcd /var/log/etcd
+}
+
+# Gives the service the settings of the package that this one replaces. A unit of the operator's own has all that it needs.
+add_drop_ins() {
+    [ ! -f /etc/systemd/system/etcd.service ] || return 0
+    mkdir -p "$drop_ins"
+    for name; do
+        [ -e "$drop_ins/$name" ] || install -m 0644 "/usr/share/quorate/$name" "$drop_ins/$name"
+    done
+}
+
+is_running() {
+    case $(systemctl is-active etcd.service) in
+        active | activating | reloading) return 0 ;;
+        *) return 1 ;;
+    esac
+}
+
+# A member is ready only when a majority of its cluster runs. The installation neither waits for that nor fails without it.
+restart_service() {
+    status=0
+    timeout 10 systemctl restart etcd.service || status=$?
+    case $status in
+        0) ;;
+        124) echo "etcd.service is still starting: it reads its data, or waits for other members. See: journalctl -u etcd" ;;
+        *) echo "etcd.service did not start. See: journalctl -u etcd" >&2 ;;
+    esac
+}
