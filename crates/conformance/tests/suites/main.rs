@@ -25,6 +25,7 @@ mod proxy;
 mod quota;
 mod snapshot;
 mod snapshot_restore;
+mod switch;
 mod takeover;
 mod tls;
 mod tls_peers;

@@ -1,0 +1,71 @@
+//! Quorate takes the place of etcd on a machine and in a pod, and gives it back. The commands are those of
+//! `docs/switch.md`.
+
+mod debian;
+mod kubelet;
+mod pods;
+mod red_hat;
+mod unit;
+
+use crate::machine::Machine;
+use conformance::programs;
+
+const SUITE: &str = "switch";
+
+/// The headings of the page that have commands. A test takes all blocks of its heading.
+const DEBIAN: &str = "Debian and Ubuntu";
+const RED_HAT: &str = "Red Hat, CentOS and Fedora";
+const KUBEADM: &str = "kubeadm";
+const STATEFUL_SET: &str = "A StatefulSet";
+
+#[test]
+fn the_page_has_no_commands_that_no_test_runs() {
+    for (heading, blocks) in sections() {
+        let is_run = [DEBIAN, RED_HAT, KUBEADM, STATEFUL_SET].contains(&heading.as_str());
+        assert_eq!(!blocks.is_empty(), is_run, "{heading}");
+    }
+}
+
+/// The blocks of commands under a heading, as scripts that end at the first failure.
+fn commands<const COUNT: usize>(heading: &str) -> [String; COUNT] {
+    let found = sections().into_iter().find(|(name, _)| name == heading);
+    let blocks = found.expect("the page has this heading").1;
+    blocks.try_into().expect("the test runs each block")
+}
+
+fn sections() -> Vec<(String, Vec<String>)> {
+    let page = std::fs::read_to_string(programs::repository().join("docs/switch.md"));
+    let section = |text: &str| {
+        let blocks = text.split("```").skip(1).step_by(2);
+        let heading = text.lines().next().unwrap_or_default().to_owned();
+        (
+            heading,
+            blocks.map(|block| format!("set -e{block}")).collect(),
+        )
+    };
+    page.expect("the page")
+        .split("\n## ")
+        .map(section)
+        .collect()
+}
+
+/// What must be the same before and after a switch: the ids, the members with their addresses, and the keys with
+/// their revisions. `etcdctl` is the command with its flags.
+fn identity_and_keys(machine: &Machine, etcdctl: &str) -> String {
+    let etcdctl = format!("ETCDCTL_API=3 {etcdctl}");
+    machine.wait_for(&format!("{etcdctl} get k"));
+    let ask = |command: &str| -> serde_json::Value {
+        let answer = machine.insist(&format!("{etcdctl} {command} -w json"));
+        serde_json::from_str(&answer).expect("JSON")
+    };
+    let (keys, members) = (ask("get k --prefix"), ask("member list"));
+    assert!(keys["kvs"][0].is_object(), "{keys}");
+    let header = &keys["header"];
+    let (cluster, member) = (&header["cluster_id"], &header["member_id"]);
+    format!("{cluster} {member} {} {}", members["members"], keys["kvs"])
+}
+
+/// The file of the program that `etcd.service` runs.
+fn running_program(machine: &Machine) -> String {
+    machine.insist("readlink /proc/$(systemctl show -P MainPID etcd)/exe")
+}
