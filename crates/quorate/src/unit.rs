@@ -9,9 +9,6 @@ use std::process::Command;
 use rustix::process::{Gid, Uid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
-const PROPERTIES: &str = "--property=Environment,EnvironmentFiles,ExecStart,User,Group,\
-                          SupplementaryGroups,WorkingDirectory,StateDirectory,LogsDirectory,RuntimeDirectory";
-
 /// Settings that name directories which systemd makes before each start, and where it makes them.
 const DIRECTORIES: [(&str, &str); 3] = [
     ("StateDirectory", "/var/lib"),
@@ -28,7 +25,8 @@ impl Unit {
         if !Path::new("/run/systemd/system").is_dir() {
             return None;
         }
-        output("systemctl", &["show", PROPERTIES, "etcd.service"]).map(Unit)
+        // All settings: systemd 219 fails when it is asked for one that it does not know.
+        output("systemctl", &["show", "etcd.service"]).map(Unit)
     }
 
     /// Whether the service reads the file `path`.
