@@ -72,7 +72,7 @@ prepare_service
 if [ -e $found/had-no-options ] && [ -f /etc/etcd/etcd.conf.rpmsave ]; then
     mv /etc/etcd/etcd.conf /etc/etcd/etcd.conf.rpmnew
     mv /etc/etcd/etcd.conf.rpmsave /etc/etcd/etcd.conf
-    touch $found/replaces-etcd
+    grep -q 'quorate check-config' /etc/etcd/etcd.conf || touch $found/replaces-etcd
     echo "/etc/etcd/etcd.conf.rpmsave is /etc/etcd/etcd.conf again."
 fi
 [ ! -e $found/replaces-etcd ] || add_drop_ins 00-etcd-access.conf
