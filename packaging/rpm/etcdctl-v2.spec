@@ -8,7 +8,7 @@ Release: 1
 Summary: Makes the v2 API the default of Quorate's etcdctl
 License: Apache-2.0
 BuildArch: noarch
-Requires: quorate
+# It does not require quorate: dnf would then refuse to swap that for etcd.
 
 %description
 Sets ETCDCTL_API=2 in /etc/etcd/etcdctl.conf, for scripts that were written for etcd 3.2 and 3.3.

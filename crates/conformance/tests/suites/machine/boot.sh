@@ -25,6 +25,8 @@ printf '[Unit]\nDefaultDependencies=no\n' >etc/systemd/system/empty.target
 # Packages behave as on a new machine: they start services, ask about changed files, and come from no archive.
 rm -rf usr/sbin/policy-rc.d etc/dpkg/dpkg.cfg.d/* etc/apt/{apt.conf.d,sources.list.d}/* etc/apt/sources.list
 echo force-unsafe-io >etc/dpkg/dpkg.cfg.d/in-memory
+# The index of the manual pages would take seconds after each package.
+rm -f var/lib/man-db/auto-update
 hostname walkthrough
 ip link set lo up
 

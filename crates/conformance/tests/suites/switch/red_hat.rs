@@ -57,7 +57,7 @@ fn one_transaction_replaces_the_package_and_another_brings_it_back() {
     assert!(said.ends_with(&members), "{said}");
     machine.insist(&back);
     is_the_same_member(&before, "etcd");
-    machine.insist("test ! -e /etc/etcd/etcdctl.conf");
+    machine.insist("rpm --erase etcdctl-v2 && test ! -e /etc/etcd/etcdctl.conf");
 
     // In two transactions, the first one renames the options.
     machine.insist("rpm --erase etcd && test -f /etc/etcd/etcd.conf.rpmsave");
