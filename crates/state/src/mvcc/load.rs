@@ -1,10 +1,12 @@
 //! Builds the key index at a start from the footers of the segments, without reading values.
 //!
-//! Records are described in revision order, but the tree needs key order. So the loader collects
-//! all descriptions, sorts them by key and revision, and builds the tree bottom up. This takes a
-//! tenth of the time of inserting them one by one.
+//! Records are described in revision order, but the tree needs key order. So the loader sorts all
+//! descriptions ([`runs`]) and builds the tree bottom up, in a tenth of the time of inserting them.
+//!
+//! Old versions stand in their queue in the order of their successors. A first pass over the sorted
+//! descriptions finds the successors, so that the second one knows the place of each old version.
 
-use std::collections::VecDeque;
+mod runs;
 
 use storage::fault::{Fault, FaultKind};
 use storage::planted;
@@ -14,24 +16,19 @@ use super::Store;
 use super::compaction::Deletion;
 use super::history::{History, SUB_MAX, Stamp, VERSION_MAX};
 use super::old_versions::{NONE, Queue};
-use super::tree::{Builder, KEY_SIZE_MAX, Tree};
+use super::tree::{Builder, KEY_SIZE_MAX};
 use crate::lease;
+use runs::{Item, Merge, Runs};
 
-/// One described record. Its key is in the loader's buffer.
-struct Item {
-    key_start: u64,
-    key_size: u32,
-    /// The first 8 bytes of the key as a number. Most comparisons need nothing else.
-    head: u64,
-    stamp: Stamp,
-    lease: i64,
-}
+/// Old versions that are freed at once when they enter their queue.
+const CHUNK_VERSIONS: usize = 1024;
 
 /// Collects descriptions of records and builds the index from them.
 #[derive(Default)]
 pub(crate) struct Loader {
-    keys: Vec<u8>,
-    items: Vec<Item>,
+    runs: Runs,
+    records: u64,
+    tombstones: usize,
     newest: Revision,
 }
 
@@ -58,14 +55,14 @@ impl Loader {
                 meta.lease != 0,
             )
         };
-        self.items.push(Item {
-            key_start: self.keys.len() as u64,
-            key_size: meta.key.len() as u32,
-            head: head(meta.key),
+        let item = Item {
+            ordinal: self.records,
             stamp,
             lease: meta.lease,
-        });
-        self.keys.extend_from_slice(meta.key);
+        };
+        self.runs.push(meta.key, item);
+        self.records += 1;
+        self.tombstones += usize::from(meta.tombstone);
         Ok(())
     }
 
@@ -76,7 +73,7 @@ impl Loader {
     /// was deleted and compacted no record may be left, and the revision must not go back (etcd
     /// #17780).
     pub(crate) fn finish(
-        mut self,
+        self,
         store: &mut Store,
         compacted: i64,
         leases: &mut lease::Table,
@@ -87,108 +84,111 @@ impl Loader {
             self.newest,
             "the loader has seen the records of these segments"
         );
-        self.sort();
-        let places = self.queue_old_versions(&mut store.old_versions);
-        self.index(&places, &mut store.index, leases);
-        store.deletions = self.deletions();
         store.revision = self.newest.main.max(compacted).max(1);
         planted!(RevisionGoesBack => {
-            let puts = self.items.iter().filter(|item| !item.stamp.is_tombstone());
-            store.revision = puts.map(|put| put.stamp.main()).max().unwrap_or(1);
+            let [all, _] = self.runs.clone().merged_twice();
+            store.revision = 1;
+            all.for_each(|_, item, _| if !item.stamp.is_tombstone() {
+                store.revision = store.revision.max(item.stamp.main());
+            });
         });
         store.compacted = compacted;
-        Ok(())
-    }
-
-    fn key(&self, item: &Item) -> &[u8] {
-        &self.keys[item.key_start as usize..][..item.key_size as usize]
-    }
-
-    /// Whether two neighbouring items are versions of the same key.
-    fn are_one_key(&self, a: &Item, b: &Item) -> bool {
-        a.head == b.head && self.key(a) == self.key(b)
-    }
-
-    /// Sorts by key, then by revision.
-    fn sort(&mut self) {
-        let mut items = std::mem::take(&mut self.items);
-        items.sort_unstable_by(|a, b| {
-            let by_key = a
-                .head
-                .cmp(&b.head)
-                .then_with(|| self.key(a).cmp(self.key(b)));
-            by_key.then_with(|| a.stamp.revision().cmp(&b.stamp.revision()))
-        });
-        self.items = items;
-    }
-
-    /// Puts all versions that have a successor into the queue, in the order of their successors.
-    /// Returns the place of each item; [`NONE`] for the newest version of each key.
-    fn queue_old_versions(&self, old_versions: &mut Queue) -> Vec<u64> {
-        let pairs = self
-            .items
-            .windows(2)
-            .enumerate()
-            .filter(|(_, pair)| self.are_one_key(&pair[0], &pair[1]));
-        let mut replaced: Vec<(Revision, usize)> = pairs
-            .map(|(at, pair)| (pair[1].stamp.revision(), at))
-            .collect();
-        replaced.sort_unstable();
-        let mut places = vec![NONE; self.items.len()];
-        for (successor, at) in replaced {
-            // If the previous item is a version of the same key, this version replaced it. So it
-            // came earlier in this loop and has its place already.
-            let older = at
-                .checked_sub(1)
-                .filter(|before| self.are_one_key(&self.items[*before], &self.items[at]));
-            let older = older.map(|before| places[before]);
-            assert_ne!(older, Some(NONE), "versions enter the queue in their order");
-            let older = older.unwrap_or(NONE);
-            places[at] = old_versions.push(self.items[at].stamp, successor.main, older);
-        }
-        places
-    }
-
-    fn index(&self, places: &[u64], index: &mut Tree<History>, leases: &mut lease::Table) {
+        let [first, second] = self.runs.merged_twice();
+        let mut old = OldVersions::find(first, self.records);
+        let mut deletions = Vec::with_capacity(self.tombstones);
         let mut tree = Builder::new();
-        for (at, item) in self.items.iter().enumerate() {
-            if places[at] != NONE {
-                continue;
-            }
-            let older = at
-                .checked_sub(1)
-                .filter(|before| self.are_one_key(&self.items[*before], item));
-            let older = older.map_or(NONE, |before| places[before]);
-            tree.push(self.key(item), History::restore(item.stamp, older));
+        let mut add = |key: &[u8], newest: Item, older: u64| {
+            tree.push(key, History::restore(newest.stamp, older));
             // Attach the key only if the lease exists: a revoked lease has deleted its keys, and an
             // unknown one keeps nothing.
-            if item.stamp.is_leased() && leases.get(item.lease).is_some() {
-                leases.move_key(self.key(item), item.lease);
+            if newest.stamp.is_leased() && leases.get(newest.lease).is_some() {
+                leases.move_key(key, newest.lease);
             }
-        }
-        *index = tree.finish();
-        let keys = places.iter().filter(|place| **place == NONE).count();
-        assert_eq!(index.len(), keys as u64, "the index has each key once");
-    }
-
-    fn deletions(&self) -> VecDeque<Deletion> {
-        let tombstones = self.items.iter().filter(|item| item.stamp.is_tombstone());
-        let mut deletions: Vec<Deletion> = tombstones
-            .map(|item| Deletion {
-                revision: item.stamp.revision(),
-                key: self.key(item).into(),
-            })
-            .collect();
+        };
+        // The key so far, its newest version so far, and the place of the one before that.
+        let (mut key, mut newest, mut older) = (Vec::new(), None, NONE);
+        second.for_each(|next_key, item, before| {
+            if let Some(before) = before {
+                older = old.set(before.stamp, item, older);
+            } else {
+                newest.inspect(|newest| add(&key, *newest, older));
+                next_key.clone_into(&mut key);
+                older = NONE;
+            }
+            newest = Some(item);
+            if item.stamp.is_tombstone() {
+                let (revision, key) = (item.stamp.revision(), next_key.into());
+                deletions.push(Deletion { revision, key });
+            }
+        });
+        newest.inspect(|newest| add(&key, *newest, older));
+        store.index = tree.finish();
+        assert_eq!(
+            store.index.len() + old.count,
+            self.records,
+            "each record is the newest of its key, or old"
+        );
+        old.move_to(&mut store.old_versions);
+        assert_eq!(deletions.len(), self.tombstones);
         deletions.sort_unstable_by_key(|deletion| deletion.revision);
-        deletions.into()
+        store.deletions = deletions.into();
+        Ok(())
     }
 }
 
-fn head(key: &[u8]) -> u64 {
-    let mut head = [0; 8];
-    let size = key.len().min(8);
-    head[..size].copy_from_slice(&key[..size]);
-    u64::from_be_bytes(head)
+/// The old versions, on their way to the queue.
+struct OldVersions {
+    /// For each 64 records: a bit for each successor, and the number of earlier successors.
+    successors: Vec<(u64, u64)>,
+    count: u64,
+    /// In the order of the queue: the version, its successor's revision, and the place of the one before.
+    chunks: Vec<Vec<Option<(Stamp, i64, u64)>>>,
+}
+
+impl OldVersions {
+    fn find(all: Merge, records: u64) -> OldVersions {
+        let mut successors = vec![(0_u64, 0); records.div_ceil(64) as usize];
+        all.for_each(|_, item, before| {
+            let bit = u64::from(before.is_some()) << (item.ordinal % 64);
+            successors[(item.ordinal / 64) as usize].0 |= bit;
+        });
+        let mut count = 0;
+        for (bits, earlier) in &mut successors {
+            *earlier = count;
+            count += u64::from(bits.count_ones());
+        }
+        OldVersions {
+            successors,
+            count,
+            chunks: vec![Vec::new(); (count as usize).div_ceil(CHUNK_VERSIONS)],
+        }
+    }
+
+    /// Notes the version that `successor` has replaced, and returns its place.
+    fn set(&mut self, version: Stamp, successor: Item, older: u64) -> u64 {
+        let (bits, earlier) = self.successors[(successor.ordinal / 64) as usize];
+        let bit = 1_u64 << (successor.ordinal % 64);
+        assert_ne!(bits & bit, 0, "both passes see the same successors");
+        let rank = (earlier + u64::from((bits & (bit - 1)).count_ones())) as usize;
+        let chunk = &mut self.chunks[rank / CHUNK_VERSIONS];
+        chunk.resize(CHUNK_VERSIONS, None);
+        let taken = chunk[rank % CHUNK_VERSIONS].replace((version, successor.stamp.main(), older));
+        assert!(taken.is_none(), "a record replaces one version");
+        NONE + 1 + rank as u64
+    }
+
+    fn move_to(self, queue: &mut Queue) {
+        let mut place = NONE;
+        for (version, until, older) in self.chunks.into_iter().flatten().flatten() {
+            place += 1;
+            assert_eq!(
+                queue.push(version, until, older),
+                place,
+                "the queue was empty"
+            );
+        }
+        assert_eq!(place - NONE, self.count, "each old version has a place");
+    }
 }
 
 fn contradiction(revision: Revision, before: Revision) -> Fault {

@@ -1,0 +1,244 @@
+//! Sorts the descriptions of records by key, in little more memory than the index of them needs.
+//!
+//! They are sorted in runs of a few MiB. A run is packed: each key keeps only what differs from the one
+//! before. A [`Merge`] reads all runs side by side, and frees what it has passed.
+
+use std::cmp::Ordering;
+use std::collections::binary_heap::PeekMut;
+use std::collections::{BinaryHeap, VecDeque};
+
+use bytes::{Buf as _, Bytes};
+use prost::encoding::{decode_varint, encode_varint};
+
+use crate::mvcc::history::Stamp;
+
+/// Bytes of the descriptions that are sorted at once.
+const RUN_BYTES: usize = if cfg!(test) { 1 << 10 } else { 4 << 20 };
+/// Bytes of a run that are freed at once.
+const CHUNK_BYTES: usize = if cfg!(test) { 200 } else { 32 << 10 };
+/// Eight numbers.
+const NUMBERS_BYTES_MAX: usize = 80;
+
+/// A record, without its key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Item {
+    /// Its position among all records.
+    pub ordinal: u64,
+    pub stamp: Stamp,
+    pub lease: i64,
+}
+
+/// Collects items.
+#[derive(Clone, Default)]
+pub(super) struct Runs {
+    packed: Vec<VecDeque<Bytes>>,
+    /// The run that is not sorted yet: its keys, and each item with the place of its key.
+    keys: Vec<u8>,
+    items: Vec<(usize, usize, Item)>,
+}
+
+impl Runs {
+    pub(super) fn push(&mut self, key: &[u8], item: Item) {
+        let start = self.keys.len();
+        self.keys.extend_from_slice(key);
+        self.items.push((start, self.keys.len(), item));
+        if self.keys.len() + size_of_val(&self.items[..]) >= RUN_BYTES {
+            self.pack();
+        }
+    }
+
+    /// Returns all items twice, sorted by key and then by ordinal. Memory is freed as the second merge
+    /// passes it, so read the first one to its end before.
+    pub(super) fn merged_twice(mut self) -> [Merge; 2] {
+        self.pack();
+        [self.packed.clone(), self.packed].map(|runs| Merge {
+            cursors: runs.into_iter().filter_map(Cursor::at_first).collect(),
+        })
+    }
+
+    fn pack(&mut self) {
+        let key = |(start, end, _): &(usize, usize, Item)| &self.keys[*start..*end];
+        let order = |a: &_, b: &_| key(a).cmp(key(b));
+        (self.items).sort_unstable_by(|a, b| order(a, b).then(a.2.ordinal.cmp(&b.2.ordinal)));
+        let (mut run, mut chunk, mut before) = (VecDeque::new(), Vec::new(), &[][..]);
+        for place in &self.items {
+            let (key, item) = (key(place), place.2);
+            let shared = key.iter().zip(before).take_while(|(a, b)| a == b).count();
+            let (suffix, stamp) = (&key[shared..], item.stamp);
+            let room = NUMBERS_BYTES_MAX + suffix.len();
+            if chunk.capacity() - chunk.len() < room {
+                let full = std::mem::replace(&mut chunk, Vec::with_capacity(room.max(CHUNK_BYTES)));
+                run.extend((!full.is_empty()).then(|| Bytes::from(full)));
+            }
+            let capacity = chunk.capacity();
+            for number in [
+                shared as u64,
+                suffix.len() as u64,
+                item.ordinal,
+                stamp.main.cast_unsigned(),
+                stamp.main.wrapping_sub(stamp.created).cast_unsigned(),
+                stamp.version.cast_unsigned(),
+                // The flags are the top bits.
+                stamp.marks.rotate_left(2).into(),
+                item.lease.cast_unsigned(),
+            ] {
+                encode_varint(number, &mut chunk);
+            }
+            chunk.extend_from_slice(suffix);
+            assert_eq!(chunk.capacity(), capacity, "the item had room");
+            before = key;
+        }
+        run.extend((!chunk.is_empty()).then(|| Bytes::from(chunk)));
+        self.packed.push(run);
+        self.keys.clear();
+        self.items.clear();
+    }
+}
+
+/// The items of all runs, in order.
+pub(super) struct Merge {
+    cursors: BinaryHeap<Cursor>,
+}
+
+impl Merge {
+    /// Passes on each item with its key, and the item before it if that has the same key.
+    pub(super) fn for_each(mut self, mut visit: impl FnMut(&[u8], Item, Option<Item>)) {
+        let (mut key, mut last) = (Vec::new(), None::<Item>);
+        while let Some(mut cursor) = self.cursors.peek_mut() {
+            let order = cursor.key.cmp(&key);
+            let before = last.filter(|_| order.is_eq());
+            assert!(
+                order.is_ge() && before.is_none_or(|before| before.ordinal < cursor.item.ordinal),
+                "runs are sorted"
+            );
+            key.clone_from(&cursor.key);
+            last = Some(cursor.item);
+            visit(&key, cursor.item, before);
+            if !cursor.advance() {
+                PeekMut::pop(cursor);
+            }
+        }
+    }
+}
+
+/// The current item of a run, and the rest of the run.
+struct Cursor {
+    key: Vec<u8>,
+    item: Item,
+    chunk: Bytes,
+    rest: VecDeque<Bytes>,
+}
+
+impl Cursor {
+    fn at_first(run: VecDeque<Bytes>) -> Option<Cursor> {
+        let mut cursor = Cursor {
+            key: Vec::new(),
+            item: Item {
+                ordinal: 0,
+                stamp: Stamp::tombstone(Default::default()),
+                lease: 0,
+            },
+            chunk: Bytes::new(),
+            rest: run,
+        };
+        cursor.advance().then_some(cursor)
+    }
+
+    /// Returns false at the end of the run.
+    fn advance(&mut self) -> bool {
+        if self.chunk.is_empty() {
+            match self.rest.pop_front() {
+                Some(chunk) => self.chunk = chunk,
+                None => return false,
+            }
+        }
+        let mut bytes = &self.chunk[..];
+        let [shared, suffix, ordinal, main, age, version, marks, lease] =
+            std::array::from_fn(|_| decode_varint(&mut bytes).expect("a run has whole items"));
+        assert!(
+            shared as usize <= self.key.len(),
+            "a key shares what is there"
+        );
+        let (suffix, rest) = bytes.split_at(suffix as usize);
+        self.key.truncate(shared as usize);
+        self.key.extend_from_slice(suffix);
+        self.chunk.advance(self.chunk.len() - rest.len());
+        self.item = Item {
+            ordinal,
+            stamp: Stamp {
+                main: main.cast_signed(),
+                created: main.wrapping_sub(age).cast_signed(),
+                version: version.cast_signed(),
+                marks: (marks as u32).rotate_right(2),
+            },
+            lease: lease.cast_signed(),
+        };
+        true
+    }
+}
+
+/// The least item is the greatest cursor, because a heap yields that first.
+impl Ord for Cursor {
+    fn cmp(&self, other: &Cursor) -> Ordering {
+        (&other.key, other.item.ordinal).cmp(&(&self.key, self.item.ordinal))
+    }
+}
+
+impl PartialOrd for Cursor {
+    fn partial_cmp(&self, other: &Cursor) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Cursor {
+    fn eq(&self, other: &Cursor) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for Cursor {}
+
+#[cfg(test)]
+mod tests {
+    use storage::disk::enumerate::Rng;
+    use storage::segments::Revision;
+
+    use super::*;
+
+    #[test]
+    fn many_runs_merge_as_one_sort_would() {
+        let (mut dice, mut runs, mut expected) = (Rng(26), Runs::default(), Vec::new());
+        for ordinal in 0..3000 {
+            let length = [0, 1, 2, 3, 300][dice.below(5) as usize];
+            let key: Vec<u8> = (0..length).map(|_| dice.below(3) as u8 * 127).collect();
+            let mut number = || (dice.draw() >> dice.below(64)).cast_signed();
+            let revision = Revision {
+                main: number(),
+                sub: number() & 0x3fff_ffff,
+            };
+            let (created, version, lease) = (number(), number(), number());
+            let stamp = match ordinal % 3 {
+                0 => Stamp::tombstone(revision),
+                kind => Stamp::put(revision, created, version, kind == 1),
+            };
+            let item = Item {
+                ordinal,
+                stamp,
+                lease,
+            };
+            runs.push(&key, item);
+            expected.push((key, item));
+        }
+        assert!(runs.packed.len() > 100);
+        expected.sort_by(|a, b| a.0.cmp(&b.0));
+        for merge in runs.merged_twice() {
+            let mut merged: Vec<(Vec<u8>, Item)> = Vec::new();
+            merge.for_each(|key, item, before| {
+                let last = merged.last().filter(|(last, _)| last == key);
+                assert_eq!(before, last.map(|(_, item)| *item));
+                merged.push((key.to_vec(), item));
+            });
+            assert!(merged == expected);
+        }
+    }
+}
