@@ -197,7 +197,7 @@ fn files_of_another_member_are_refused() {
 }
 
 #[test]
-fn a_folder_of_real_etcd_is_not_taken_for_our_own() {
+fn a_folder_of_real_etcd_is_taken_over_and_its_files_are_kept() {
     let suite = "folder of real etcd";
     let program = need!(suite, programs::quorate());
     let etcd = need!(suite, programs::etcd("etcd-3.5.1"));
@@ -205,17 +205,20 @@ fn a_folder_of_real_etcd_is_not_taken_for_our_own() {
     fill(&theirs);
     theirs.stop(Signal::TERM).expect("it stops");
     let before = contents(theirs.data_dir());
-    let server = Launch::new(&program).data_dir(theirs.data_dir()).spawn();
-    expect_refusal_or_everything("the data folder of real etcd", server);
-    for (path, bytes) in before {
+    let server = Launch::new(&program).data_dir(theirs.data_dir()).start();
+    check(&server).expect("it has everything");
+    let after = contents(theirs.data_dir());
+    // etcd's spare file for its log has no content.
+    for (path, bytes) in before.iter().filter(|(path, _)| !path.ends_with("0.tmp")) {
+        let mut kept = after
+            .iter()
+            .filter(|(path, _)| path.to_string_lossy().contains("etcd-kept"));
         assert!(
-            std::fs::read(&path).is_ok_and(|now| now == bytes),
+            kept.any(|(_, now)| now == bytes),
             "{} was changed",
             path.display()
         );
     }
-    theirs.start_again().expect("real etcd still starts");
-    check(&theirs).expect("and has everything");
 }
 
 #[test]
