@@ -12,10 +12,10 @@ scripts/install-peers.sh
 cargo build --release --workspace --locked
 export QUORATE_BIN="$PWD/target/release/quorate" QUORATE_PEERS="$PWD/target/peers" QUORATE_REQUIRE_ALL=1
 
-# Runs the tests of program $1 whose names contain $2, and fails if there is none.
+# Runs the tests of program $1 whose names contain $2, and fails if there is none. $3 is a further option.
 suite() {
     cargo test --locked --workspace --test "$1" "$2" -- --list | grep ': test$'
-    cargo test --locked --workspace --test "$1" "$2" -- --nocapture
+    cargo test --locked --workspace --test "$1" "$2" -- --nocapture ${3:+"$3"}
 }
 
 for part in ${*:-v2 v3 lost overload decoders simulator packages}; do
@@ -31,7 +31,10 @@ for part in ${*:-v2 v3 lost overload decoders simulator packages}; do
             QUORATE_SEED=$RANDOM QUORATE_OPS=30000 suite workloads difftest::users_of_all_services
             ;;
         lost) QUORATE_KILLS=200 QUORATE_POWER_CUTS=50 suite serial blackbox::nothing_acknowledged_is_lost ;;
-        overload) for _ in {1..20}; do QUORATE_SEED=$RANDOM QUORATE_ROUNDS=10 suite serial overload::random_mixes; done ;;
+        overload)
+            for _ in {1..20}; do QUORATE_SEED=$RANDOM QUORATE_ROUNDS=10 suite serial overload::random_mixes; done
+            suite serial overload::a_member_starts_again --ignored
+            ;;
         decoders)
             QUORATE_MUTATIONS=1000000 cargo test --locked -p go -p discovery -p http2 -p transport -p api -p config -p member -p proxy -p state changed_
             scripts/fuzz.sh

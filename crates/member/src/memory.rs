@@ -164,7 +164,7 @@ fn log_change(is_short: bool, used_mib: u64, limit_mib: u64) {
         tracing::warn!(
             "memory-used-mib" = used_mib,
             "memory-limit-mib" = limit_mib,
-            "memory is short: rejecting puts, transactions and new leases. Give this program more memory, or delete keys and compact"
+            "memory is short: rejecting puts, transactions and new leases. Give this program more memory, or delete keys, ten thousand at a time, and compact"
         );
     } else {
         tracing::info!(

@@ -116,6 +116,9 @@ pub fn start(disk: Arc<dyn Disk>, params: Params) -> Result<Booted, Fault> {
     let store_dir = params.layout.store_dir();
     let (catalog, recovered) = Catalog::open(disk.clone(), &store_dir)?;
     let replaces_log = recovered.as_ref().is_some_and(Recovered::replaces_log);
+    if let Some(recovered) = &recovered {
+        wal::forget_covered(&mut log.entries, recovered.applied.0);
+    }
     let state = match recovered {
         Some(recovered) => State::open(
             params.state.clone(),

@@ -21,7 +21,7 @@ use proto::etcdserverpb as pb;
 use rustix::process::Signal;
 
 use capped::Capped;
-use loads::{Watcher, put, v2_set};
+use loads::{Watcher, put, put_small_keys, v2_set};
 
 const SUITE: &str = "overload";
 const TOO_MANY: &str = "etcdserver: too many requests";
@@ -71,6 +71,25 @@ fn v2_sets_end_in_a_refusal_and_the_member_starts_with_those_it_accepted() {
         capped.restart(signal);
         let all = http_get(member, "/v2/keys/?recursive=true").expect("a listing");
         assert_eq!(all.body.matches("\"value\"").count(), accepted + 1);
+    }
+}
+
+#[test]
+#[ignore = "long: scripts/long-tests.sh"]
+fn a_member_starts_again_with_1_200_000_keys() {
+    let mut capped = Capped::start(&need!(SUITE, programs::quorate()));
+    let member = capped.server.socket();
+    thread::scope(|scope| {
+        for client in 0..4 {
+            scope.spawn(move || put_small_keys(member, client, 300_000));
+        }
+    });
+    for signal in [Signal::KILL, Signal::TERM] {
+        capped.restart(signal);
+        wait::until(TIMEOUT, "all keys are back", || {
+            metric(member, "etcd_debugging_mvcc_keys_total") == 1_200_000
+        });
+        capped.check();
     }
 }
 

@@ -167,8 +167,8 @@ pub struct Recovered {
     pub hard_state: HardState,
     /// The last marker, if any.
     pub marker: Option<Marker>,
-    /// The entries in the log, consecutive. They may begin at or below the marker (old entries not
-    /// yet released), and begin at the latest right after it.
+    /// The entries in the log, consecutive. They begin at the latest right after the marker. Of those
+    /// below the marker before it, only the newest are here ([`forget_covered`]).
     pub entries: Vec<Entry>,
     /// The index of the last entry. If there is no entry after the marker, the marker's index; 0
     /// in an empty log.
@@ -186,5 +186,25 @@ impl Recovered {
         let is_marked = (self.marker.as_ref()).is_some_and(|marker| marker.index >= index);
         let is_entry = |entry: &Entry| (entry.index(), entry.term()) == (index, term);
         is_marked || self.entries.iter().any(is_entry)
+    }
+}
+
+/// Memory for entries that the store has applied. They only serve members that lag.
+const COVERED_BYTES: usize = 4 << 20;
+/// Memory of an entry besides its data, here and in raft's log.
+const ENTRY_BYTES: usize = 200;
+
+/// Drops the entries below `covered`, but for the newest few MiB. A segment of small entries would
+/// take three times its size in memory.
+pub fn forget_covered(entries: &mut Vec<Entry>, covered: u64) {
+    let below = entries.partition_point(|entry| entry.index() < covered);
+    let mut bytes = 0;
+    let last_dropped = entries[..below].iter().rposition(|entry| {
+        bytes += ENTRY_BYTES + entry.data().len();
+        bytes > COVERED_BYTES
+    });
+    if let Some(last) = last_dropped {
+        entries.drain(..=last);
+        entries.shrink_to_fit();
     }
 }

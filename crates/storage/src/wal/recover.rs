@@ -33,7 +33,7 @@ use proto::raftpb::{Entry, HardState};
 
 use super::record::{self, BadOpening, Chain, HEADER_BYTES, Header, Kind, Opening};
 use super::segment::{Name, display};
-use super::{Identity, Marker, Recovered};
+use super::{Identity, Marker, Recovered, forget_covered};
 use crate::disk::{self, Disk, File, Open, SECTOR_BYTES};
 use crate::fault::{Fault, FaultKind};
 use crate::planted;
@@ -658,6 +658,10 @@ impl Log {
                 marker.term,
                 entry.term()
             ));
+        }
+        // A catalog whose last commit is damaged opens with the one before, and needs the entries since.
+        if let Some(before) = self.marker.as_ref().filter(|old| old.index < marker.index) {
+            forget_covered(&mut self.entries, before.index);
         }
         self.marker = Some(Marker {
             restart: false,

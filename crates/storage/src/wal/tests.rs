@@ -832,3 +832,22 @@ fn cve_2020_15106_15112_mutated_files_never_panic_and_never_loop() {
         }
     }
 }
+
+#[test]
+fn a_start_keeps_the_entries_of_the_last_two_checkpoints_and_few_older_ones() {
+    let disk = MemDisk::new();
+    let options = Options::with_segment_bytes(32 << 20, 1 << 20);
+    let mut wal = Wal::create(Arc::new(disk.clone()), dir(), options, ID).unwrap();
+    fill(&mut wal, 1, 16, 1_000_000);
+    // The last marker is repeated, as at the beginning of a segment.
+    for (index, first) in [(10, 1), (15, 6), (15, 6)] {
+        wal.append(&Batch {
+            marker: Some(&marker(index, 1)),
+            sync: true,
+            ..Batch::default()
+        })
+        .unwrap();
+        let found = indexes(&read(&disk, dir()).unwrap());
+        assert_eq!(found, (first..=16).collect::<Vec<_>>(), "marker {index}");
+    }
+}

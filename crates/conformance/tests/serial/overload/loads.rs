@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use conformance::cluster::admin;
-use conformance::grpc::{self, Failure};
+use conformance::grpc::{self, Failure, Grpc};
 use conformance::server::{HttpReply, http, http_get, http_with};
 use conformance::suite::Dice;
 use prost::Message;
@@ -66,6 +66,29 @@ pub fn put(member: SocketAddr, key: &str, bytes: usize) -> Result<pb::PutRespons
         ..Default::default()
     };
     admin::call(member, grpc::PUT, &request)
+}
+
+/// Puts keys of 64 bytes, each in an entry of its own.
+pub fn put_small_keys(member: SocketAddr, client: usize, count: usize) {
+    grpc::block_on(async {
+        let connection = Grpc::connect(member).await.expect("a connection");
+        let mut callers = tokio::task::JoinSet::new();
+        for caller in 0..64 {
+            let connection = connection.clone();
+            callers.spawn(async move {
+                for number in (caller..count).step_by(64) {
+                    let request = pb::PutRequest {
+                        key: format!("{:.<64}", format!("/{client}/{number:07}")).into(),
+                        value: "sixteen letters.".into(),
+                        ..Default::default()
+                    };
+                    let answer = connection.call::<_, ()>(grpc::PUT, &request).await;
+                    answer.expect("it fits");
+                }
+            });
+        }
+        callers.join_all().await;
+    });
 }
 
 pub fn v2_set(member: SocketAddr, key: &str, value: &str) -> Result<HttpReply, String> {
