@@ -48,7 +48,8 @@ pub(crate) fn run(args: &[String]) -> Result<(), CommandError> {
     match Catalog::inspect(&OsDisk, &layout.store_dir()) {
         Ok(None) => say!("catalog  no checkpoint yet"),
         Ok(Some(recovered)) => {
-            check_store(&layout.store_dir(), &recovered, &mut damage);
+            let salt = log.as_ref().map_or(0, |log| log.identity.member_id as u32);
+            check_store(&layout.store_dir(), &recovered, salt, &mut damage);
             if let Some(log) = &log {
                 damage.extend(gap(&layout.wal_dir(), log, recovered.applied.0));
             }
@@ -136,12 +137,12 @@ fn report_log(log: &Log) {
     }
 }
 
-fn check_store(store: &Path, recovered: &Recovered, damage: &mut Vec<String>) {
+fn check_store(store: &Path, recovered: &Recovered, salt: u32, damage: &mut Vec<String>) {
     say!("catalog  checkpoint of entry {}", recovered.applied.0);
     note(damage, state::check_tables(&recovered.tables));
     let all: u64 = recovered.segments.iter().map(|end| end.end).sum();
     let mut told = Instant::now();
-    let seen = segments::verify(&OsDisk, store, &recovered.segments, |so_far| {
+    let seen = segments::verify(&OsDisk, store, &recovered.segments, salt, |so_far| {
         if told.elapsed() >= PROGRESS_EVERY {
             told = Instant::now();
             eprintln!("checked {} of {} MB", so_far.bytes >> 20, all >> 20);

@@ -102,7 +102,7 @@ pub(super) fn open(
 
 /// Checks that the segment belongs to the member that owns the raft log: each member has its own
 /// salt. Offline tools pass 0, which matches any.
-fn check_salt(segment: &Segment, salt: u32) -> Result<(), Fault> {
+pub(super) fn check_salt(segment: &Segment, salt: u32) -> Result<(), Fault> {
     if segment.salt == salt || segment.salt == 0 || salt == 0 {
         return Ok(());
     }

@@ -103,6 +103,8 @@ fn the_segments_of_another_member_are_refused() {
         Some(FaultKind::Identity)
     );
     assert!(open(7).is_ok() && open(0).is_ok());
+    let damage = |salt| verify(&disk, Path::new(DIR), &ends, salt, |_| {}).damage;
+    assert_eq!([8, 7, 0].map(|salt| damage(salt).len()), [1, 0, 0]);
 }
 
 #[test]
@@ -430,7 +432,7 @@ fn rewriting_gives_the_space_of_the_dead_back() {
         expected
     );
     assert!(
-        verify(&disk, Path::new(DIR), &ends, |_| {})
+        verify(&disk, Path::new(DIR), &ends, 0, |_| {})
             .damage
             .is_empty()
     );
@@ -474,7 +476,7 @@ fn the_segment_being_written_gives_its_space_back_when_it_is_sealed_early() {
     let kept: Vec<i64> = (90..=100).collect();
     assert_eq!(mains(&segments.view(), 0, 200), kept);
     assert!(
-        verify(&disk, Path::new(DIR), &ends, |_| {})
+        verify(&disk, Path::new(DIR), &ends, 0, |_| {})
             .damage
             .is_empty()
     );
@@ -736,7 +738,7 @@ fn a_flipped_bit_anywhere_is_a_fault_that_names_the_file_and_never_wrong_data() 
                     records.len()
                 ),
             }
-            let verified = verify(&disk, Path::new(DIR), &ends, |_| {});
+            let verified = verify(&disk, Path::new(DIR), &ends, 0, |_| {});
             assert!(
                 verified
                     .damage
@@ -752,7 +754,7 @@ fn a_flipped_bit_anywhere_is_a_fault_that_names_the_file_and_never_wrong_data() 
     }
     assert!(flipped > 4000, "{flipped}");
     assert_eq!(read_all(&disk, &ends).unwrap(), sound);
-    let verified = verify(&disk, Path::new(DIR), &ends, |_| {});
+    let verified = verify(&disk, Path::new(DIR), &ends, 0, |_| {});
     assert_eq!((verified.records, verified.damage.len()), (32, 0));
 }
 
@@ -785,7 +787,7 @@ fn a_damaged_record_is_named_with_its_revision_and_the_others_are_served() {
         faults[0]
     );
     assert_eq!(faults[0].kind(), FaultKind::Corrupted);
-    let verified = verify(&disk, Path::new(DIR), &ends, |_| {});
+    let verified = verify(&disk, Path::new(DIR), &ends, 0, |_| {});
     assert_eq!((verified.records, verified.damage.len()), (37, 1));
 }
 

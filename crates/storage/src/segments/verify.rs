@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::block::Block;
 use super::format::{self, HEADER_BYTES};
-use super::open::Reader;
+use super::open::{Reader, check_salt};
 use super::{Revision, SegmentEnd};
 use crate::disk::{Disk, Open};
 use crate::fault::Fault;
@@ -26,20 +26,24 @@ pub struct Verified {
 
 /// Checks the header, every record and the footer of each segment that `ends` (from the catalog's
 /// last commit) names. Continues after damage as far as possible. Changes nothing; reads one block
-/// at a time.
+/// at a time. `salt` is that of [`super::SegmentsOptions`].
 ///
 /// Calls `progress` from time to time with the results so far.
 pub fn verify(
     disk: &dyn Disk,
     dir: &Path,
     ends: &[SegmentEnd],
+    salt: u32,
     mut progress: impl FnMut(&Verified),
 ) -> Verified {
     let mut verified = Verified::default();
     for end in ends {
         verified.segments += 1;
         match Reader::open(disk, dir, end, Open::Read) {
-            Ok(reader) => verify_segment(reader, &mut verified, &mut progress),
+            Ok(reader) => {
+                (verified.damage).extend(check_salt(&reader.segment, salt).err());
+                verify_segment(reader, &mut verified, &mut progress);
+            }
             Err(fault) => verified.damage.push(fault),
         }
         progress(&verified);
