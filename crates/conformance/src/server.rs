@@ -264,6 +264,20 @@ impl Server {
         self.wait_end()
     }
 
+    /// Stops a member of ours with all of its data in the store. While the disk stalls, a stop leaves
+    /// some of it in the log alone.
+    pub fn stop_with_checkpoint(&mut self) {
+        for _ in 0..5 {
+            let before = self.log().len();
+            self.stop(Signal::TERM).expect("it stops");
+            if !self.log()[before..].contains("left out the last checkpoint") {
+                return;
+            }
+            self.start_again().expect("it starts again");
+        }
+        panic!("no stop wrote a checkpoint:\n{}", self.log_tail());
+    }
+
     /// Starts it again on the same folder and ports, and waits until it is healthy.
     pub fn start_again(&mut self) -> Result<(), String> {
         self.start_without_waiting()?;

@@ -222,7 +222,7 @@ fn defrag_gives_back_what_a_compaction_has_freed_and_keeps_the_rest() {
     let busy = tool.run(&args);
     assert_eq!(busy.code, 1);
     assert!(busy.err.contains("used by another process"), "{busy:?}");
-    server.stop(Signal::TERM).expect("it stops");
+    server.stop_with_checkpoint();
     let size = |server: &Server| -> u64 {
         let store = std::fs::read_dir(server.data_dir().join("member/store")).expect("the store");
         store
@@ -317,7 +317,7 @@ fn verify_names_damage_by_file_and_byte_and_what_it_calls_sound_starts() {
     let ctl = Ctl::new(&etcdctl, server.address());
     fill(&ctl);
     let expected = facts(&ctl);
-    server.stop(Signal::TERM).expect("it stops");
+    server.stop_with_checkpoint();
     let data_dir = server.data_dir().to_path_buf();
     let sound = files(&data_dir);
     let answer = verify(&quorate, &data_dir);
