@@ -403,10 +403,14 @@ impl Channel {
                 Ok(answer) => self.only_message(answer).await,
                 Err(why) => Err(why),
             };
+            // A learner has not carried the call out, so writes may go to a voter, too.
+            let needs_voter = answer.as_ref().is_err_and(|why| {
+                why.is(&error::NOT_SUPPORTED_FOR_LEARNER) && self.options.endpoints.len() > 1
+            });
             match answer {
-                Err(why) if why.is_unavailable() => {
+                Err(why) if why.is_unavailable() || needs_voter => {
                     self.leave().await;
-                    if !may_repeat(method) || repeats == REPEATS_MAX {
+                    if !(may_repeat(method) || needs_voter) || repeats == REPEATS_MAX {
                         return Err(why);
                     }
                     repeats += 1;

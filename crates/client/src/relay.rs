@@ -1,13 +1,13 @@
 //! Calls on behalf of others, for a proxy: messages stay encoded, and each call has its own token.
 //!
-//! All calls share one connection. After the status `Unavailable` new calls go to the next endpoint.
+//! All calls share one connection. After the status `Unavailable`, or a learner's refusal, new calls go to the next endpoint.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use proto::error::Code;
+use proto::error::{Code, NOT_SUPPORTED_FOR_LEARNER};
 use proto::methods::Method;
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -53,7 +53,7 @@ struct Link {
 impl Link {
     fn note(&self, why: impl Into<Status>) -> Status {
         let why = why.into();
-        if why.code == Code::Unavailable {
+        if why.code == Code::Unavailable || is_of_learner(&why) {
             self.has_failed.store(true, Ordering::Relaxed);
         }
         why
@@ -135,12 +135,10 @@ impl Relay {
         request: &[u8],
     ) -> Result<Bytes, Status> {
         let framed = self.framed(request)?;
-        let repeats = may_repeat(method) || method == Method::LeaseKeepAlive;
-        let mut repeats = if repeats {
-            lock(&self.endpoints).len()
-        } else {
-            0
-        };
+        let is_harmless = may_repeat(method) || method == Method::LeaseKeepAlive;
+        let goes_on =
+            |why: &Status| why.code == Code::Unavailable && is_harmless || is_of_learner(why);
+        let mut repeats = lock(&self.endpoints).len();
         loop {
             let link = self.link().await?;
             let answer = async {
@@ -155,7 +153,7 @@ impl Relay {
                 }
             };
             match answer.await {
-                Err(why) if why.code == Code::Unavailable && repeats > 0 => repeats -= 1,
+                Err(why) if goes_on(&why) && repeats > 0 => repeats -= 1,
                 answer => return answer,
             }
         }
@@ -234,7 +232,14 @@ impl Relay {
                         state.next = index;
                         return state.link.insert(link).clone();
                     }
-                    Err(why) => *lock(&self.unreachable) = Some(why),
+                    Err(why) => {
+                        if lock(&self.unreachable).replace(why.clone()).is_none() {
+                            tracing::warn!(
+                                error = why,
+                                "the proxy reaches no member; check --endpoints"
+                            );
+                        }
+                    }
                 }
                 sleep(DIAL_GAP).await;
             }
@@ -261,6 +266,11 @@ impl Relay {
             },
         ))
     }
+}
+
+/// Whether a learner has refused the call, which then had no effect.
+fn is_of_learner(why: &Status) -> bool {
+    why.message == NOT_SUPPORTED_FOR_LEARNER.text
 }
 
 fn unavailable(why: String) -> Status {

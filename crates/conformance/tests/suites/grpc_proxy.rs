@@ -7,6 +7,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use conformance::certs::Ask;
+use conformance::cluster::Plan;
+use conformance::ctl::Ctl;
 use conformance::dns::Dns;
 use conformance::grpc::{self, Failure, Grpc, block_on, code};
 use conformance::need;
@@ -864,5 +866,28 @@ fn members_are_found_by_srv_records_but_without_tls_only_if_allowed() {
                 format!("a={is_insecure}")
             );
         });
+    }
+}
+
+#[test]
+fn the_proxy_and_etcdctl_pass_a_learner_by() {
+    let program = need!(SUITE, programs::quorate());
+    let mut cluster = Plan::new(std::slice::from_ref(&program))
+        .start()
+        .expect("it starts");
+    let learner = cluster.add(&program, true, 0).expect("a learner");
+    let [learner, voter] = [learner, 0].map(|member| cluster.address(member));
+    let put = |endpoints: &str| Ctl::ours(&program, endpoints.to_owned()).run(&["put", "a", "1"]);
+    until("the learner refuses writes", || {
+        let refused = put(&learner.to_string()).err;
+        refused.contains("not supported for learner").then_some(())
+    });
+    let both = format!("{learner},{voter}");
+    // Both choose their first endpoint at random.
+    for _ in 0..8 {
+        let proxy = Proxy::start(&program, &both, &[]);
+        for answer in [put(&both), put(&proxy.socket.to_string())] {
+            assert_eq!(answer.code, 0, "{answer:?}");
+        }
     }
 }

@@ -355,6 +355,11 @@ impl Given {
             if is_used { "https" } else { "http" },
             self.text("listen-addr"),
         );
+        if address.contains("://") {
+            return Err(format!(
+                "listen tcp {address}: give HOST:PORT, without a scheme"
+            ));
+        }
         let url = Url::parse(&format!("{scheme}://{address}"));
         let url = url.map_err(|why| format!("listen tcp {address}: {why}"))?;
         let [cert_file, key_file, trusted_ca_file] = files;
