@@ -13,8 +13,8 @@ use state::version::Version;
 use state::{BUCKETS, Params, ReadView, RowWalk, State, alarm, v2};
 use storage::bolt::{Planner, Row};
 use storage::catalog::{Catalog, Recovered};
-use storage::datadir::Layout;
 use storage::datadir::switch::{Owner, Staging, Switch};
+use storage::datadir::{Layout, need_log};
 use storage::disk::Disk;
 use storage::etcd;
 use storage::fault::Fault;
@@ -93,10 +93,16 @@ pub fn back(
 
 impl Member {
     pub(crate) fn read(disk: &Arc<dyn Disk>, layout: &Layout) -> Result<Member, Fault> {
+        need_log(&**disk, layout)?;
         let (mut log, dir) = (wal::read(&**disk, &layout.wal_dir())?, layout.store_dir());
         let (_, recovered) = Catalog::open(disk.clone(), &dir)?;
         let replaces_log = recovered.as_ref().is_some_and(Recovered::replaces_log);
-        let (params, options) = (Params::default(), SegmentsOptions::default());
+        let params = Params::default();
+        // The store refuses the log of another member.
+        let options = SegmentsOptions {
+            salt: log.identity.member_id as u32,
+            ..SegmentsOptions::default()
+        };
         let mut state = match recovered {
             Some(recovered) => State::open(params, recovered, disk.clone(), dir, options)?,
             None => State::create(params, disk.clone(), dir, options)?,
@@ -169,8 +175,10 @@ fn obstacles(member: &Member, target: Version) -> Vec<String> {
     }
     if !is_before(6) && !view.v2().is_empty() {
         let count = view.v2().len();
+        let path = view.v2().any_path().unwrap_or_default();
+        let key = String::from_utf8_lossy(path.strip_prefix(b"/1").unwrap_or(&path));
         found.push(format!(
-            "it has keys or users of the v2 API ({count} nodes), which ends with 3.5; delete them, or go back to 3.5"
+            "it has keys or users of the v2 API ({count} nodes, such as {key:?}), which ends with 3.5; delete them, or go back to 3.5"
         ));
     }
     if is_before(4) {
@@ -187,7 +195,7 @@ fn obstacles(member: &Member, target: Version) -> Vec<String> {
         let index = entry.index();
         found.push(format!(
             "entry {index} is not committed yet, and that release would not apply it as we do; start the member until the cluster has a \
-             leader, and stop it again"
+             leader, and stop it again. If the other members are gone for good, start it with --force-new-cluster"
         ));
     }
     found

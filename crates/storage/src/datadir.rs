@@ -442,6 +442,7 @@ fn take_lock(disk: &dyn Disk, layout: &Layout) -> Result<Box<dyn Lock>, Fault> {
                 path.display()
             ),
         ),
+        _ if disk.exists(&path).unwrap_or(false) => no_access(&path, &error),
         _ => no_access(&layout.data_dir, &error),
     })
 }
@@ -548,6 +549,18 @@ fn is_removed_if_empty(disk: &dyn Disk, layout: &Layout) -> Result<bool, Fault> 
     }
     sync_dir(disk, &layout.data_dir)?;
     Ok(true)
+}
+
+/// Checks that the member's log is where `layout` says.
+///
+/// # Errors
+/// It is not. The fault names the right flag if the log is found.
+pub fn need_log(disk: &dyn Disk, layout: &Layout) -> Result<(), Fault> {
+    if Wal::exists(disk, &layout.wal_dir())? {
+        return Ok(());
+    }
+    let object = format!("data directory {}", layout.data_dir.display());
+    Err(log_elsewhere(disk, layout, &object)?)
 }
 
 /// The fault of a member whose log is not where the flags say. It names the right flag if the log
@@ -688,7 +701,7 @@ fn no_access(dir: &Path, error: &io::Error) -> Fault {
         }
         io::ErrorKind::PermissionDenied => (
             FaultKind::Permission,
-            "give it to the user that runs this process",
+            "give the whole data directory to the user that runs this process, with `chown -R`",
         ),
         io::ErrorKind::NotADirectory => (
             FaultKind::Permission,

@@ -433,12 +433,21 @@ fn a_member_that_quorate_has_founded_goes_to_etcd_3_4() {
     server.kill();
     let refused = back("3.7");
     assert!(
-        refused.code == 1 && refused.err.contains("keys or users of the v2 API"),
+        refused.code == 1 && refused.err.contains("nodes, such as \"/"),
         "{refused:?}"
     );
+    assert!(refused.err.contains("keys or users of the v2 API"));
     assert_eq!(back("2.3").code, 2);
     done(&back("v3.4.23"), "etcd 3.4");
     done(&back("3.4"), "has the files of etcd already");
+    let refused = back("3.3");
+    assert!(
+        refused.code == 1
+            && refused
+                .err
+                .contains("has the files of etcd 3.4, with which"),
+        "{refused:?}"
+    );
     server.switch_to(&programs.theirs);
     server.start_again().unwrap_or_else(|why| panic!("{why}"));
     assert_eq!(programs.picture(server.socket()), picture);

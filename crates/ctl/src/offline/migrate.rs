@@ -11,8 +11,8 @@ use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 use state::membership::id_to_hex;
 use state::version::Version;
-use storage::datadir::Layout;
 use storage::datadir::switch::{self, Owner, Switch};
+use storage::datadir::{Layout, need_log};
 use storage::disk::{Disk, OsDisk};
 use storage::{etcd, human};
 
@@ -215,6 +215,15 @@ pub(super) fn back(layout: &Layout, target: Version) -> Result<(), CommandError>
     match switch.owner()? {
         Some(Owner::Quorate) => {}
         Some(Owner::Etcd) => {
+            let found = Source::read(&OsDisk, layout)?.and_then(|source| source.version());
+            if let Some(found) = found.filter(|found| found.minor_only() > target) {
+                return Err(format!(
+                    "{dir} has the files of etcd {}.{}, with which {release} does not start; start and stop Quorate on it, then \
+                     repeat this command",
+                    found.major, found.minor
+                )
+                .into());
+            }
             say!("{dir} has the files of etcd already; start etcd with its options.");
             return Ok(());
         }
@@ -248,6 +257,10 @@ fn clean(layout: &Layout) -> Result<(), CommandError> {
     if switch::is_interrupted(&OsDisk, layout)? {
         let text = "a switch was interrupted; start the member, or repeat `quorate migrate back`";
         return Err(text.to_owned().into());
+    }
+    let has_kept = |owner: &Owner| owner.kept_dirs(layout)[0].exists();
+    if [Owner::Etcd, Owner::Quorate].iter().any(has_kept) {
+        need_log(&OsDisk, layout)?;
     }
     let removed = Switch::remove_kept(&OsDisk, layout)?;
     for dir in &removed {

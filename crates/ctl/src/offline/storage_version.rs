@@ -28,7 +28,12 @@ pub(crate) fn run(data_dir: &Path, target: &str, force: bool) -> Result<(), Comm
     let target = target_of(target).map_err(CommandError::bad_args)?;
     let newest = state::Params::default().version.minor_only();
     let layout = Layout::new(data_dir, None);
-    if layout.store_dir().exists() && target <= newest {
+    if layout.store_dir().exists() {
+        if target > newest {
+            return Err(
+                format!("version \"{target}\" is not supported; the newest is {newest}").into(),
+            );
+        }
         return super::migrate::back(&layout, target);
     }
     let path = etcd::backend_path(&layout.etcds_dir());
@@ -77,6 +82,9 @@ fn target_of(text: &str) -> Result<Version, String> {
         return Err(format!(
             "wrong target version format, expected \"X.Y\", got {text:?}"
         ));
+    }
+    for part in text.split('.') {
+        go::parse_int(part, 10).map_err(|why| format!("failed to parse target version: {why}"))?;
     }
     let target = Version::parse(&format!("{text}.0"));
     let target = target.ok_or_else(|| format!("failed to parse target version: {text:?}"))?;

@@ -118,6 +118,13 @@ impl View {
         2 * self.bytes + NODE_BYTES * self.len() + self.history.memory_bytes()
     }
 
+    /// The path of one of the nodes, with its prefix. A hidden one counts too.
+    #[must_use]
+    pub fn any_path(&self) -> Option<Vec<u8>> {
+        let mut cursor = self.nodes.range(&[], End::Unbounded);
+        path::from_slot(cursor.next()?.0)
+    }
+
     /// Whether no request has created anything that still exists.
     #[must_use]
     pub fn is_empty(&self) -> bool {

@@ -211,3 +211,35 @@ fn what_a_failed_first_start_of_etcd_has_left_is_no_obstacle() {
         "{above:?}"
     );
 }
+
+#[test]
+fn the_way_back_needs_the_log_of_this_member() {
+    let ours = need!("the way back with a wrong log", programs::quorate());
+    let programs = Programs {
+        ours: ours.clone(),
+        theirs: ours,
+        release: "3.5",
+    };
+    let scratch = tempfile::tempdir().expect("a folder");
+    let flag = |name: &str| format!("--wal-dir={}", scratch.path().join(name).display());
+    let servers = ["a", "b"].map(|name| {
+        let mut server = programs.launch().flags([flag(name)]).start();
+        programs.ctl(server.socket(), "put key value");
+        server.stop_with_checkpoint();
+        server
+    });
+    let dir = servers[0].data_dir();
+    let refuses = |command, more: &[&str], text: &str| {
+        let before = files(&[dir, scratch.path()]);
+        let answer = programs.migrate(command, dir, more);
+        assert!(answer.code == 1 && answer.err.contains(text), "{answer:?}");
+        assert!(files(&[dir, scratch.path()]) == before, "{more:?}");
+    };
+    let other = "belongs to a member whose id ends in";
+    refuses("back", &["--to=3.5", &flag("b")], other);
+    refuses("back", &["--to=3.5", &flag("mistyped")], &flag("a"));
+    refuses("back", &["--to=3.5"], &flag("a"));
+    let went = programs.migrate("back", dir, &["--to=3.5", &flag("a")]);
+    done(&went, "etcd 3.5");
+    refuses("clean", &[], &flag("a"));
+}

@@ -187,6 +187,7 @@ fn etcdutl_migrate_sets_the_storage_version_or_leads_back() {
         128,
         r#"target version "3.4" not supported. Minimal "3.5""#,
     );
+    migrate(&["3.a"], 128, r#"strconv.ParseInt: parsing "a""#);
     migrate(&["3.9"], 1, r#"version "3.8.0" is not supported"#);
     migrate(&["3.5"], 0, "storage version up-to-date");
     migrate(&["3.6"], 0, "updated storage version");
@@ -202,6 +203,7 @@ fn etcdutl_migrate_sets_the_storage_version_or_leads_back() {
     migrate(&["3.5"], 0, "updated storage version");
     for program in [&programs.theirs, &programs.ours, &programs.theirs] {
         if dir.join("member/store").exists() {
+            migrate(&["3.8"], 1, r#"version "3.8.0" is not supported"#);
             migrate(&["3.5"], 0, "has the files of etcd 3.5");
         }
         server.switch_to(program);
