@@ -21,6 +21,7 @@ mod apply;
 pub mod auth;
 pub mod backup;
 pub mod digest;
+mod events;
 pub mod lease;
 pub mod membership;
 pub mod mvcc;
@@ -35,6 +36,7 @@ pub mod version;
 mod view;
 mod walk;
 
+pub use events::EventPage;
 pub use mvcc::compaction_hashes::{HashDone, HashJob};
 pub use mvcc::deferred::{Deferred, DeferredRange};
 pub use mvcc::hash::KvHash;
@@ -46,5 +48,5 @@ pub use outcome::{Applied, Event, EventKind, Fact, ReadError, Rejected, Response
 pub use restore::{ClusterPart, Importer, V2Keys, check_tables};
 pub use state::{Params, State};
 pub use storage::segments::Revision;
-pub use view::{BUCKETS, EventPage, ReadView};
+pub use view::{BUCKETS, ReadView};
 pub use walk::RowWalk;

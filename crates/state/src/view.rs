@@ -9,12 +9,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
-use proto::error;
 use proto::etcdserverpb as pb;
-use proto::mvccpb::KeyValue;
 use storage::catalog::Table;
 use storage::fault::Fault;
-use storage::segments::{Record, Revision, SegmentsView};
+use storage::segments::SegmentsView;
 
 use crate::membership::Membership;
 use crate::mvcc::compaction_hashes::KeptHashes;
@@ -23,9 +21,9 @@ use crate::mvcc::history::History;
 use crate::mvcc::old_versions::Queue;
 use crate::mvcc::read::{Keys, RangeResult, Reader};
 use crate::mvcc::tree::{End, Tree};
+use crate::mvcc::txn;
 use crate::mvcc::unread::Unread;
-use crate::mvcc::{record, txn};
-use crate::outcome::{Event, EventKind, ReadError, reject};
+use crate::outcome::ReadError;
 use crate::tables::{self, Rows};
 use crate::version::ClusterVersion;
 use crate::{alarm, auth, lease, restore, v2};
@@ -56,15 +54,6 @@ pub(crate) struct SmallTables {
     pub alarm_level: crate::quota::AlarmLevel,
     pub auth: auth::Store,
     pub version: ClusterVersion,
-}
-
-/// A part of the history, for a watcher that is behind.
-#[derive(Clone, Debug)]
-pub struct EventPage {
-    /// Events in order. All events of a revision are on the same page.
-    pub events: Vec<Event>,
-    /// The revision at which to continue. All events below it have been returned.
-    pub next_revision: i64,
 }
 
 /// etcd's buckets in bbolt's order. Every file has all of them, even if empty.
@@ -253,18 +242,6 @@ impl ReadView {
         Ok(self.reader().count(Keys::new(key, range_end), at))
     }
 
-    /// The encoded `mvccpb.KeyValue` of `key` at revision `at`, for prev_kv. `None` if the key did
-    /// not exist or the revision is compacted.
-    ///
-    /// # Errors
-    /// A fault if the record cannot be read.
-    pub fn get(&self, key: &[u8], at: i64) -> Result<Option<Bytes>, Fault> {
-        if at < self.compacted {
-            return Ok(None);
-        }
-        self.reader().get(key, at)
-    }
-
     /// Hashes the key bucket up to `revision` (0 means the newest). The hash equals etcd's on every
     /// member with this history. For the last ten compacted revisions, returns the hash taken at
     /// the compaction, with the previous compacted revision as `compact_revision`.
@@ -412,64 +389,6 @@ impl ReadView {
         }
     }
 
-    /// Events with `from <= revision <= to`. The page ends at the first revision after about
-    /// `events_max` events or `bytes_max` bytes. It has at least one whole revision, if there is
-    /// one.
-    ///
-    /// # Errors
-    /// Compacted if `from` is below the compacted revision; or a fault.
-    pub fn events(
-        &self,
-        from: i64,
-        to: i64,
-        events_max: usize,
-        bytes_max: usize,
-    ) -> Result<EventPage, ReadError> {
-        if from < self.compacted {
-            return reject(&error::COMPACTED);
-        }
-        let to = to.min(self.revision);
-        let mut page = EventPage {
-            events: Vec::new(),
-            next_revision: to.saturating_add(1).max(from),
-        };
-        let mut bytes = 0;
-        let mut last_main = 0;
-        let end = Revision {
-            main: to.saturating_add(1),
-            sub: 0,
-        };
-        let mut fault = None;
-        self.segments
-            .scan(Revision { main: from, sub: 0 }, end, |record| {
-                let full = page.events.len() >= events_max || bytes >= bytes_max;
-                if full && record.revision.main != last_main && !page.events.is_empty() {
-                    page.next_revision = record.revision.main;
-                    return ControlFlow::Break(());
-                }
-                last_main = record.revision.main;
-                bytes += record.kv.len();
-                match event_of(record) {
-                    Ok(event) => page.events.push(event),
-                    Err(error) => {
-                        fault = Some(error);
-                        return ControlFlow::Break(());
-                    }
-                }
-                ControlFlow::Continue(())
-            })?;
-        assert!(
-            page.events
-                .last()
-                .is_none_or(|last| last.revision.main < page.next_revision),
-            "the next page repeats events"
-        );
-        match fault {
-            Some(fault) => Err(fault.into()),
-            None => Ok(page),
-        }
-    }
-
     /// All rows of one bucket other than `key`; they are few.
     pub(crate) fn small_rows(&self, bucket: usize) -> Vec<(Vec<u8>, Vec<u8>)> {
         let mut rows = Vec::new();
@@ -567,35 +486,4 @@ fn names_up_to(before: &mut Option<usize>, bucket: &str) -> &'static [&'static s
     }
     *before = Some(at);
     &BUCKETS[start..=at]
-}
-
-/// Converts a stored record to the form for watchers: a tombstone gets its revision.
-fn event_of(record: Record) -> Result<Event, Fault> {
-    let Record {
-        revision,
-        tombstone,
-        kv,
-    } = record;
-    let KeyValue {
-        key,
-        create_revision,
-        ..
-    } = record::decode(revision, kv.clone())?;
-    if !tombstone {
-        return Ok(Event {
-            revision,
-            kind: EventKind::Put,
-            is_creation: create_revision == revision.main,
-            key,
-            kv,
-        });
-    }
-    let (_, record::Encoded { kv, key }) = record::encode_tombstone(&key, revision.main);
-    Ok(Event {
-        revision,
-        kind: EventKind::Delete,
-        is_creation: false,
-        key,
-        kv,
-    })
 }
