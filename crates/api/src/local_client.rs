@@ -90,6 +90,11 @@ impl Cluster for LocalClient {
     }
 
     fn watch(&self, request: WatchCreateRequest) -> Watch {
+        // Locks and elections look at each event alone, and a revision may not fit into memory.
+        let request = WatchCreateRequest {
+            fragment: true,
+            ..request
+        };
         let request = WatchRequest {
             request_union: Some(RequestUnion::CreateRequest(request)),
         };

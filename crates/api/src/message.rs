@@ -1,13 +1,14 @@
 //! Encoded messages, as the services take and return them.
 //!
 //! No protocol shows here. But each message lies behind its length as gRPC frames it, so that gRPC
-//! sends it without a copy, and several of them at once.
+//! sends it without a copy, and several of them at once. A message of a stream that is too large
+//! for the memory comes in parts.
 
 use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
-use futures_util::{Stream, StreamExt as _, stream};
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use member::Error;
 use prost::Message;
 use transport::grpc::frame::{self, PREFIX_BYTES};
@@ -86,12 +87,15 @@ impl Hold {
     }
 }
 
-/// One or more messages.
+/// One or more messages, or a part of one.
 pub(crate) struct Encoded {
     frames: Bytes,
     /// The end of the last message, if other clients get the same bytes.
     shared: Bytes,
+    /// Messages that begin here.
     count: usize,
+    /// Bytes of the message that the next items of the stream have.
+    lacking: usize,
     hold: Hold,
 }
 
@@ -114,11 +118,36 @@ impl Encoded {
         encoder.finish()
     }
 
+    /// The first part of a message, whose further fields have `lacking` bytes.
+    pub(crate) fn first_part(message: &impl Message, lacking: usize) -> Encoded {
+        let (mut encoder, length) = (Encoder::default(), message.encoded_len());
+        let frames = encoder.begin(length + lacking, length);
+        message.encode(frames).expect("there is room for it");
+        Encoded {
+            lacking,
+            ..encoder.finish()
+        }
+    }
+
+    /// The next whole fields of the message that has begun. The last part lacks nothing.
+    pub(crate) fn next_part(fields: Bytes, lacking: usize) -> Encoded {
+        Encoded {
+            frames: fields,
+            lacking,
+            ..Encoder::default().finish()
+        }
+    }
+
+    /// Whether it is only a part of a message.
+    pub(crate) fn is_part(&self) -> bool {
+        self.count == 0 || self.lacking > 0
+    }
+
     pub(crate) fn holding(self, hold: Hold) -> Encoded {
         Encoded { hold, ..self }
     }
 
-    /// Number of messages.
+    /// Number of messages that begin here.
     pub(crate) fn messages(&self) -> usize {
         self.count
     }
@@ -144,6 +173,7 @@ impl Iterator for Encoded {
     type Item = (Bytes, Hold);
 
     fn next(&mut self) -> Option<(Bytes, Hold)> {
+        assert_eq!(self.lacking, 0, "only whole messages are taken singly");
         self.count = self.count.checked_sub(1)?;
         let (_flags, length) = (self.frames.get_u8(), self.frames.get_u32() as usize);
         if self.count > 0 {
@@ -162,16 +192,52 @@ impl Iterator for Encoded {
     }
 }
 
-/// The messages of a stream, one by one.
+/// A message of a stream, or some whole fields of one.
+pub(crate) struct Part {
+    pub fields: Bytes,
+    /// Whether the message ends here.
+    pub is_last: bool,
+    pub hold: Hold,
+}
+
+/// The messages of a stream, one by one. Large ones come in several parts.
+pub(crate) fn parts(responses: Responses) -> impl Stream<Item = Result<Part, Error>> + Unpin {
+    responses.flat_map(|response| {
+        let (whole, other) = match response {
+            Ok(encoded) if encoded.is_part() => {
+                let part = Part {
+                    fields: encoded.frames.slice(encoded.count * PREFIX_BYTES..),
+                    is_last: encoded.lacking == 0,
+                    hold: encoded.hold,
+                };
+                (None, Some(Ok(part)))
+            }
+            Ok(encoded) => (Some(encoded), None),
+            Err(why) => (None, Some(Err(why))),
+        };
+        let whole = whole.into_iter().flatten().map(|(fields, hold)| Part {
+            fields,
+            is_last: true,
+            hold,
+        });
+        stream::iter(whole.map(Ok).chain(other))
+    })
+}
+
+/// The messages of a stream, one by one and whole. A watch must allow fragments, so that they are
+/// bounded.
 pub(crate) fn each(
     responses: Responses,
 ) -> impl Stream<Item = Result<(Bytes, Hold), Error>> + Unpin {
-    responses.flat_map(|response| {
-        let (encoded, error) = response.map_or_else(
-            |why| (None, Some(Err(why))),
-            |encoded| (Some(encoded), None),
-        );
-        stream::iter(encoded.into_iter().flatten().map(Ok).chain(error))
+    let mut begun = Vec::new();
+    parts(responses).try_filter_map(move |part| {
+        let message = if part.is_last && begun.is_empty() {
+            Some(part.fields)
+        } else {
+            begun.extend_from_slice(&part.fields);
+            part.is_last.then(|| std::mem::take(&mut begun).into())
+        };
+        std::future::ready(Ok(message.map(|message| (message, part.hold))))
     })
 }
 
@@ -207,6 +273,7 @@ impl Encoder {
             frames: self.frames.freeze(),
             shared: Bytes::new(),
             count: self.count,
+            lacking: 0,
             hold: Hold::default(),
         }
     }
@@ -253,5 +320,24 @@ mod tests {
         drop(sent);
         assert_eq!(Arc::strong_count(&counted), 1);
         assert_eq!(messages.next().await.and_then(Result::err), Some(failure));
+    }
+
+    #[tokio::test]
+    async fn the_parts_of_a_message_are_one_frame_and_one_message() {
+        let items = || {
+            [
+                Encoded::first_part(&true, 3),
+                Encoded::next_part("ab".into(), 1),
+                Encoded::next_part("c".into(), 0),
+                Encoded::of(&()),
+            ]
+        };
+        let counted = items().map(|item| (item.messages(), item.len()));
+        assert_eq!(counted, [(1, 2), (0, 2), (0, 1), (1, 0)]);
+        let frames = items().map(|item| item.into_frames().0.concat()).concat();
+        assert_eq!(frames, b"\0\0\0\0\x05\x08\x01abc\0\0\0\0\0");
+        let messages = each(Box::pin(stream::iter(items().map(Ok)))).map_ok(|(message, _)| message);
+        let messages: Vec<Bytes> = messages.try_collect().await.expect("no error");
+        assert_eq!(messages, ["\x08\x01abc", ""]);
     }
 }

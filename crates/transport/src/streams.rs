@@ -4,6 +4,7 @@
 //! an answer that is quiet for `proxy_read_timeout`, a minute by default. So a quiet stream sends a
 //! filler that its readers ignore.
 
+use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -32,19 +33,32 @@ pub fn respond_with(
     messages: impl Stream<Item = Bytes> + 'static,
     filler: Option<&'static [u8]>,
 ) {
+    respond_with_parts(response, messages.map(Ok), filler);
+}
+
+/// Like [`respond_with`], for items that end wherever a filler may stand. An error breaks the answer
+/// off.
+pub fn respond_with_parts(
+    response: &mut Response<Body>,
+    parts: impl Stream<Item = io::Result<Bytes>> + 'static,
+    filler: Option<&'static [u8]>,
+) {
     let name = HeaderName::from_bytes(UNBUFFERED.0.as_bytes()).expect("a constant");
     let value = HeaderValue::from_static(UNBUFFERED.1);
     response.headers_mut().insert(name, value);
     *response.body_mut() = Body::Parts(match filler {
-        Some(filler) => Box::pin(filled(messages, filler).map(Ok)),
-        None => Box::pin(messages.map(Ok)),
+        Some(filler) => Box::pin(filled(parts, filler)),
+        None => Box::pin(parts),
     });
 }
 
-fn filled(messages: impl Stream<Item = Bytes>, filler: &'static [u8]) -> impl Stream<Item = Bytes> {
-    futures_util::stream::unfold(Box::pin(messages), move |mut messages| async move {
-        let next = tokio::time::timeout(QUIET_MAX, messages.next()).await;
-        Some((next.unwrap_or(Some(Bytes::from_static(filler)))?, messages))
+fn filled(
+    parts: impl Stream<Item = io::Result<Bytes>>,
+    filler: &'static [u8],
+) -> impl Stream<Item = io::Result<Bytes>> {
+    futures_util::stream::unfold(Box::pin(parts), move |mut parts| async move {
+        let next = tokio::time::timeout(QUIET_MAX, parts.next()).await;
+        Some((next.unwrap_or(Some(Ok(Bytes::from_static(filler))))?, parts))
     })
 }
 

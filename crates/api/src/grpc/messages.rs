@@ -120,6 +120,11 @@ pub(crate) fn streamed(mut responses: Responses, encoding: Encoding) -> Body {
 
 /// The frames of messages, in two parts. The second may be empty.
 fn frames(encoded: Encoded, encoding: Encoding) -> [Bytes; 2] {
+    // A message in parts is too large to be compressed.
+    let encoding = match encoded.is_part() {
+        true => Encoding::Identity,
+        false => encoding,
+    };
     let ([own, shared], hold) = encoded.into_frames();
     match encoding {
         Encoding::Identity if shared.is_empty() => [hold.attach(own), shared],

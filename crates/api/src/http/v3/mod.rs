@@ -1,8 +1,9 @@
 //! The JSON gateway: every method of the v3 API as `POST /v3/…` with a JSON body.
 //!
 //! [`transport::json`] finds the method and converts the body, [`crate::invoke`] answers it like a
-//! gRPC call, and the answer is converted back. Streams answer one line for each message;
-//! [`body`] reads theirs while they run. Texts and codes are those of etcd 3.7's gateway.
+//! gRPC call, and the answer is converted back. Streams answer one line for each message,
+//! a large one in parts; [`body`] reads their requests while they run. Texts and codes are those of
+//! etcd 3.7's gateway.
 //! Beside it, [`text`] serves keys as plain text.
 //! Source: grpc-gateway v2.29, `runtime`; upstream `server/embed/serve.go`.
 
@@ -30,7 +31,7 @@ use super::routes::Exchange;
 use crate::call::Call;
 use crate::grpc::{error, status};
 use crate::invoke;
-use crate::message::{self, Pieces};
+use crate::message::{self, Part, Pieces};
 use crate::shard::Shard;
 use body::{Source, Values};
 
@@ -198,7 +199,7 @@ async fn stream(call: Call, mut values: Values, version: Version) -> Response<Bo
         }
     };
     let mut answers = match invoke::stream(call, requests).await {
-        Ok(responses) => message::each(responses),
+        Ok(responses) => message::parts(responses),
         Err(why) => return end_at_once(status(why)),
     };
     let first = match answers.next().await {
@@ -206,13 +207,44 @@ async fn stream(call: Call, mut values: Values, version: Version) -> Response<Bo
         first => first,
     };
     let all = futures_util::stream::iter(first).chain(answers);
-    let lines = all.map(move |answer| match answer {
-        Ok((message, hold)) => hold.attach(line(Ok(message), schema)),
-        Err(why) => line(Err(status(why)), schema),
-    });
+    let mut begun = None;
+    let lines = all.map(move |part| line_part(&mut begun, part, schema));
     let mut response = answered(Body::Empty);
-    streams::respond_with(&mut response, lines, streams::json_filler(version));
+    let filler = streams::json_filler(version);
+    streams::respond_with_parts(&mut response, lines.err_into(), filler);
     response
+}
+
+/// The text for the next part of a stream. `begun` writes the line that has not ended yet.
+///
+/// # Errors
+/// The stream has failed within a line. Between lines, a failure is a line of its own.
+fn line_part(
+    begun: &mut Option<Writer<'static>>,
+    part: Result<Part, Error>,
+    schema: &'static Message,
+) -> Result<Bytes, Error> {
+    let mut text = Vec::new();
+    let (mut writer, part) = match (begun.take(), part) {
+        (Some(writer), part) => (writer, part?),
+        (None, Err(why)) => return Ok(line(Err(status(why)), schema)),
+        (None, Ok(part)) if part.is_last => {
+            return Ok(part.hold.attach(line(Ok(part.fields), schema)));
+        }
+        (None, Ok(part)) => {
+            text.extend(b"{\"result\":");
+            (Writer::begin(&mut text, schema), part)
+        }
+    };
+    let written = writer.fields(&mut text, &part.fields);
+    written.ok_or_else(not_written)?;
+    if part.is_last {
+        writer.end(&mut text).ok_or_else(not_written)?;
+        text.extend(b"}\n");
+    } else {
+        *begun = Some(writer);
+    }
+    Ok(part.hold.attach(text))
 }
 
 fn not_written() -> Error {
@@ -278,5 +310,29 @@ mod tests {
         assert_eq!(text(None).await, Ok(expected));
         let why = Error::from(&error::COMPACTED);
         assert_eq!(text(Some(why.clone())).await, Err(why));
+    }
+
+    #[test]
+    fn a_message_in_parts_is_one_line_and_a_failure_within_it_breaks_the_answer_off() {
+        let schema = schema::of(Method::Watch).1;
+        let head = Bytes::from_static(b"\x10\x07");
+        let event = Bytes::from_static(b"\x5a\x02\x08\x01");
+        let mut begun = None;
+        let mut text = |part: Result<(&Bytes, bool), &Error>| {
+            let part = part.map(|(fields, is_last)| Part {
+                fields: fields.clone(),
+                is_last,
+                hold: message::Hold::default(),
+            });
+            line_part(&mut begun, part.map_err(Error::clone), schema)
+        };
+        let parts = [(&head, false), (&event, false), (&event, true)];
+        let texts = parts.map(|part| text(Ok(part)).expect("a text"));
+        let whole = [&head[..], &event, &event].concat();
+        assert_eq!(texts.concat(), line(Ok(whole.into()), schema));
+        let why = Error::from(&error::STOPPED);
+        assert_eq!(text(Err(&why)), Ok(line(Err(status(why.clone())), schema)));
+        text(Ok((&head, false))).expect("a text");
+        assert_eq!(text(Err(&why)), Err(why));
     }
 }

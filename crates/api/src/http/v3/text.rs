@@ -252,6 +252,8 @@ impl TextRequest<'_> {
                 key: self.key.clone(),
                 range_end: self.range_end.clone(),
                 start_revision,
+                // A revision may not fit into memory.
+                fragment: true,
                 ..Default::default()
             })),
         };
@@ -280,7 +282,8 @@ impl TextRequest<'_> {
             let mut id = String::new();
             let why = match answers.next().await? {
                 Ok((answer, hold)) if !answer.canceled => {
-                    return Some((hold.attach(show(&answer.events)), Some(answers)));
+                    let text = show(&answer.events, answer.fragment);
+                    return Some((hold.attach(text), Some(answers)));
                 }
                 Ok((answer, _)) if answer.compact_revision != 0 => {
                     // With the old one, a browser would get this error each time it connects again.
@@ -354,7 +357,8 @@ fn revision(text: &str) -> Result<i64, Error> {
 
 /// Server-sent events: the key on the first line of the data, the value on the others. Only the last
 /// event of a revision has its number, so that nobody goes on in the middle of a transaction.
-fn show(events: &[Event]) -> String {
+/// `is_continued`: the last revision may go on in the next fragment.
+fn show(events: &[Event], is_continued: bool) -> String {
     let revision = |event: &Event| event.kv.as_ref().map_or(0, |pair| pair.mod_revision);
     let mut text = String::new();
     for (at, event) in events.iter().enumerate() {
@@ -366,7 +370,7 @@ fn show(events: &[Event]) -> String {
         };
         let is_last = events
             .get(at + 1)
-            .is_none_or(|next| revision(next) != revision(event));
+            .map_or(!is_continued, |next| revision(next) != revision(event));
         if is_last {
             text += &format!("id: {}\n", revision(event));
         }
@@ -408,8 +412,9 @@ mod tests {
             event("b", EventType::Delete, 5),
             event("c", EventType::Delete, 6),
         ];
+        assert!(!show(&events[..1], true).contains("id:"));
         assert_eq!(
-            show(&events),
+            show(&events, false),
             "event: put\ndata: it's\\n\\\ndata: 1\ndata: 2\ndata: 3\n\n\
              event: delete\nid: 5\ndata: b\n\n\
              event: delete\nid: 6\ndata: c\n\n"
