@@ -12,72 +12,68 @@ use crate::mvcc::record;
 use crate::outcome::{Event, EventKind, ReadError, reject};
 use crate::view::ReadView;
 
-/// A part of the history, for a watcher that is behind.
+/// A part of the history, for watchers.
 #[derive(Clone, Debug)]
 pub struct EventPage {
-    /// Events in order. All events of a revision are on the same page.
+    /// Events in order.
     pub events: Vec<Event>,
-    /// The revision at which to continue. All events below it have been returned.
-    pub next_revision: i64,
+    /// The place at which to continue. All events before it have been returned. Its `sub` is 0
+    /// unless the page ends inside a revision.
+    pub next: Revision,
 }
 
 impl ReadView {
-    /// Events with `from <= revision <= to`. The page ends at the first revision after about
-    /// `events_max` events or `bytes_max` bytes. It has at least one whole revision, if there is
-    /// one.
+    /// Events from `from` to the end of revision `to`: at least one if there is one, and at most
+    /// `events_max`. The page takes no further event once it has `bytes_max` bytes.
+    ///
+    /// The page ends with a whole revision, unless its first revision alone exceeds the limits.
     ///
     /// # Errors
     /// Compacted if `from` is below the compacted revision; or a fault.
     pub fn events(
         &self,
-        from: i64,
+        from: Revision,
         to: i64,
         events_max: usize,
         bytes_max: usize,
     ) -> Result<EventPage, ReadError> {
-        if from < self.compacted {
+        if from.main < self.compacted {
             return reject(&error::COMPACTED);
         }
-        let to = to.min(self.revision);
-        let mut page = EventPage {
-            events: Vec::new(),
-            next_revision: to.saturating_add(1).max(from),
-        };
-        let mut bytes = 0;
-        let mut last_main = 0;
         let end = Revision {
-            main: to.saturating_add(1),
+            main: to.min(self.revision).saturating_add(1),
             sub: 0,
         };
-        let mut fault = None;
-        self.segments
-            .scan(Revision { main: from, sub: 0 }, end, |record| {
-                let full = page.events.len() >= events_max || bytes >= bytes_max;
-                if full && record.revision.main != last_main && !page.events.is_empty() {
-                    page.next_revision = record.revision.main;
+        let (mut events, mut next) = (Vec::new(), end.max(from));
+        let (mut bytes, mut fault) = (0, None);
+        self.segments.scan(from, end, |record| {
+            if (events.len() >= events_max || bytes >= bytes_max) && !events.is_empty() {
+                next = record.revision;
+                return ControlFlow::Break(());
+            }
+            bytes += record.kv.len();
+            match event_of(record) {
+                Ok(event) => events.push(event),
+                Err(error) => {
+                    fault = Some(error);
                     return ControlFlow::Break(());
                 }
-                last_main = record.revision.main;
-                bytes += record.kv.len();
-                match event_of(record) {
-                    Ok(event) => page.events.push(event),
-                    Err(error) => {
-                        fault = Some(error);
-                        return ControlFlow::Break(());
-                    }
-                }
-                ControlFlow::Continue(())
-            })?;
+            }
+            ControlFlow::Continue(())
+        })?;
+        if let Some(fault) = fault {
+            return Err(fault.into());
+        }
+        if next.main > from.main {
+            // A revision that has only begun is left to the next page.
+            next.sub = 0;
+            events.truncate(events.partition_point(|event| event.revision < next));
+        }
         assert!(
-            page.events
-                .last()
-                .is_none_or(|last| last.revision.main < page.next_revision),
+            events.last().is_none_or(|last| last.revision < next),
             "the next page repeats events"
         );
-        match fault {
-            Some(fault) => Err(fault.into()),
-            None => Ok(page),
-        }
+        Ok(EventPage { events, next })
     }
 
     /// The encoded `mvccpb.KeyValue` of `key` at revision `at`, for prev_kv. `None` if the key did
@@ -90,6 +86,17 @@ impl ReadView {
             return Ok(None);
         }
         self.reader().get(key, at)
+    }
+
+    /// Length of the result of [`ReadView::get`]. Reads no file.
+    #[must_use]
+    pub fn get_length(&self, key: &[u8], at: i64) -> Option<usize> {
+        if at < self.compacted {
+            return None;
+        }
+        let stamp = self.index.get(key)?.live_at(&self.old_versions, at)?;
+        // A missing record becomes a fault when it is read.
+        Some(self.segments.kv_bytes(stamp.revision()).unwrap_or(0))
     }
 }
 

@@ -5,6 +5,7 @@ pub(crate) mod auth;
 pub(crate) mod cluster;
 pub(crate) mod keepalive;
 pub(crate) mod kv;
+mod large_events;
 pub(crate) mod large_range;
 pub(crate) mod lazy_response;
 pub(crate) mod lease;

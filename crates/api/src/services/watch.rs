@@ -2,7 +2,8 @@
 //! its watchers.
 //!
 //! A stream may have many watchers. Requests are read while responses are written. But if a client
-//! does not read and many responses wait, its requests have to wait too.
+//! does not read and many responses wait, its requests have to wait too. `large_events` makes the
+//! responses whose events the hub has left unread.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -22,6 +23,7 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use replica::watch::{Message, Refuses};
 
+use super::large_events;
 use crate::access;
 use crate::call::Call;
 use crate::message::{self, Encoded, Encoder, Hold, Requests, Responses};
@@ -35,6 +37,9 @@ const REQUESTS_AT_ONCE: usize = 64;
 const TAKEN_BYTES: usize = 64 << 10;
 /// Events larger than this are not copied. The response uses the bytes that all watchers share.
 const SHARED_BYTES: usize = 16 << 10;
+/// Time between reports to the hub that a client is still reading a large response. Well below the
+/// hub's `Limits::stall_us`.
+const READING_REPORTED: Duration = Duration::from_millis(500);
 
 /// Message for watchers without a user when authentication is enabled.
 const AUTH_WAS_ENABLED: &str = "quorate: authentication was enabled; watch again, as a user";
@@ -60,11 +65,18 @@ struct Watch {
     /// A request for which the hub has no room. In a box, because it is rare.
     held_up: Option<Box<Bytes>>,
     stream: watching::Stream,
-    ready: VecDeque<Encoded>,
+    ready: VecDeque<Ready>,
     /// The user who created the last watcher, while authentication is enabled.
     user: Option<User>,
     /// Version of the permissions that all watchers were checked with. `None` before the first one.
     reviewed: Option<(bool, u64)>,
+}
+
+/// Responses that were taken from the stream's queue.
+enum Ready {
+    Encoded(Encoded),
+    /// One that is read while it is sent, and the time of the last report to the hub.
+    Large(Responses, Instant),
 }
 
 impl Watch {
@@ -202,18 +214,54 @@ impl Watch {
                 events: Vec::new(),
             };
             // The events are the last field of the message, so they can follow directly.
-            if message.events.len() > SHARED_BYTES {
+            if let Some(unread) = &message.unread {
+                self.push(std::mem::take(&mut encoder), hold.clone());
+                let (member, unread) = (self.call.member().clone(), (**unread).clone());
+                let large = large_events::respond(member, head, unread, hold.clone());
+                self.ready.push_back(Ready::Large(large, Instant::now()));
+            } else if message.events.len() > SHARED_BYTES {
                 let encoded =
                     std::mem::take(&mut encoder).finish_with(&head, message.events.clone());
-                self.ready.push_back(encoded.holding(hold.clone()));
+                let encoded = encoded.holding(hold.clone());
+                self.ready.push_back(Ready::Encoded(encoded));
             } else {
                 encoder.push(&head, &message.events);
             }
         }
+        self.push(encoder, hold);
+    }
+
+    fn push(&mut self, encoder: Encoder, hold: Hold) {
         if !encoder.is_empty() {
             // Most streams never have a second one waiting.
             self.ready.reserve_exact(1);
-            self.ready.push_back(encoder.finish().holding(hold));
+            let encoded = encoder.finish().holding(hold);
+            self.ready.push_back(Ready::Encoded(encoded));
+        }
+    }
+
+    /// The next of the responses that were taken; `None` if there are no more.
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Encoded, Error>>> {
+        loop {
+            let (mut large, mut reported) = match self.ready.pop_front() {
+                None => return Poll::Ready(None),
+                Some(Ready::Encoded(encoded)) => return Poll::Ready(Some(Ok(encoded))),
+                Some(Ready::Large(large, reported)) => (large, reported),
+            };
+            let next = large.as_mut().poll_next(cx);
+            if matches!(next, Poll::Ready(None)) {
+                continue;
+            }
+            if reported.elapsed() >= READING_REPORTED {
+                self.stream.report_reading();
+                reported = Instant::now();
+            }
+            self.ready.push_front(Ready::Large(large, reported));
+            // The rest may take minutes, and a member that stops must not wait for it.
+            return match self.stream.end() {
+                Some(why) => Poll::Ready(Some(Err(why.into()))),
+                None => next,
+            };
         }
     }
 
@@ -268,20 +316,20 @@ impl Stream for Watch {
     type Item = Result<Encoded, Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        if let Some(piece) = self.ready.pop_front() {
-            return Poll::Ready(Some(Ok(piece)));
-        }
-        if let Err(status) = self.review().and_then(|()| self.poll_requests(cx)) {
+        if !matches!(self.ready.front(), Some(Ready::Encoded(_)))
+            && let Err(status) = self.review().and_then(|()| self.poll_requests(cx))
+        {
             return Poll::Ready(Some(Err(status)));
         }
-        match self.poll_responses(cx) {
-            Poll::Pending => {
+        loop {
+            if let Some(next) = ready!(self.poll_ready(cx)) {
+                return Poll::Ready(Some(next));
+            }
+            if self.poll_responses(cx)?.is_pending() {
                 // Most streams are idle most of the time.
                 self.ready.shrink_to_fit();
-                Poll::Pending
+                return Poll::Pending;
             }
-            Poll::Ready(Ok(())) => Poll::Ready(self.ready.pop_front().map(Ok)),
-            Poll::Ready(Err(status)) => Poll::Ready(Some(Err(status))),
         }
     }
 }

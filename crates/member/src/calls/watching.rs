@@ -408,6 +408,21 @@ impl Stream {
         });
     }
 
+    /// Informs the hub that the client is still reading a long message, which earns its credit only
+    /// at its end. Otherwise the hub would take the client for stalled.
+    pub fn report_reading(&self) {
+        self.send(Input::Credit {
+            stream: self.id,
+            messages: 0,
+            bytes: 0,
+        });
+    }
+
+    /// The error that ends the stream once its messages are taken.
+    pub fn end(&self) -> Option<&'static RpcError> {
+        self.streams.state.borrow().open.get(&self.id)?.end
+    }
+
     /// Whether so many messages wait for the client that its requests must wait too. The end of that
     /// wakes the task that waits in [`Stream::poll_take`].
     pub fn is_behind(&self) -> bool {

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use proto::etcdserverpb::WatchCreateRequest;
 
 use super::history::Event;
+use super::unread::Unread;
 
 /// A client stream, numbered by the server. A number is not reused while messages of the earlier
 /// stream may still be in flight.
@@ -23,8 +24,8 @@ pub const NO_WATCH_ID: i64 = -1;
 pub enum Input<V> {
     /// Entries were applied. `view` is the state after them. `events` are their changes in order of
     /// revision, each revision complete. `view` may be further ahead than `events`, after the
-    /// installation of a snapshot. Then all watchers fall behind and read the missing events from
-    /// the view. Every hub gets all of these inputs, in order.
+    /// installation of a snapshot or a batch with very many events. Then all watchers fall behind
+    /// and read the missing events from the view. Every hub gets all of these inputs, in order.
     Published { view: V, events: Arc<[Event]> },
     /// A client stream begins. `jitter` is any random number. It delays the stream's progress
     /// notifications by up to a tenth of the interval, so that streams opened together do not
@@ -46,7 +47,7 @@ pub enum Input<V> {
     /// answer is not below it.
     Progress { stream: StreamId, revision: i64 },
     /// `messages` messages have left the server. Their [`Message::size`]s add up
-    /// to `bytes`.
+    /// to `bytes`. With no messages: the client is still reading a long one, and has not stalled.
     Credit {
         stream: StreamId,
         messages: usize,
@@ -115,14 +116,18 @@ pub struct Message {
     /// `events` (field 11) as encoded in a `WatchResponse`, with tags and lengths. Shared between
     /// all watchers that get the same events.
     pub events: Bytes,
-    /// Number of events in `events`.
+    /// Set instead of `events` if the server has to read them from history. In a box, because it is
+    /// rare.
+    pub unread: Option<Box<Unread>>,
+    /// Number of events in `events` or `unread`.
     pub event_count: usize,
 }
 
 impl Message {
     /// Size of the message in the stream's budget of bytes. Return it with [`Input::Credit`].
     pub fn size(&self) -> usize {
-        MESSAGE_OVERHEAD + self.events.len()
+        let unread = self.unread.as_deref().map_or(0, Unread::memory_bytes);
+        MESSAGE_OVERHEAD + self.events.len() + unread
     }
 }
 
@@ -156,8 +161,9 @@ pub struct Limits {
     pub watchers: usize,
     /// Clients that allow fragments get messages cut to this size. etcd: max-request-bytes + 512
     /// KiB. Several revisions share a message up to the smaller of this and [`SHARED_BYTES_MAX`].
+    /// The bytes that the hub reads and encodes for one batch are limited to multiples of it.
     pub message_bytes: usize,
-    /// Events read in one slice of catch-up.
+    /// Events read in one slice of catch-up. A revision that exceeds a slice is only measured.
     pub slice_events: usize,
     /// Bytes read in one slice of catch-up.
     pub slice_bytes: usize,

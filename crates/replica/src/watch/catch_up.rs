@@ -4,13 +4,13 @@
 //! Cursors are sorted. A turn starts at the next cursor above the end of the last slice, or at the
 //! lowest if there is none above. Every watcher whose cursor lies in the slice takes part and moves
 //! to its end. So watchers that are far apart take turns. Watchers that meet stay together and
-//! share each read from then on.
+//! share each read from then on. A revision that exceeds a slice takes several turns (`measure`).
 
 use storage::fault::Fault;
 
 use super::api::Effect;
 use super::encode::Batch;
-use super::history::{Event, History};
+use super::history::{Event, History, Revision};
 use super::hub::Hub;
 use super::index::Span;
 use super::registry::Registry;
@@ -37,24 +37,35 @@ impl<V: History> Hub<V> {
         let registry = &mut self.registry;
         let compacted = self.view.compact_revision();
         registry.cancel_all_overtaken(compacted, effects);
+        registry.drop_stale_measurements(compacted);
         let Some(from) = registry.next_cursor() else {
             return Ok(());
         };
         if from < compacted {
             return Ok(());
         }
-        let (to, limits) = (registry.revision, &registry.limits);
-        let (events, next) = self.view.events(
-            from,
+        let (start, to) = match registry.measuring.get(&from) {
+            Some(measuring) => (measuring.next, from),
+            None => (Revision { main: from, sub: 0 }, registry.revision),
+        };
+        let page = self.view.events(
+            start,
             to,
-            limits.slice_events.max(1),
+            registry.limits.slice_events.max(1),
             registry.slice_bytes().max(1),
         )?;
+        let next = page.next.main;
         assert!(
-            from < next && next <= to + 1,
-            "a slice from {from} ends before {next}, beyond {to}"
+            start < page.next && next <= to + 1,
+            "a slice from {start} ends before {}, beyond {to}",
+            page.next
         );
-        let mut batch = Batch::new(&events, &self.view, registry.shared_bytes());
+        if start.sub > 0 || next == from {
+            registry.measure_slice(&self.view, from, &page, effects);
+            return Ok(());
+        }
+        assert_eq!(page.next.sub, 0, "a slice has whole revisions");
+        let mut batch = registry.batch(&page.events, &self.view);
         let participants = registry.take_participants(from, next);
         registry.swept = from..next;
         registry.deliver_slice(&mut batch, &participants, next, effects)?;
@@ -128,7 +139,9 @@ impl Registry {
         next: i64,
         effects: &mut Vec<Effect>,
     ) -> Result<(), Fault> {
-        self.find_hits(batch.events(), participants);
+        let mut interests: Vec<Slot> = participants.iter().map(|p| p.interest).collect();
+        interests.dedup();
+        self.find_hits(batch.events(), &interests);
         for group in participants.chunk_by(|a, b| (a.interest, a.next) == (b.interest, b.next)) {
             let first = group[0];
             let interest = self.interests.get(first.interest);
@@ -145,9 +158,7 @@ impl Registry {
             }
         }
         for participant in participants {
-            let interest = self.interests.get_mut(participant.interest);
-            interest.hits.clear();
-            interest.marked = false;
+            self.interests.get_mut(participant.interest).hits.clear();
             let stream = self.watchers.get(participant.watcher).stream;
             self.unblock(stream);
             self.answer_progress(stream, effects);
@@ -155,11 +166,9 @@ impl Registry {
         Ok(())
     }
 
-    /// Collects the matching events for each participating interest.
-    fn find_hits(&mut self, events: &[Event], participants: &[Participant]) {
-        let mut interests: Vec<Slot> = participants.iter().map(|p| p.interest).collect();
-        interests.dedup();
-        for &slot in &interests {
+    /// Collects the matching events for each of these interests. The caller clears the hits.
+    pub(super) fn find_hits(&mut self, events: &[Event], interests: &[Slot]) {
+        for &slot in interests {
             self.interests.get_mut(slot).marked = true;
         }
         // The spans are copied (two handles each), so that the interests can be changed meanwhile.
@@ -185,6 +194,9 @@ impl Registry {
                     }
                 }
             }
+        }
+        for &slot in interests {
+            self.interests.get_mut(slot).marked = false;
         }
     }
 }

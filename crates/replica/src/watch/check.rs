@@ -50,6 +50,12 @@ impl Registry {
             assert!(interest.members >= interest.synced.len().max(1));
             assert!(interest.hits.is_empty() && !interest.marked);
         }
+        for (&revision, measuring) in &self.measuring {
+            assert_eq!(measuring.next.main, revision);
+            for &interest in measuring.extents.keys() {
+                assert!(self.interests.get(interest).members > 0);
+            }
+        }
         let sum = |f: fn(&super::registry::Stream) -> usize| -> usize {
             self.streams.iter().map(|(_, stream)| f(stream)).sum()
         };

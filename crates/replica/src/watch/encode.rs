@@ -2,6 +2,10 @@
 //!
 //! The result is the repeated field `events` (11) of a `WatchResponse`. The server adds the other
 //! fields in front.
+//!
+//! The events of a batch are in memory already, but their previous versions may be far larger, and
+//! overlapping ranges each need a buffer. So both have a budget per batch. Events beyond it are
+//! only measured, and the server reads them later ([`super::Unread`]).
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -11,7 +15,8 @@ use prost::encoding::encode_varint;
 use prost::{decode_length_delimiter, length_delimiter_len};
 use storage::fault::Fault;
 
-use super::history::{Event, EventKind, History};
+use super::history::{Event, EventKind, History, previous_at, previous_length};
+use super::unread::Extent;
 
 /// Field 11 of `WatchResponse`, length-delimited.
 const TAG_EVENT: u8 = 11 << 3 | 2;
@@ -22,13 +27,28 @@ const TAG_PREV_KV: u8 = 3 << 3 | 2;
 /// `mvccpb.Event.EventType.DELETE`; PUT is 0 and not written.
 const TYPE_DELETE: u8 = 1;
 
-/// Events of whole revisions, encoded for one message.
+/// Budgets of one batch, in multiples of [`Limits::message_bytes`](super::Limits::message_bytes):
+/// for previous versions, and for encoded events.
+const PREVIOUS_MESSAGES: usize = 2;
+const ENCODED_MESSAGES: usize = 8;
+
+/// Events of whole revisions, for one message.
 #[derive(Clone, Debug)]
 pub(super) struct Chunk {
-    pub first_revision: i64,
-    pub last_revision: i64,
-    pub events: Bytes,
-    pub count: usize,
+    pub extent: Extent,
+    /// `None` if they were only measured.
+    pub events: Option<Bytes>,
+}
+
+/// The version of a key before an event.
+#[derive(Clone, Debug)]
+enum Previous {
+    /// No watcher has needed it yet.
+    Unknown,
+    Absent,
+    Read(Bytes),
+    /// Only its length, because the budget is spent.
+    Measured(usize),
 }
 
 /// Events that a watcher gets from a batch: whether with previous versions, and which positions.
@@ -39,15 +59,23 @@ pub(super) struct Batch<'a, V> {
     events: &'a [Event],
     view: &'a V,
     bytes_max: usize,
-    /// Previous version of the key, for each event; the outer `None` until a watcher needs it.
-    previous: Vec<Option<Option<Bytes>>>,
+    /// For each event.
+    previous: Vec<Previous>,
+    /// The rest of the budgets.
+    previous_bytes_left: usize,
+    encoded_bytes_left: usize,
     made: BTreeMap<Selection, Rc<[Chunk]>>,
 }
 
 impl<'a, V: History> Batch<'a, V> {
     /// `view` provides previous versions. A message holds up to `bytes_max` bytes of events, or one
-    /// revision.
-    pub fn new(events: &'a [Event], view: &'a V, bytes_max: usize) -> Batch<'a, V> {
+    /// revision. `message_bytes` is the unit of the budgets.
+    pub fn new(
+        events: &'a [Event],
+        view: &'a V,
+        bytes_max: usize,
+        message_bytes: usize,
+    ) -> Batch<'a, V> {
         assert!(
             events.is_sorted_by(|a, b| a.revision < b.revision),
             "events are in order of revision"
@@ -56,7 +84,9 @@ impl<'a, V: History> Batch<'a, V> {
             events,
             view,
             bytes_max,
-            previous: vec![None; events.len()],
+            previous: vec![Previous::Unknown; events.len()],
+            previous_bytes_left: message_bytes.saturating_mul(PREVIOUS_MESSAGES),
+            encoded_bytes_left: message_bytes.saturating_mul(ENCODED_MESSAGES),
             made: BTreeMap::new(),
         }
     }
@@ -83,7 +113,7 @@ impl<'a, V: History> Batch<'a, V> {
         let mut rest = hits;
         while !rest.is_empty() {
             let (count, bytes) = self.measure(rest, prev_kv);
-            chunks.push(self.encode_chunk(&rest[..count], bytes, prev_kv));
+            chunks.push(self.chunk(&rest[..count], bytes, prev_kv));
             rest = &rest[count..];
         }
         let chunks: Rc<[Chunk]> = chunks.into();
@@ -91,22 +121,25 @@ impl<'a, V: History> Batch<'a, V> {
         Ok(chunks)
     }
 
-    /// Looks up previous versions. They are read at `mod_revision - 1`, unless that is compacted. A
-    /// creation has none. Source: upstream `v3rpc/watch.go`, `IsCreateEvent`.
+    /// Reads previous versions while the budget lasts, and then only their lengths.
     fn look_up_previous(&mut self, hits: &[u32]) -> Result<(), Fault> {
         for &hit in hits {
             let place = &mut self.previous[hit as usize];
-            if place.is_some() {
+            if !matches!(place, Previous::Unknown) {
                 continue;
             }
             let event = &self.events[hit as usize];
-            let at = event.revision.main - 1;
-            let is_readable = at > 0 && at >= self.view.compact_revision();
-            *place = Some(if is_readable && !event.is_creation {
-                self.view.get(&event.key, at)?
+            let previous = if self.previous_bytes_left == 0 {
+                previous_length(self.view, event).map(Previous::Measured)
+            } else if let Some(at) = previous_at(self.view, event)
+                && let Some(kv) = self.view.get(&event.key, at)?
+            {
+                self.previous_bytes_left = self.previous_bytes_left.saturating_sub(kv.len());
+                Some(Previous::Read(kv))
             } else {
                 None
-            });
+            };
+            *place = previous.unwrap_or(Previous::Absent);
         }
         Ok(())
     }
@@ -121,8 +154,12 @@ impl<'a, V: History> Batch<'a, V> {
             if begins_revision {
                 taken = (n, bytes);
             }
-            let body = self.body_size(hit, prev_kv);
-            bytes += 1 + length_delimiter_len(body) + body;
+            let previous = match self.previous(hit, prev_kv) {
+                Previous::Read(kv) => Some(kv.len()),
+                Previous::Measured(length) => Some(*length),
+                Previous::Unknown | Previous::Absent => None,
+            };
+            bytes += encoded_size(&self.events[hit as usize], previous);
             if bytes > self.bytes_max && taken.0 > 0 {
                 return taken;
             }
@@ -130,46 +167,71 @@ impl<'a, V: History> Batch<'a, V> {
         (hits.len(), bytes)
     }
 
-    fn encode_chunk(&self, hits: &[u32], bytes: usize, prev_kv: bool) -> Chunk {
+    /// Makes the chunk for events that have `bytes` when encoded.
+    fn chunk(&mut self, hits: &[u32], bytes: usize, prev_kv: bool) -> Chunk {
+        let extent = Extent {
+            first: self.events[hits[0] as usize].revision,
+            last: self.events[hits[hits.len() - 1] as usize].revision,
+            count: hits.len(),
+            bytes,
+            compacted: self.view.compact_revision(),
+        };
+        let is_measured = |&hit| matches!(self.previous(hit, true), Previous::Measured(_));
+        if bytes > self.encoded_bytes_left || (prev_kv && hits.iter().any(is_measured)) {
+            return Chunk {
+                extent,
+                events: None,
+            };
+        }
+        self.encoded_bytes_left -= bytes;
         let mut out = BytesMut::with_capacity(bytes);
         for &hit in hits {
-            out.put_u8(TAG_EVENT);
-            encode_varint(self.body_size(hit, prev_kv) as u64, &mut out);
-            let event = &self.events[hit as usize];
-            if event.kind == EventKind::Delete {
-                out.put_u8(TAG_TYPE);
-                out.put_u8(TYPE_DELETE);
-            }
-            put_message(&mut out, TAG_KV, &event.kv);
-            if let Some(previous) = self.previous(hit, prev_kv) {
-                put_message(&mut out, TAG_PREV_KV, previous);
-            }
+            let previous = match self.previous(hit, prev_kv) {
+                Previous::Read(kv) => Some(kv),
+                _ => None,
+            };
+            put_event(&mut out, &self.events[hit as usize], previous);
         }
         assert_eq!(out.len(), bytes, "events are as long as measured");
         Chunk {
-            first_revision: self.revision(hits[0]),
-            last_revision: self.revision(hits[hits.len() - 1]),
-            events: out.freeze(),
-            count: hits.len(),
+            extent,
+            events: Some(out.freeze()),
         }
     }
 
-    fn body_size(&self, hit: u32, prev_kv: bool) -> usize {
-        let event = &self.events[hit as usize];
-        let kind = match event.kind {
-            EventKind::Put => 0,
-            EventKind::Delete => 2,
-        };
-        let previous = self.previous(hit, prev_kv).map_or(0, message_size);
-        kind + message_size(&event.kv) + previous
-    }
-
-    fn previous(&self, hit: u32, prev_kv: bool) -> Option<&Bytes> {
-        if !prev_kv {
-            return None;
+    fn previous(&self, hit: u32, prev_kv: bool) -> &Previous {
+        match prev_kv {
+            true => &self.previous[hit as usize],
+            false => &Previous::Absent,
         }
-        self.previous[hit as usize].as_ref()?.as_ref()
     }
+}
+
+/// Bytes that [`put_event`] appends, with a previous version of this length.
+pub(super) fn encoded_size(event: &Event, previous: Option<usize>) -> usize {
+    field_size(body_size(event, previous))
+}
+
+/// Appends an event as a field of `WatchResponse`.
+pub(super) fn put_event(out: &mut BytesMut, event: &Event, previous: Option<&Bytes>) {
+    out.put_u8(TAG_EVENT);
+    encode_varint(body_size(event, previous.map(Bytes::len)) as u64, out);
+    if event.kind == EventKind::Delete {
+        out.put_u8(TAG_TYPE);
+        out.put_u8(TYPE_DELETE);
+    }
+    put_message(out, TAG_KV, &event.kv);
+    if let Some(previous) = previous {
+        put_message(out, TAG_PREV_KV, previous);
+    }
+}
+
+fn body_size(event: &Event, previous: Option<usize>) -> usize {
+    let kind = match event.kind {
+        EventKind::Put => 0,
+        EventKind::Delete => 2,
+    };
+    kind + field_size(event.kv.len()) + previous.map_or(0, field_size)
 }
 
 /// Cuts the encoded events of one message into parts of less than `bytes_max`, at least one event
@@ -198,8 +260,8 @@ fn event_size(bytes: &[u8]) -> usize {
     bytes.len() - body.len() + size
 }
 
-fn message_size(body: &Bytes) -> usize {
-    1 + length_delimiter_len(body.len()) + body.len()
+fn field_size(length: usize) -> usize {
+    1 + length_delimiter_len(length) + length
 }
 
 fn put_message(out: &mut BytesMut, tag: u8, body: &Bytes) {

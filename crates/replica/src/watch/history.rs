@@ -4,7 +4,7 @@ use bytes::Bytes;
 use state::{ReadError, ReadView};
 use storage::fault::{Fault, FaultKind};
 
-pub use state::{Event, EventKind};
+pub use state::{Event, EventKind, EventPage, Revision};
 
 /// An immutable view of the store with its history, cheap to hold. [`ReadView`] is the real one;
 /// tests have their own.
@@ -16,20 +16,22 @@ pub trait History {
     /// read, including deletes exactly at it (etcd #19179).
     fn compact_revision(&self) -> i64;
 
-    /// Reads the changes of revisions `from` to `to`, both included, in order, until `events_max`
-    /// events or `bytes_max` bytes are exceeded. Reads whole revisions, and at least one. Returns
-    /// the events and the revision to read next, `to + 1` if all were read. `from` must not be
-    /// below the compaction, `to` not above the view.
+    /// Reads the changes from `from` to the end of revision `to`, in order, until they are
+    /// `events_max` events or `bytes_max` bytes. The page ends inside a revision only if that is the
+    /// revision of `from`. `from` must not be below the compaction, `to` not above the view.
     fn events(
         &self,
-        from: i64,
+        from: Revision,
         to: i64,
         events_max: usize,
         bytes_max: usize,
-    ) -> Result<(Vec<Event>, i64), Fault>;
+    ) -> Result<EventPage, Fault>;
 
     /// The encoded `mvccpb.KeyValue` of `key` at revision `at`, which is not below the compaction.
     fn get(&self, key: &[u8], at: i64) -> Result<Option<Bytes>, Fault>;
+
+    /// Length of the result of [`History::get`], without reading it.
+    fn get_length(&self, key: &[u8], at: i64) -> Option<usize>;
 }
 
 impl History for ReadView {
@@ -43,13 +45,13 @@ impl History for ReadView {
 
     fn events(
         &self,
-        from: i64,
+        from: Revision,
         to: i64,
         events_max: usize,
         bytes_max: usize,
-    ) -> Result<(Vec<Event>, i64), Fault> {
+    ) -> Result<EventPage, Fault> {
         match ReadView::events(self, from, to, events_max, bytes_max) {
-            Ok(page) => Ok((page.events, page.next_revision)),
+            Ok(page) => Ok(page),
             Err(ReadError::Fault(fault)) => Err(fault),
             Err(ReadError::Rejected(rejected)) => Err(Fault::new(
                 FaultKind::Gap,
@@ -66,4 +68,20 @@ impl History for ReadView {
     fn get(&self, key: &[u8], at: i64) -> Result<Option<Bytes>, Fault> {
         ReadView::get(self, key, at)
     }
+
+    fn get_length(&self, key: &[u8], at: i64) -> Option<usize> {
+        ReadView::get_length(self, key, at)
+    }
+}
+
+/// The revision at which to read the previous version of an event's key: `mod_revision - 1`, unless
+/// that is compacted. A creation has none. Source: upstream `v3rpc/watch.go`, `IsCreateEvent`.
+pub(super) fn previous_at(view: &impl History, event: &Event) -> Option<i64> {
+    let at = event.revision.main - 1;
+    (at > 0 && at >= view.compact_revision() && !event.is_creation).then_some(at)
+}
+
+/// Length of the previous version of an event's key.
+pub(super) fn previous_length(view: &impl History, event: &Event) -> Option<usize> {
+    view.get_length(&event.key, previous_at(view, event)?)
 }

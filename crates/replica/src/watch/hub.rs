@@ -153,7 +153,7 @@ impl<V: History> Hub<V> {
         );
         self.view = view;
         if continues(seen, now, events) {
-            let mut batch = Batch::new(events, &self.view, self.registry.shared_bytes());
+            let mut batch = self.registry.batch(events, &self.view);
             self.registry.fan_out(&mut batch, effects)?;
             self.registry.revision = now;
         } else if now > seen {
@@ -401,8 +401,8 @@ impl Registry {
         Ok(())
     }
 
-    /// Jumps to a revision whose events were not published, as after the installation of a
-    /// snapshot. Watchers that had everything are behind now and continue where they were (etcd
+    /// Jumps to a revision whose events were not published, after a snapshot or a very large
+    /// batch. Watchers that had everything are behind now and continue where they were (etcd
     /// #15271). Watchers of a future revision keep waiting for it and never get an older one (etcd
     /// #20221).
     fn skip_to(&mut self, revision: i64) {

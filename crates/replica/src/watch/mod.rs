@@ -20,6 +20,10 @@
 //! next. Watchers that are *behind* read history from the published view, a bounded slice per turn,
 //! and share what they read. Synced watchers never wait for them.
 //!
+//! **Large revisions.** The hub never holds more than a slice of history, or a batch with a bounded
+//! part of its previous versions. It only *measures* events beyond that, and delivers a message
+//! with an [`Unread`] part. The server reads that part piece by piece while the client reads.
+//!
 //! **Memory.** Messages in flight are limited per stream and in total ([`Limits`]). At a limit,
 //! watchers fall behind, and the hub drops no event. It ends the stream of a client that keeps
 //! sending requests without reading the answers ([`Effect::Overrun`]), or that reads nothing while
@@ -46,13 +50,16 @@ mod encode;
 mod history;
 mod hub;
 mod index;
+mod measure;
 mod progress;
 mod registry;
 mod slots;
 mod starvation;
 #[cfg(test)]
 mod tests;
+mod unread;
 
 pub use api::{Effect, Input, Limits, Message, NO_WATCH_ID, Refuses, Stats, StreamId};
-pub use history::{Event, EventKind, History};
+pub use history::{Event, EventKind, EventPage, History};
 pub use hub::Hub;
+pub use unread::{Piece, Unread};

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! created --> Synced, Waiting or Behind, by its start revision
-//! Synced  --> Blocked without credit for an event; Behind after a jump (an installed snapshot)
+//! Synced  --> Blocked without credit for an event; Behind after a jump (a view without its events)
 //! Waiting --> Synced when the hub reaches `next`; Behind if the batch went past it
 //! Behind  --> Synced at the end of history; Blocked without credit for an event
 //! Blocked --> Behind when the stream has credit again
@@ -17,10 +17,12 @@ use std::ops::Range;
 use storage::planted;
 
 use super::api::{Effect, Limits, Message, Stats, StreamId};
-use super::encode::{Chunk, fragments};
-use super::history::EventKind;
+use super::encode::{Batch, Chunk, fragments};
+use super::history::{Event, EventKind, History};
 use super::index::{Index, Span};
+use super::measure::{Measured, Measuring};
 use super::slots::{Slot, Slots};
+use super::unread::Unread;
 
 /// Everything in a hub except the view.
 #[derive(Debug)]
@@ -41,6 +43,9 @@ pub(super) struct Registry {
     pub waiting: BTreeSet<(i64, Slot)>,
     /// The revisions of the last slice of catch-up. The next slice serves the watchers after it.
     pub swept: Range<i64>,
+    /// Large revisions that are being measured. At most one for each cursor in `behind`, and those
+    /// whose watchers have left since the last turn.
+    pub measuring: BTreeMap<i64, Measuring>,
     /// Due times of progress notifications, by stream.
     pub deadlines: BTreeSet<(u64, Slot)>,
     /// Streams with an unanswered manual progress request.
@@ -124,6 +129,8 @@ pub(super) struct Interest {
     pub hits: Vec<u32>,
     /// Scratch space for one slice of catch-up: whether the interest takes part.
     pub marked: bool,
+    /// Its events in the large revision that was measured last.
+    pub measured: Option<Box<Measured>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -135,6 +142,10 @@ pub(super) struct InterestKey {
 }
 
 impl InterestKey {
+    pub fn matches(&self, event: &Event) -> bool {
+        self.accepts(event.kind) && self.span.holds(&event.key)
+    }
+
     pub fn accepts(&self, kind: EventKind) -> bool {
         match kind {
             EventKind::Put => !self.no_put,
@@ -157,6 +168,7 @@ impl Registry {
             behind: BTreeSet::new(),
             waiting: BTreeSet::new(),
             swept: 0..0,
+            measuring: BTreeMap::new(),
             deadlines: BTreeSet::new(),
             progress_wanted: BTreeSet::new(),
             overtaken: 0,
@@ -288,13 +300,17 @@ impl Registry {
                     synced: Vec::new(),
                     hits: Vec::new(),
                     marked: false,
+                    measured: None,
                 });
                 self.index.insert(&key.span, slot);
                 self.interest_slots.insert(key, slot);
                 slot
             }
         };
-        self.interests.get_mut(slot).members += 1;
+        let interest = self.interests.get_mut(slot);
+        interest.members += 1;
+        // The watcher may be resuming because the events were no longer those measured.
+        interest.measured = None;
         slot
     }
 
@@ -308,6 +324,10 @@ impl Registry {
         let interest = self.interests.remove(slot);
         self.index.remove(&interest.key.span, slot);
         self.interest_slots.remove(&interest.key);
+        // The next interest may get this slot.
+        for measuring in self.measuring.values_mut() {
+            measuring.extents.remove(&slot);
+        }
     }
 
     // Streams and their credit.
@@ -379,6 +399,11 @@ impl Registry {
 
     // Messages.
 
+    /// Prepares events for encoding, within the present limits.
+    pub fn batch<'a, V: History>(&self, events: &'a [Event], view: &'a V) -> Batch<'a, V> {
+        Batch::new(events, view, self.shared_bytes(), self.limits.message_bytes)
+    }
+
     /// Delivers the answer to a client's request, with or without credit. Ends the stream if its
     /// client does not read.
     pub fn answer(&mut self, slot: Slot, message: Message, effects: &mut Vec<Effect>) {
@@ -423,19 +448,27 @@ impl Registry {
     ) -> Option<i64> {
         let watcher = self.watchers.get_mut(watcher);
         let (stream, watch_id, fragment) = (watcher.stream, watcher.watch_id, watcher.fragment);
+        let interest = watcher.interest;
         watcher.quiet &= chunks.is_empty();
         for chunk in chunks {
-            if !self.has_credit(self.streams.get(stream)) || !self.fits(chunk.events.len()) {
+            if !self.has_credit(self.streams.get(stream)) || !self.fits(chunk.extent.bytes) {
                 planted!(EventsAreRepeated: chunk = &chunks[0]);
-                return Some(chunk.first_revision);
+                return Some(chunk.extent.first.main);
             }
-            let message = Message {
-                header_revision: header.unwrap_or(chunk.last_revision),
+            let mut message = Message {
+                header_revision: header.unwrap_or(chunk.extent.last.main),
                 watch_id,
-                events: chunk.events.clone(),
-                event_count: chunk.count,
+                event_count: chunk.extent.count,
                 ..Message::default()
             };
+            let Some(events) = &chunk.events else {
+                let key = self.interests.get(interest).key.clone();
+                let unread = Unread::new(key, chunk.extent, fragment, &self.limits);
+                message.unread = Some(Box::new(unread));
+                self.deliver(stream, message, effects);
+                continue;
+            };
+            message.events = events.clone();
             if fragment && message.size() >= self.limits.message_bytes {
                 self.deliver_fragments(stream, message, effects);
             } else {

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use proto::etcdserverpb as pb;
 use replica::watch::{self, Effect, Message, NO_WATCH_ID, StreamId};
-use state::ReadView;
+use state::{ReadError, ReadView};
 
 use super::{Event, Moment, World};
 use crate::checker::history::{Watch, WatchKind, WatchMessage};
@@ -52,6 +52,8 @@ struct Stream {
     member: usize,
     /// Messages that the member has sent and the client has not read.
     queue: VecDeque<Message>,
+    /// The first of them, if its events are being read from history.
+    large: Option<Large>,
     /// Wishes whose creation is not answered yet, in order.
     creating: VecDeque<usize>,
     by_id: BTreeMap<i64, usize>,
@@ -59,6 +61,14 @@ struct Stream {
     /// gets one more answer.
     overtaken: BTreeSet<i64>,
     reading: bool,
+}
+
+/// A message with an unread part, as far as the client has received it.
+struct Large {
+    rest: watch::Unread,
+    /// Encoded events that the client cannot see before their message ends, and their number.
+    events: Vec<u8>,
+    event_count: usize,
 }
 
 impl Watching {
@@ -185,16 +195,14 @@ impl World {
             let wait = self.machines[member].paused_until_us - self.now_us;
             return self.schedule(wait, Event::WatchRead { stream: id });
         }
+        if stream.queue.front().is_some_and(|m| m.unread.is_some()) {
+            return self.read_piece(member, id);
+        }
         let Some(message) = stream.queue.pop_front() else {
             stream.reading = false;
             return;
         };
-        let credit = watch::Input::Credit {
-            stream: StreamId(id),
-            messages: 1,
-            bytes: message.size(),
-        };
-        self.hub_input(member, credit);
+        self.return_credit(member, id, &message);
         self.note(
             member,
             "watched",
@@ -202,6 +210,66 @@ impl World {
             message.event_count as u64,
         );
         self.received(id, &message);
+        self.schedule_read(id);
+    }
+
+    fn return_credit(&mut self, member: usize, id: u64, message: &Message) {
+        let credit = watch::Input::Credit {
+            stream: StreamId(id),
+            messages: 1,
+            bytes: message.size(),
+        };
+        self.hub_input(member, credit);
+    }
+
+    /// Sends the next piece of the stream's first message from the member's newest view, as the API
+    /// does.
+    fn read_piece(&mut self, member: usize, id: u64) {
+        let view = self.life(member).view.clone();
+        let stream = self.watching.streams.get_mut(&id);
+        let stream = stream.expect("the stream is read");
+        let whole = stream.queue[0].clone();
+        let mut large = stream.large.take().unwrap_or_else(|| Large {
+            rest: *whole.unread.clone().expect("the message is unread"),
+            events: Vec::new(),
+            event_count: 0,
+        });
+        let piece = match large.rest.read_on(&view) {
+            Ok(piece) => piece,
+            Err(ReadError::Fault(fault)) => return self.stopped(member, &fault),
+            Err(ReadError::Rejected(_)) => {
+                if view.compact_revision() < large.rest.next_revision() {
+                    return self.fail(format!("events are not as measured: {whole:?}"));
+                }
+                self.links.count("overtaken watch response");
+                let stream = StreamId(id);
+                self.hub_input(member, watch::Input::Close { stream });
+                return self.break_stream(id);
+            }
+        };
+        large.events.extend_from_slice(&piece.events);
+        large.event_count += piece.event_count;
+        let is_over = large.rest.is_empty();
+        let is_visible = is_over || (large.rest.is_fragmented() && large.event_count > 0);
+        let visible = is_visible.then(|| Message {
+            fragment: !is_over,
+            events: std::mem::take(&mut large.events).into(),
+            event_count: std::mem::take(&mut large.event_count),
+            unread: None,
+            ..whole.clone()
+        });
+        if is_over {
+            stream.queue.pop_front();
+            self.links.count("large watch response");
+            self.return_credit(member, id, &whole);
+        } else {
+            stream.large = Some(large);
+        }
+        let (revision, count) = (whole.header_revision as u64, piece.event_count as u64);
+        self.note(member, "watched a piece", revision, count);
+        if let Some(message) = visible {
+            self.received(id, &message);
+        }
         self.schedule_read(id);
     }
 
@@ -358,6 +426,7 @@ impl World {
             client,
             member,
             queue: VecDeque::new(),
+            large: None,
             creating: VecDeque::new(),
             by_id: BTreeMap::new(),
             overtaken: BTreeSet::new(),

@@ -194,18 +194,16 @@ fn compaction_keeps_the_version_a_watcher_may_start_from() {
     member.rewrite();
     member.restart();
     let view = member.state.view();
-    let page = view.events(3, 3, 10, 1000).expect("readable");
+    let start = |main| state::Revision { main, sub: 0 };
+    let page = view.events(start(3), 3, 10, 1000).expect("readable");
     let kinds: Vec<_> = page
         .events
         .iter()
         .map(|event| (event.revision.main, event.kind))
         .collect();
-    assert_eq!(
-        (kinds, page.next_revision),
-        (vec![(3, EventKind::Delete)], 4)
-    );
+    assert_eq!((kinds, page.next), (vec![(3, EventKind::Delete)], start(4)));
     assert!(
-        matches!(view.events(2, 3, 10, 1000), Err(ReadError::Rejected(rejected)) if rejected.0 == &error::COMPACTED)
+        matches!(view.events(start(2), 3, 10, 1000), Err(ReadError::Rejected(rejected)) if rejected.0 == &error::COMPACTED)
     );
 }
 

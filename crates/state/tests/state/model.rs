@@ -273,12 +273,13 @@ impl Run {
         }
     }
 
-    /// Reads the history from random revisions on, page by page. No event may be missing, and no
-    /// revision may be split.
+    /// Reads the history from random revisions on, page by page. No event may be missing, and only
+    /// a revision that fills a page may be split.
     fn events(&mut self) {
         let view = self.member.state.view();
-        let mut from = self.revision().max(1);
-        if from < self.model.compacted {
+        let main = self.revision().max(1);
+        let mut from = state::Revision { main, sub: 0 };
+        if main < self.model.compacted {
             assert!(view.events(from, i64::MAX, 10, 1000).is_err());
             return;
         }
@@ -286,19 +287,25 @@ impl Run {
             .model
             .rows
             .iter()
-            .filter(|row| row.main >= from)
+            .filter(|row| row.main >= main)
             .map(|row| (row.main, row.sub))
             .collect();
         let mut actual = Vec::new();
-        while from <= view.revision() {
+        while from.main <= view.revision() {
             let page = view.events(from, i64::MAX, 3, 200).expect("readable");
-            assert!(page.next_revision > from);
+            assert!(page.next > from && page.events.len() <= 3);
+            assert!(page.next.sub == 0 || page.next.main == from.main);
+            for event in &page.events {
+                let at = event.revision.main - 1;
+                let previous = view.get(&event.key, at).expect("readable");
+                assert_eq!(view.get_length(&event.key, at), previous.map(|kv| kv.len()));
+            }
             actual.extend(
                 page.events
                     .iter()
                     .map(|event| (event.revision.main, event.revision.sub)),
             );
-            from = page.next_revision;
+            from = page.next;
         }
         actual.retain(|revision| revision.0 > self.model.compacted || expected.contains(revision));
         assert_eq!(actual, expected);

@@ -2,10 +2,11 @@
 //! one line each.
 
 mod claims;
+mod large;
 mod limits;
 mod model;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
@@ -40,6 +41,8 @@ fn delete(key: &str) -> Op {
 #[derive(Debug, Default)]
 struct Store {
     log: Rc<RefCell<Vec<Event>>>,
+    /// Number of previous versions that were read through any view.
+    gets: Rc<Cell<usize>>,
     live: BTreeMap<String, mvccpb::KeyValue>,
     revision: i64,
     compacted: i64,
@@ -47,6 +50,7 @@ struct Store {
 
 #[derive(Clone, Debug)]
 struct View {
+    gets: Rc<Cell<usize>>,
     log: Rc<RefCell<Vec<Event>>>,
     revision: i64,
     compacted: i64,
@@ -113,6 +117,7 @@ impl Store {
 
     fn view(&self) -> View {
         View {
+            gets: self.gets.clone(),
             log: self.log.clone(),
             revision: self.revision,
             compacted: self.compacted,
@@ -152,35 +157,45 @@ impl History for View {
 
     fn events(
         &self,
-        from: i64,
+        from: Revision,
         to: i64,
         events_max: usize,
         bytes_max: usize,
-    ) -> Result<(Vec<Event>, i64), Fault> {
-        assert!(from >= self.compacted, "{from} is compacted");
-        assert!(from <= to && to <= self.revision, "{from} to {to}");
+    ) -> Result<EventPage, Fault> {
+        assert!(from.main >= self.compacted, "{from} is compacted");
+        assert!(from.main <= to && to <= self.revision, "{from} to {to}");
         let log = self.log.borrow();
-        let mut events = Vec::new();
-        let mut bytes = 0;
+        let (mut events, mut bytes) = (Vec::<Event>::new(), 0);
+        let mut next = Revision {
+            main: to + 1,
+            sub: 0,
+        };
         for event in log
             .iter()
-            .filter(|e| (from..=to).contains(&e.revision.main))
+            .filter(|e| e.revision >= from && e.revision.main <= to)
         {
-            let main = event.revision.main;
-            let begins = events
-                .last()
-                .is_some_and(|last: &Event| last.revision.main < main);
-            if begins && (events.len() >= events_max || bytes >= bytes_max) {
-                return Ok((events, main));
+            if events.len() >= events_max || bytes >= bytes_max {
+                next = event.revision;
+                break;
             }
             bytes += event.kv.len();
             events.push(event.clone());
         }
-        Ok((events, to + 1))
+        if next.main > from.main {
+            next.sub = 0;
+            events.retain(|event| event.revision < next);
+        }
+        Ok(EventPage { events, next })
+    }
+
+    fn get_length(&self, key: &[u8], at: i64) -> Option<usize> {
+        assert!(at >= self.compacted && at <= self.revision, "{at}");
+        find(&self.log.borrow(), key, at).map(|kv| kv.len())
     }
 
     fn get(&self, key: &[u8], at: i64) -> Result<Option<Bytes>, Fault> {
         assert!(at >= self.compacted && at <= self.revision, "{at}");
+        self.gets.set(self.gets.get() + 1);
         Ok(find(&self.log.borrow(), key, at))
     }
 }
@@ -194,6 +209,10 @@ struct Bed {
     queues: BTreeMap<StreamId, Vec<Message>>,
     overrun: Vec<StreamId>,
     stalled: Vec<StreamId>,
+    /// Streams that the bed has closed, because a compaction overtook an unread message.
+    broken: Vec<StreamId>,
+    /// Number of unread messages that were read to their end.
+    unread_count: usize,
     wants_turn: bool,
 }
 
@@ -215,6 +234,8 @@ impl Bed {
             queues: BTreeMap::new(),
             overrun: Vec::new(),
             stalled: Vec::new(),
+            broken: Vec::new(),
+            unread_count: 0,
             wants_turn: false,
         }
     }
@@ -330,7 +351,8 @@ impl Bed {
         self.queues.get(&StreamId(stream)).map_or(0, Vec::len)
     }
 
-    /// Takes up to `count` messages from the stream's queue and gives the credit back.
+    /// Takes up to `count` messages from the stream's queue and gives the credit back. Reads
+    /// their unread parts, as the server does.
     fn read(&mut self, stream: u64, count: usize) -> Vec<Message> {
         let Some(queue) = self.queues.get_mut(&StreamId(stream)) else {
             return Vec::new();
@@ -342,7 +364,49 @@ impl Bed {
             messages: messages.len(),
             bytes: messages.iter().map(Message::size).sum(),
         });
-        messages
+        let mut received = Vec::new();
+        for message in messages {
+            if !self.receive(message, &mut received) {
+                let stream = StreamId(stream);
+                self.broken.push(stream);
+                self.queues.remove(&stream);
+                self.step(Input::Close { stream });
+                break;
+            }
+        }
+        received
+    }
+
+    /// Appends the messages that the client gets for this one. `false`: a compaction overtook it.
+    fn receive(&mut self, mut whole: Message, received: &mut Vec<Message>) -> bool {
+        let Some(mut unread) = whole.unread.take() else {
+            received.push(whole);
+            return true;
+        };
+        let (length, mut events, mut event_count) = (unread.len(), Vec::new(), 0);
+        while !unread.is_empty() {
+            let Ok(piece) = unread.read_on(&self.store.view()) else {
+                assert!(unread.is_overtaken(self.store.compacted), "{unread:?}");
+                return false;
+            };
+            events.extend_from_slice(&piece.events);
+            event_count += piece.event_count;
+            if unread.is_fragmented() && piece.event_count > 0 {
+                received.push(Message {
+                    fragment: !unread.is_empty(),
+                    events: piece.events,
+                    event_count: piece.event_count,
+                    ..whole.clone()
+                });
+            }
+        }
+        assert_eq!((events.len(), event_count), (length, whole.event_count));
+        if !unread.is_fragmented() {
+            whole.events = events.into();
+            received.push(whole);
+        }
+        self.unread_count += 1;
+        true
     }
 
     /// Settles, and reads everything the stream gets, one line each.

@@ -144,7 +144,8 @@ impl Model {
 
     fn write(&mut self) {
         let mut ops: BTreeMap<String, Op> = BTreeMap::new();
-        for _ in 0..1 + self.dice.roll(3) * self.dice.roll(2) {
+        let more = if self.dice.one_in(10) { 12 } else { 3 };
+        for _ in 0..1 + self.dice.roll(more) * self.dice.roll(2) {
             let key = self.dice.key();
             let op = if self.dice.one_in(3) {
                 delete(&key)
@@ -169,6 +170,10 @@ impl Model {
         self.bed.step(Input::Close {
             stream: StreamId(stream),
         });
+        self.forget(stream);
+    }
+
+    fn forget(&mut self, stream: u64) {
         self.bed.queues.remove(&StreamId(stream));
         self.asked.remove(&stream);
         self.watches.retain(|(s, _), _| *s != stream);
@@ -218,6 +223,10 @@ impl Model {
             self.check(stream, message);
         }
         self.messages_checked += messages.len();
+        if self.bed.broken.last() == Some(&StreamId(stream)) {
+            self.forget(stream);
+            return messages.len().max(1);
+        }
         messages.len()
     }
 
@@ -367,7 +376,7 @@ impl Model {
 
 #[test]
 fn every_watch_gets_exactly_its_events_whatever_happens() {
-    let mut messages = 0;
+    let (mut messages, mut unread, mut broken) = (0, 0, 0);
     for seed in 0..64 {
         let mut model = Model::new(seed);
         for _ in 0..1500 {
@@ -375,7 +384,13 @@ fn every_watch_gets_exactly_its_events_whatever_happens() {
         }
         model.finish();
         messages += model.messages_checked;
+        unread += model.bed.unread_count;
+        broken += model.bed.broken.len();
     }
+    assert!(
+        unread > 500 && broken > 5,
+        "only {unread} unread messages, and {broken} that a compaction overtook"
+    );
     assert!(
         messages > 15_000,
         "only {messages} messages: the dice are loaded"
