@@ -6,6 +6,7 @@ mod disk_full;
 mod hostile;
 mod insight;
 mod large_answers;
+mod large_events;
 mod memory;
 mod metrics;
 mod operator;
