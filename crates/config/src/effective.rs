@@ -304,6 +304,8 @@ pub struct Checks {
     pub compact_hash_with_etcd: bool,
     /// Interval of comparing compaction hashes. `None`: never.
     pub compact_hash: Option<Duration>,
+    /// Time in which the member reads all its files once. `None`: never.
+    pub scrub: Option<Duration>,
 }
 
 impl Default for Config {
@@ -372,6 +374,7 @@ impl Config {
                     Some(false) => InitialCheck::Off,
                 },
                 corrupt: positive(&given, "corrupt-check-time"),
+                scrub: positive(&given, "scrub-interval"),
                 compact_hash_with_etcd: checked.feature_gates.on("CompactHashCheck"),
                 compact_hash: positive(&given, "compact-hash-check-time")
                     .filter(|_| checked.feature_gates.given("CompactHashCheck") != Some(false)),

@@ -108,6 +108,7 @@ const QUORATE: &[&str] = &[
 const STOREYS: &[&[&str]] = &[
     &["peer::thread", "testing"],
     &["peer::server"],
+    &["peer::donation", "peer::recovery"],
     &["peer::handlers", "peer::rafthttp"],
     &["cluster"],
     &["threads"],
@@ -117,7 +118,12 @@ const STOREYS: &[&[&str]] = &[
         "audit", "auth", "marks", "memory", "programs", "stages", "traces",
     ],
     &["peer::client", "peer::dial", "peer::queues"],
-    &["peer::codec", "peer::metrics", "peer::response"],
+    &[
+        "peer::codec",
+        "peer::copies",
+        "peer::metrics",
+        "peer::response",
+    ],
     &["calls", "metrics"],
     &["allocator_trim", "error"],
 ];

@@ -19,6 +19,7 @@ mod listeners;
 mod neighbours;
 mod presence;
 mod rehearsal;
+mod repair;
 mod running;
 mod settings;
 mod start;

@@ -82,12 +82,15 @@ pub(super) fn boot_params(
         },
         state: state::Params {
             quota_bytes: config.quota_bytes,
+            memory_bytes: Some(memory.fatal_limit()),
             ..state::Params::default()
         },
         segments: SegmentsOptions {
             salt: identity.member_id as u32,
             hot_bytes: memory.share(48, segments.hot_bytes),
             cache_bytes: memory.share(8, segments.cache_bytes),
+            spill_bytes: memory.share(64, segments.spill_bytes),
+            open_files: file_limit().map_or(1, |files| (files / 8).min(4_096) as usize),
             ..segments
         },
         ..boot::Params::new(layout, identity, drawn)

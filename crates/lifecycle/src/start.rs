@@ -21,19 +21,20 @@ use member::peer::client::PeerClient;
 use member::peer::dial;
 use member::peer::{self, Peers};
 use member::threads::metered::MeteredDisk;
-use member::threads::{Inboxes, NO_SPACE_RETRY, ThreadContext, Threads, Workers};
+use member::threads::{Inboxes, ThreadContext, Threads, Workers, log_repair};
 use member::traces::Traces;
 use member::{Limits, Member, defragment};
-use replica::boot::{self, Booted};
+use replica::boot::Booted;
 use state::membership;
 use storage::datadir::Layout;
-use storage::disk::{Disk, OsDisk, OsDiskUnsynced};
-use storage::fault::FaultKind;
+use storage::disk::{OsDisk, OsDiskUnsynced};
+use storage::fault::Fault;
 use tokio::runtime::Runtime;
 
 use super::leadership::elect_early;
 use super::lines::{log_identity, log_start};
 use super::listeners::Sockets;
+use super::repair::Opener;
 use super::running::{Data, Running};
 use super::settings::{boot_params, file_limit, settings, transport_options, watch_limits};
 use super::{Control, takeover};
@@ -99,7 +100,8 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
     let dialer = dial::to_members(&config, tls.members.clone());
     let peer_client = PeerClient::new(dialer.clone());
     let memory = Arc::new(Memory::new(config.memory_limit));
-    let (beginning, booted) = open_data(&config, &disk, &peer_client, &memory, &runtime, &control)?;
+    let (beginning, booted, repaired) =
+        open_data(&config, &disk, &peer_client, &memory, &runtime, &control)?;
 
     let cores = std::thread::available_parallelism()
         .map_or(1, usize::from)
@@ -122,6 +124,10 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
         audit,
         traces,
     });
+    for damage in &repaired {
+        member.metrics.damaged_files.inc();
+        log_repair(&member, damage);
+    }
     let peer_options = peer::Options::new(&config, dialer, beginning.remotes.clone());
     let (is_new, queues) = (booted.is_new, Queues::new(cores, &inboxes));
     let (data, threads) =
@@ -161,7 +167,7 @@ fn disk(config: &Config) -> Arc<MeteredDisk> {
     }
 }
 
-/// Finds the member's identity, and opens or creates its data.
+/// Finds the member's identity, and opens or creates its data. Also returns the damage that was repaired.
 fn open_data(
     config: &Config,
     disk: &Arc<MeteredDisk>,
@@ -169,13 +175,20 @@ fn open_data(
     memory: &Memory,
     runtime: &Runtime,
     control: &Control,
-) -> Result<(Bootstrapped, Booted), StartError> {
+) -> Result<(Bootstrapped, Booted, Vec<Fault>), StartError> {
     takeover::run(config, disk.clone(), peer_client, runtime, control)?;
     super::neighbours::check(config).map_err(StartError::Data)?;
     let begin = bootstrap::begin(config, &**disk, peer_client);
     let mut beginning = control.unless_stopped(runtime, begin)??;
-    let params = || boot_params(config, &beginning, memory);
-    let booted = boot_when_there_is_room(disk, params, control)?;
+    let opener = Opener {
+        config,
+        params: boot_params(config, &beginning, memory),
+        disk: disk.clone(),
+        peer_client,
+        runtime,
+        control,
+    };
+    let (booted, repaired) = opener.open()?;
     control.check()?;
     if booted.is_blank && !booted.is_new {
         let cluster = bootstrap::cluster_to_join(config, peer_client);
@@ -193,30 +206,7 @@ fn open_data(
             .unless_stopped(runtime, check)?
             .map_err(StartError::Data)?;
     }
-    Ok((beginning, booted))
-}
-
-/// Opens the member's data. A start writes the ends of its files again, and a file system that copies
-/// on write needs room for that.
-fn boot_when_there_is_room(
-    disk: &Arc<MeteredDisk>,
-    params: impl Fn() -> boot::Params,
-    control: &Control,
-) -> Result<Booted, StartError> {
-    let has_data = disk.exists(&params().layout.member_dir()).unwrap_or(false);
-    let mut is_reported = false;
-    loop {
-        match boot::start(disk.clone(), params()) {
-            Err(fault) if has_data && fault.kind() == FaultKind::NoSpace => {
-                if !std::mem::replace(&mut is_reported, true) {
-                    tracing::error!(error = %fault, "the disk is full: the start waits until there is room");
-                }
-                std::thread::sleep(NO_SPACE_RETRY);
-                control.check()?;
-            }
-            booted => return Ok(booted?),
-        }
-    }
+    Ok((beginning, booted, repaired))
 }
 
 /// The queues between the workers and the connection threads.
@@ -260,6 +250,7 @@ fn start_workers(
         watch_sink: watching::sink(queues.deliveries.clone()),
         watch_limits: watch_limits(config, &member.settings().memory),
         tick: Duration::from_millis(config.raft.heartbeat_ms),
+        scrub: config.checks.scrub,
         disk: disk.clone(),
     };
     let threads = Threads::start(workers, inboxes, context)?;

@@ -30,10 +30,21 @@ const LOADS_AHEAD: usize = 4;
 /// Function that receives each row: its bucket, key and value.
 pub type Visit<'a> = dyn FnMut(&'static str, &[u8], &[u8]) -> ControlFlow<()> + 'a;
 
+/// Function that receives the bucket of each row, and the lengths of its key and value.
+pub type Measure<'a> = dyn FnMut(&'static str, usize, usize) + 'a;
+
 /// Data for a snapshot.
 pub trait Source: Send + Sync + 'static {
     /// Like [`ReadView::rows`]. Must pass the same rows each time.
     fn rows(&self, visit: &mut Visit<'_>) -> Result<(), Fault>;
+
+    /// Like [`ReadView::row_sizes`].
+    fn sizes(&self, visit: &mut Measure<'_>) -> Result<(), Fault> {
+        self.rows(&mut |bucket, key, value| {
+            visit(bucket, key.len(), value.len());
+            ControlFlow::Continue(())
+        })
+    }
 
     /// Names of the buckets, in order.
     fn buckets(&self) -> Vec<&'static str> {
@@ -44,6 +55,11 @@ pub trait Source: Send + Sync + 'static {
 impl Source for ReadView {
     fn rows(&self, visit: &mut Visit<'_>) -> Result<(), Fault> {
         ReadView::rows(self, visit)
+    }
+
+    fn sizes(&self, visit: &mut Measure<'_>) -> Result<(), Fault> {
+        self.row_sizes(visit);
+        Ok(())
     }
 }
 
@@ -60,6 +76,17 @@ impl Source for Backup {
         if flow.is_continue() && !self.0.v2().is_empty() {
             self.0
                 .backup_rows(|key, value| visit(backup::BUCKET, key, value));
+        }
+        Ok(())
+    }
+
+    fn sizes(&self, visit: &mut Measure<'_>) -> Result<(), Fault> {
+        self.0.row_sizes(&mut *visit);
+        if !self.0.v2().is_empty() {
+            self.0.backup_rows(|key, value| {
+                visit(backup::BUCKET, key.len(), value.len());
+                ControlFlow::Continue(())
+            });
         }
         Ok(())
     }
@@ -119,14 +146,7 @@ pub fn start(
 /// Computes the size of the file. Then sends it until it is complete or the receiver is gone.
 fn write(spawn: Spawn, view: &Arc<impl Source>, blobs: &mpsc::Sender<Blob>) -> Result<(), Error> {
     let mut planner = Planner::new(&view.buckets());
-    view.rows(&mut |bucket, key, value| {
-        planner.row(place_of(bucket), key.len(), value.len());
-        if blobs.is_closed() {
-            ControlFlow::Break(())
-        } else {
-            ControlFlow::Continue(())
-        }
-    })?;
+    view.sizes(&mut |bucket, key, value| planner.row(place_of(bucket), key, value))?;
     if blobs.is_closed() {
         return Ok(());
     }

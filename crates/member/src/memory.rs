@@ -10,6 +10,10 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
 use tokio::sync::watch;
 
+/// Memory that the deletion of a key needs for a moment. One request may delete all keys, and it is never
+/// refused, so this much is kept free for each.
+const DELETION_BYTES: u64 = 44;
+
 /// How near the program is to its limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Pressure {
@@ -19,7 +23,7 @@ pub enum Pressure {
     Raised,
     /// Above three quarters. Calls that wait for memory give up, and stalled clients are disconnected.
     Tight,
-    /// Above seven eighths. Requests that need more memory are rejected.
+    /// Above seven eighths, with the reserve for deletions. Requests that need more memory are rejected.
     Short,
 }
 
@@ -29,6 +33,8 @@ pub struct Memory {
     is_configured: bool,
     limit: AtomicU64,
     used: AtomicU64,
+    /// For [`DELETION_BYTES`].
+    keys: AtomicU64,
     pressure: AtomicU8,
     /// The same, for tasks that wait for a change.
     limits: watch::Sender<u64>,
@@ -43,6 +49,7 @@ impl Memory {
             is_configured: configured.is_some(),
             limit: limit.into(),
             used: AtomicU64::new(0),
+            keys: AtomicU64::new(0),
             pressure: AtomicU8::new(Pressure::None as u8),
             limits: watch::Sender::new(limit),
             pressures: watch::Sender::default(),
@@ -53,6 +60,20 @@ impl Memory {
     #[inline]
     pub fn limit(&self) -> u64 {
         self.limit.load(Ordering::Relaxed)
+    }
+
+    /// Bytes beyond which the system kills the program, unless the configured limit says that it has more.
+    pub fn fatal_limit(&self) -> u64 {
+        of_system(read).max(self.limit())
+    }
+
+    /// Notes the number of keys that exist.
+    pub fn set_keys(&self, keys: u64) {
+        self.keys.store(keys, Ordering::Relaxed);
+    }
+
+    fn reserve(&self) -> u64 {
+        self.keys.load(Ordering::Relaxed) * DELETION_BYTES
     }
 
     /// Notifies the receiver of each new limit.
@@ -84,7 +105,7 @@ impl Memory {
 
     /// Bytes that may be used besides, before memory is short.
     pub fn headroom(&self) -> u64 {
-        (self.limit() / 8 * 7).saturating_sub(self.used())
+        (self.limit() / 8 * 7).saturating_sub(self.used() + self.reserve())
     }
 
     #[inline]
@@ -138,7 +159,9 @@ impl Memory {
             let was_short = *pressure == Pressure::Short;
             // The difference keeps it from changing with each request.
             let now = match limit / 16 {
-                part if used > part * if was_short { 13 } else { 14 } => Pressure::Short,
+                part if used + self.reserve() > part * if was_short { 13 } else { 14 } => {
+                    Pressure::Short
+                }
                 part if used > part * 12 => Pressure::Tight,
                 part if used > part * 9 => Pressure::Raised,
                 _ => Pressure::None,
@@ -164,7 +187,7 @@ fn log_change(is_short: bool, used_mib: u64, limit_mib: u64) {
         tracing::warn!(
             "memory-used-mib" = used_mib,
             "memory-limit-mib" = limit_mib,
-            "memory is short: rejecting puts, transactions and new leases. Give this program more memory, or delete keys, ten thousand at a time, and compact"
+            "memory is short: rejecting puts, transactions and new leases. Give this program more memory, or delete keys and compact"
         );
     } else {
         tracing::info!(

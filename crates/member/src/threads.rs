@@ -8,6 +8,7 @@
 //!     +----answers----------------------/  |  \--Published--> watch hubs --> clients
 //!                                          +--StoreJob--> store --StoreDone--> apply
 //!                                          +--HashJob---> hash ---HashDone---> apply
+//!  any reader of a damaged record <--> care <--> another member
 //! ```
 //!
 //! A thread takes all waiting inputs, handles them, and passes on the results: this makes batches
@@ -22,11 +23,13 @@
 //! | completed jobs to replica | jobs in flight | (can't be) |
 //! | replica to log, to apply | requests that the replica admits | (can't be) |
 //! | apply to store, to hash | one job | (can't be) |
+//! | readers to care | one request for each thread | (can't be) |
 //! | to a peer, per stream | 4096 messages, 64 MiB | drop; raft probes ([`crate::peer::queues`]) |
 //! | apply to a hub | [`HUB_QUEUE_MAX`] | skip; the hub reads the events from a later view |
 //! | watch streams to a hub | the same; credit and ends pass | the request waits in its stream |
 
 mod apply;
+mod care;
 mod compaction_log;
 mod handle;
 pub mod metered;
@@ -62,6 +65,8 @@ use metered::{MeteredDisk, Spent};
 use proto::error::RpcError;
 
 use apply::{Applier, ApplyHandle, ApplyInput, Outlets};
+use care::CareInput;
+pub use care::log_repair;
 use handle::ReplicaDriver;
 pub use handle::ReplicaHandle;
 use snapshots::SnapshotReceiver;
@@ -147,6 +152,8 @@ pub struct ThreadContext {
     pub watch_sink: watching::Sink,
     pub watch_limits: watch::Limits,
     pub tick: Duration,
+    /// Time for one pass of the scrub. `None`: there is none.
+    pub scrub: Option<Duration>,
     /// The disk of the workers.
     pub disk: Arc<MeteredDisk>,
 }
@@ -157,6 +164,7 @@ pub struct Threads {
     replica: Arc<ReplicaHandle>,
     alarm: Alarm,
     log: Arc<Inbox<LogInput>>,
+    care: Sender<CareInput>,
     hubs: Vec<Arc<Inbox<HubInput>>>,
     disk: Arc<MeteredDisk>,
     handles: Vec<JoinHandle<()>>,
@@ -217,20 +225,35 @@ impl Threads {
         let (store_sender, store_inbox) = unbounded();
         let (hash_sender, hash_inbox) = unbounded();
         let (spare_sender, spare_inbox) = unbounded();
+        let (care, care_inbox) = unbounded();
         let replica = inboxes.replica;
         let apply = inboxes.apply;
         let view = worker.published().view;
+        view.segments().repair_from(Arc::new(care::Peers {
+            member: Arc::downgrade(&around.member),
+            care: care.clone(),
+            disk: around.disk.clone(),
+        }));
         let clock = Instant::now();
         let mut threads = Threads {
             apply: apply.clone(),
             replica: replica.clone(),
             alarm: alarm.clone(),
             log: log_inbox.clone(),
+            care,
             hubs: inboxes.hubs.clone(),
             disk: around.disk,
             handles: Vec::new(),
         };
 
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        let (member, tended) = (around.member.clone(), apply.clone());
+        threads.spawn("care", move || {
+            care::run(&member, &tended, &care_inbox, &runtime, around.scrub);
+            runtime.shutdown_background();
+        })?;
         let hubs = inboxes.hubs.clone();
         for (number, inbox) in inboxes.hubs.into_iter().enumerate() {
             let hub = Hub::new(around.watch_limits.clone(), view.clone());
@@ -260,9 +283,8 @@ impl Threads {
         let reports = replica.clone();
         let member = around.member.clone();
         threads.spawn("store", move || {
-            let report = |took| member.metrics.backend_commit.observe(took);
             let waits = || reports.report(Input::CheckpointWaits);
-            run_store(store, &store_inbox, &stored, &store_alarm, report, waits)
+            run_store(store, &store_inbox, &stored, &store_alarm, &member, waits)
         })?;
         let (hashed, hash_alarm) = (apply.clone(), alarm.clone());
         threads.spawn("hash", move || {
@@ -359,6 +381,8 @@ impl Threads {
         self.replica.close();
         self.apply.send(ApplyInput::Wake);
         self.log.push(LogInput::Stop);
+        // Fails only if that thread has ended.
+        let _ = self.care.send(CareInput::Stop);
         self.hubs.iter().for_each(|hub| hub.close());
     }
 
@@ -581,9 +605,11 @@ fn run_store(
     jobs: &Receiver<StoreJob>,
     apply: &ApplyHandle,
     alarm: &Alarm,
-    committed: impl Fn(Duration),
+    member: &Member,
     waits: impl Fn(),
 ) {
+    // Damage of the catalog, until the next commit has replaced it.
+    let mut catalog_damage = None;
     for mut job in allocator_trim::jobs(jobs) {
         let began = Instant::now();
         let mut is_reported = false;
@@ -607,8 +633,25 @@ fn run_store(
             }
         };
         match &done {
-            StoreDone::Checkpoint(_) | StoreDone::Replaced(..) => committed(began.elapsed()),
-            StoreDone::Rewrite(_) => {}
+            StoreDone::Checkpoint(_) | StoreDone::Replaced(..) => {
+                member.metrics.backend_commit.observe(began.elapsed());
+                catalog_damage
+                    .take()
+                    .inspect(|damage| log_repair(member, damage));
+            }
+            StoreDone::Scrubbed(damage) => {
+                damage
+                    .as_ref()
+                    .inspect(|damage| care::log_damage(member, damage));
+                catalog_damage = damage.clone().or(catalog_damage);
+            }
+            StoreDone::Rewrite(done) => done
+                .repaired()
+                .for_each(|damage| log_repair(member, damage)),
+            StoreDone::RewriteAbandoned(fault) if fault.is_damage() => tracing::error!(
+                damage = fault.finding(),
+                "no other member has given a sound copy; asking again soon. A read of this record stops the member: if none has a copy, restore from a snapshot"
+            ),
             StoreDone::RewriteAbandoned(fault) => {
                 tracing::warn!(error = %fault, "no room to rewrite a segment; it stays as it is");
             }
@@ -617,7 +660,7 @@ fn run_store(
     }
 }
 
-/// Computes the hashes of compactions, one at a time. Each reads all data, so no other work
+/// Computes the hashes of compactions, one at a time. Each walks all keys, so no other work
 /// may wait for this thread.
 fn run_hashes(jobs: &Receiver<HashJob>, apply: &ApplyHandle, alarm: &Alarm) {
     for job in allocator_trim::jobs(jobs) {

@@ -384,7 +384,15 @@ fn finish_install(wal: &mut Wal, log: &mut wal::Recovered, state: &State) -> Res
         conf_state: state.view().members().conf_state(),
         restart: true,
     };
+    // The copy of a repair may be of a term that this member has not heard of.
+    let later_term = (term > log.hard_state.term()).then_some(raftpb::HardState {
+        term: Some(term),
+        vote: Some(0),
+        ..log.hard_state
+    });
+    log.hard_state = later_term.unwrap_or(log.hard_state);
     wal.append(&Batch {
+        hard_state: later_term.as_ref(),
         marker: Some(&marker),
         sync: true,
         ..Batch::default()

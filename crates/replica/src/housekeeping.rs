@@ -2,7 +2,8 @@
 //! background work between batches.
 //!
 //! Background work is: checkpoints, the removal of dead versions after a compaction (the sweep),
-//! the hash of the compacted data for `HashKV`, rewriting segments that are mostly dead, received
+//! the hash of the compacted data for `HashKV`, rewriting segments that are mostly dead,
+//! damaged or not compressed yet, received
 //! snapshots, defragmentation, and watch hubs whose queues were full. [`Scheduler`] decides what
 //! comes next. It has no thread, no clock and no channel: the server drives it from its apply
 //! thread, the simulator from its event queue.
@@ -10,15 +11,16 @@
 //! A driver passes all waiting inputs to [`Scheduler::step`] and carries out the effects in their
 //! order. While [`Scheduler::is_sweeping`], it calls [`Scheduler::sweep`] after each step. While
 //! [`Scheduler::is_hub_behind`], it calls `step` again within some milliseconds, even without new
-//! inputs.
+//! inputs. It sends [`Input::Tend`] every [`TEND_EVERY_US`].
 
 mod defragmentation;
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use proto::raftpb;
 use state::{HashDone, HashJob, ReadView};
-use storage::fault::Fault;
+use storage::fault::{Fault, FaultKind};
 use storage::planted;
 
 use crate::snapshots::{Incoming, Received};
@@ -28,11 +30,17 @@ use crate::workers::{
 };
 use defragmentation::Defragmentation;
 
-/// Dead versions removed in one slice of the sweep after a compaction, plus two per key changed
+/// Dead versions removed in one slice of the sweep after a compaction, plus three per key changed
 /// since the last slice. About 1 ms.
 pub const SWEEP_VERSIONS: usize = 2_000;
 /// A sealed segment is rewritten when at most this share of its bytes is live.
 const REWRITE_SHARE: f64 = 0.5;
+/// Time between two [`Input::Tend`].
+pub const TEND_EVERY_US: u64 = 5_000_000;
+/// While segments fill quickly, one is compressed only after this many of them. Many die before.
+const RIPE_AFTER: usize = 12;
+/// Slices of a sweep between two views. An old view keeps the parts of the index that the sweep replaces.
+const SLICES_PER_VIEW: usize = 32;
 
 /// Work for the owner of the state.
 pub enum Input {
@@ -53,6 +61,10 @@ pub enum Input {
     /// Release all unused disk space, then answer with [`Effect::Defragmented`]. Requests are
     /// numbered from 1, in ascending order.
     Defragment(u64),
+    /// Time has passed.
+    Tend,
+    /// Check the catalog on the disk, and replace it if it is damaged.
+    Scrub,
     /// Write a last checkpoint and nothing else, then answer with [`Effect::Stopped`].
     Stop,
 }
@@ -90,7 +102,13 @@ pub struct Scheduler {
     is_sweeping: bool,
     /// Changes since the last slice of the sweep. While no sweep runs: changes in the last batch.
     changes: usize,
+    slices: usize,
     checkpoint_wanted: bool,
+    scrub_wanted: bool,
+    /// The sequence of the unsealed segment at the last calls of [`Input::Tend`], oldest first.
+    sequences: VecDeque<u64>,
+    /// Segments with lower sequences are due for compression.
+    ripe_below: u64,
     /// A snapshot from another member, durable beside the state. Another one is refused until this
     /// one was installed or dropped.
     received: Option<Received>,
@@ -139,7 +157,11 @@ impl Scheduler {
             hubs: (0..hubs).map(hub).collect(),
             sweep_versions,
             changes: 0,
+            slices: 0,
             checkpoint_wanted: false,
+            scrub_wanted: false,
+            sequences: VecDeque::new(),
+            ripe_below: 0,
             received: None,
             install_wanted: false,
             is_short_of_room: false,
@@ -188,14 +210,17 @@ impl Scheduler {
     /// load.
     pub fn sweep(&mut self, effects: &mut Vec<Effect>) {
         // A change can leave two dead versions: the one that it replaces, and itself if it is a
-        // deletion.
-        let budget = self.sweep_versions + 2 * std::mem::take(&mut self.changes);
+        // deletion. That also leaves a key in the index.
+        let budget = self.sweep_versions + 3 * std::mem::take(&mut self.changes);
         let swept = self.apply.maintain(budget);
         self.is_sweeping = swept.more;
+        self.slices += 1;
         if !swept.more || !swept.answers.is_empty() {
             self.republish(effects);
             effects.push(Effect::Swept);
             answer(swept.answers, effects);
+        } else if self.slices.is_multiple_of(SLICES_PER_VIEW) {
+            self.republish(effects);
         }
         self.hand_out(effects);
     }
@@ -235,7 +260,9 @@ impl Scheduler {
         match input {
             Input::Apply(_) => unreachable!("batches are applied together"),
             Input::Checkpoint => self.checkpoint_wanted = true,
-            Input::Stored(done) => self.stored(done, effects),
+            Input::Stored(done) => self.stored(done, effects)?,
+            Input::Tend => self.tend(),
+            Input::Scrub => self.scrub_wanted = true,
             Input::Hashed(done) => {
                 self.apply.hashed(&done);
                 self.republish(effects);
@@ -266,10 +293,24 @@ impl Scheduler {
         Ok(())
     }
 
+    fn tend(&mut self) {
+        self.apply.tend();
+        let now = self.apply.state().segments().sequence();
+        if self.sequences.back() == Some(&now) {
+            self.ripe_below = now;
+        }
+        self.sequences.push_back(now);
+        if self.sequences.len() > RIPE_AFTER {
+            let oldest = self.sequences.pop_front().expect("there are many");
+            self.ripe_below = self.ripe_below.max(oldest);
+        }
+    }
+
     /// Handles a finished job of the store worker, which is idle again.
-    fn stored(&mut self, done: StoreDone, effects: &mut Vec<Effect>) {
-        self.is_short_of_room = matches!(done, StoreDone::RewriteAbandoned(_));
-        match self.apply.stored(done) {
+    fn stored(&mut self, done: StoreDone, effects: &mut Vec<Effect>) -> Result<(), Fault> {
+        self.is_short_of_room = matches!(&done, StoreDone::RewriteAbandoned(fault) if fault.kind() == FaultKind::NoSpace);
+        match self.apply.stored(done)? {
+            Stored::Scrub { is_damaged } => self.checkpoint_wanted |= is_damaged,
             Stored::Checkpoint(marker) => {
                 let usage = self.republish(effects);
                 effects.push(Effect::Report(crate::Input::Resized(usage)));
@@ -284,6 +325,7 @@ impl Scheduler {
             }
             Stored::Replaced(replaced) => self.replaced(*replaced, effects),
         }
+        Ok(())
     }
 
     /// Handles the replacement of the state. Watchers read from the new state what they have
@@ -316,7 +358,7 @@ impl Scheduler {
         if !self.is_sweeping {
             self.changes = 0;
         }
-        self.changes += output.published.events.len();
+        self.changes += output.published.changes;
         self.is_sweeping = self.apply.needs_maintenance();
         effects.push(Effect::Publish(output.published.clone()));
         self.feed(&output.published, effects);
@@ -344,7 +386,7 @@ impl Scheduler {
     fn feed(&mut self, published: &Published, effects: &mut Vec<Effect>) {
         let compacted = published.view.compact_revision();
         for (number, hub) in self.hubs.iter_mut().enumerate() {
-            if published.events.is_empty() && !hub.is_behind && compacted == hub.compacted {
+            if published.changes == 0 && !hub.is_behind && compacted == hub.compacted {
                 continue;
             }
             let events = if std::mem::take(&mut hub.is_behind) {
@@ -387,11 +429,28 @@ impl Scheduler {
         } else if self.defragmentation.is_wanted() {
             let may_rewrite = !self.is_short_of_room;
             self.defragmentation.next_job(&mut self.apply, may_rewrite)
-        } else if self.is_sweeping || self.is_short_of_room {
+        } else if std::mem::take(&mut self.scrub_wanted) {
+            Some(self.apply.scrub())
+        } else if self.apply.seal_damaged() {
+            self.apply.checkpoint()
+        } else if self.is_sweeping {
             None
         } else {
-            self.apply.rewrite(REWRITE_SHARE)
+            self.rewrite()
         }
+    }
+
+    /// A rewrite, or the checkpoint that lets the files go which the last one has replaced. An idle
+    /// member would write none.
+    fn rewrite(&mut self) -> Option<StoreJob> {
+        let has_retired = |apply: &ApplyWorker| apply.state().segments().has_retired();
+        if !self.is_short_of_room
+            && !has_retired(&self.apply)
+            && let Some(job) = self.apply.rewrite(REWRITE_SHARE, self.ripe_below)
+        {
+            return Some(job);
+        }
+        has_retired(&self.apply).then(|| self.apply.checkpoint())?
     }
 }
 

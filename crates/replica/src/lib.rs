@@ -26,6 +26,7 @@ pub mod ports;
 mod raft_core;
 mod raft_log;
 mod reads;
+pub mod repair;
 pub mod snapshots;
 mod step;
 pub mod v2_watch;

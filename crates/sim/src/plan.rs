@@ -39,6 +39,8 @@ pub enum Theme {
     Disks,
     /// Snapshots of etcd 3.7, which has no v2 store, and v2 keys after it has left.
     Etcd,
+    /// Bits that flip, and members that start again.
+    Rot,
 }
 
 /// The network between members.
@@ -339,6 +341,18 @@ impl Plan {
                 self.lean_to(Theme::Snapshots);
                 self.v2 = 400;
                 self.etcd_us = self.safety_us / 2 + 1;
+                3
+            }
+            Theme::Rot => {
+                self.faults = Faults {
+                    bit_rot: true,
+                    crash: true,
+                    partition: self.faults.partition,
+                    full_disk: self.faults.full_disk,
+                    ..Faults::default()
+                };
+                self.segment_bytes = self.segment_bytes.min(8 << 10);
+                self.fault_gap_us = 700_000;
                 3
             }
             Theme::Members => {

@@ -117,6 +117,23 @@ mod hunt {
             Defect::V2KeysNeverExpire => &["does not come to rest", "another v2 event"],
             Defect::V2KeysExpireAtRestart => &["another v2 event", "differs from member"],
             Defect::V2IndexStaysUnsettled => &["another v2 event", "differs from member"],
+            Defect::DamageIsForgotten => &["damage is not repaired"],
+            Defect::AnyCopyIsTaken => &[
+                "wrong answer",
+                "watch: ",
+                "differs from member",
+                "is out of order",
+                "records come in",
+            ],
+            Defect::DeadMarksForgotten => &[
+                "wrong answer",
+                "differs from member",
+                "published other changes",
+                "published revision",
+            ],
+            Defect::DamagedLogIsCut | Defect::RepairWithoutBarrier => {
+                &["something committed was lost", "has told the cluster"]
+            }
             // The crash tests of `storage` notice these, in every build.
             Defect::AckBeforeSync
             | Defect::NoTailWipe
@@ -144,6 +161,11 @@ mod hunt {
             | Defect::OldLeaderRevokesLeases
             | Defect::LeaseClocksRunOn => Theme::Leases,
             Defect::V2IndexStaysUnsettled => Theme::Etcd,
+            Defect::DamageIsServed
+            | Defect::DamageIsForgotten
+            | Defect::AnyCopyIsTaken
+            | Defect::DamagedLogIsCut
+            | Defect::RepairWithoutBarrier => Theme::Rot,
             _ => Theme::Any,
         }
     }

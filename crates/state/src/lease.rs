@@ -3,11 +3,12 @@
 //! This module uses no clock. The leader watches for expired leases and proposes to revoke them;
 //! here a lease exists until an entry revokes it.
 //!
-//! All data except the map from keys to leases is in persistent trees, so making a [`View`] takes
+//! All data is in persistent trees, so making a [`View`] takes
 //! O(1). Start with [`Table::grant`]. Source of the rules: upstream `server/lease/lessor.go`.
 
-use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 
+use prost::Message as _;
 use proto::error;
 use proto::leasepb;
 
@@ -88,16 +89,36 @@ impl View {
     /// The keys attached to lease `id`, in order. Empty if the lease does not exist.
     #[must_use]
     pub fn keys(&self, id: i64) -> Vec<Vec<u8>> {
+        self.attached(id).collect()
+    }
+
+    /// The same, one by one.
+    pub(crate) fn attached(&self, id: i64) -> impl Iterator<Item = Vec<u8>> {
         let prefix = row_key(id);
-        let mut keys = Vec::new();
         let mut cursor = self.attached.range(&prefix, End::Unbounded);
-        while let Some((key, _)) = cursor.next() {
-            match key.strip_prefix(&prefix) {
-                Some(key) => keys.push(key.to_vec()),
-                None => break,
-            }
+        std::iter::from_fn(move || Some(cursor.next()?.0.strip_prefix(&prefix)?.to_vec()))
+    }
+
+    /// Passes the rows of etcd's bucket to `visit`, in order.
+    pub(crate) fn rows(
+        &self,
+        mut visit: impl FnMut(&[u8], &[u8]) -> ControlFlow<()>,
+    ) -> ControlFlow<()> {
+        let mut cursor = self.leases.range(&[], End::Unbounded);
+        while let Some((key, lease)) = cursor.next() {
+            visit(key, &row_of(id_of(key), *lease).encode_to_vec())?;
         }
-        keys
+        ControlFlow::Continue(())
+    }
+}
+
+/// The id of a key's lease.
+#[derive(Clone, Copy, Debug)]
+struct Owner(i64);
+
+impl Weight for Owner {
+    fn weight(&self) -> u64 {
+        1
     }
 }
 
@@ -106,14 +127,14 @@ impl View {
 pub(crate) struct Table {
     view: View,
     /// The lease of each key that has one.
-    owners: BTreeMap<Box<[u8]>, i64>,
+    owners: Tree<Owner>,
 }
 
 impl Table {
     pub(crate) fn view(&self) -> View {
         assert_eq!(
             self.view.attached.len(),
-            self.owners.len() as u64,
+            self.owners.len(),
             "each attached key has one owner"
         );
         self.view.clone()
@@ -126,10 +147,6 @@ impl Table {
 
     pub(crate) fn get(&self, id: i64) -> Option<Lease> {
         self.view.get(id)
-    }
-
-    pub(crate) fn keys(&self, id: i64) -> Vec<Vec<u8>> {
-        self.view.keys(id)
     }
 
     /// Creates a lease and raises its TTL to at least [`TTL_MIN_S`]. Id 0 is rejected with "lease
@@ -148,7 +165,10 @@ impl Table {
             ttl_s: ttl_s.max(TTL_MIN_S),
             remaining_s: 0,
         };
-        assert!(self.keys(id).is_empty(), "new lease {id:016x} has keys");
+        assert!(
+            self.view.attached(id).next().is_none(),
+            "new lease {id:016x} has keys"
+        );
         self.view.leases.insert(&row_key(id), lease);
         Ok(lease)
     }
@@ -156,7 +176,7 @@ impl Table {
     /// Removes a lease. Its keys must have been detached or deleted.
     pub(crate) fn remove(&mut self, id: i64) {
         assert!(
-            self.keys(id).is_empty(),
+            self.view.attached(id).next().is_none(),
             "lease {id:016x} is removed while keys are attached"
         );
         let removed = self.view.leases.remove(&row_key(id));
@@ -179,7 +199,7 @@ impl Table {
     /// Attaches `key` to lease `id`, which must exist, and detaches it from any other lease. With
     /// id 0 it only detaches.
     pub(crate) fn move_key(&mut self, key: &[u8], id: i64) {
-        let before = self.owners.get(key).copied().unwrap_or(0);
+        let before = self.owners.get(key).map_or(0, |owner| owner.0);
         if before == id {
             return;
         }
@@ -202,7 +222,7 @@ impl Table {
                 old.is_none(),
                 "lease {id:016x} has a key that it does not own"
             );
-            self.owners.insert(key.into(), id);
+            self.owners.insert(key, Owner(id));
         }
     }
 
@@ -273,7 +293,7 @@ mod tests {
         let before = table.view();
         table.move_key(b"a", 0);
         assert_eq!(
-            (table.keys(1), table.keys(-1)),
+            (table.view.keys(1), table.view.keys(-1)),
             (vec![], vec![b"b".to_vec()])
         );
         assert_eq!(before.keys(1), [b"a"], "a view does not change");

@@ -35,8 +35,11 @@ pub struct Applied {
     pub outcome: Result<Response, Rejected>,
     /// Large reads that the response lacks.
     pub deferred: Deferred,
-    /// Changes of keys, in revision order; all have the same main revision.
+    /// Changes of keys, in revision order; all have the same main revision. Empty if they are too many
+    /// for memory: the history has them.
     pub events: Vec<Event>,
+    /// Number of those changes, in any case.
+    pub changes: u32,
     /// Facts about the new state, in order.
     pub facts: Vec<Fact>,
     /// Changes of v2 keys, in order.

@@ -39,8 +39,8 @@ pub(crate) fn state(
     params: Params,
     segments: Segments,
     loader: Loader,
-    mut rows: Rows,
-    v2: v2::Store,
+    rows: Rows,
+    (leases, v2): (lease::Table, v2::Store),
     applied: (u64, u64),
 ) -> Result<State, Fault> {
     let version = version_of(&rows)?;
@@ -52,9 +52,7 @@ pub(crate) fn state(
         alarm_level: Default::default(),
         auth,
     };
-    let leases = leases_of(&rows)?;
     let compacted = compacted_revision(&rows)?;
-    rows.retain(|(table, _), _| !matches!(table, Table::Lease | Table::V2));
     let mut state = State::new(params, Store::new(segments), Tables::restore(rows));
     if missing.0 {
         let revision = small.auth.revision().to_be_bytes();
@@ -76,19 +74,27 @@ pub fn check_tables(stored: &StoredTables) -> Result<(), Fault> {
     let rows = rows_of(stored);
     members_of(&rows)?;
     auth_of(&rows, &version_of(&rows)?)?;
-    leases_of(&rows)?;
+    leases_of(stored.iter(Table::Lease))?;
     v2_of(stored.iter(Table::V2))?;
     alarms_of(&rows)?;
     compacted_revision(&rows)?;
     Ok(())
 }
 
-/// Converts the catalog's tables to rows. Without the v2 keys, which may be large.
+/// The members in the tables of a checkpoint.
+///
+/// # Errors
+/// As [`check_tables`].
+pub fn members_in(stored: &StoredTables) -> Result<Membership, Fault> {
+    members_of(&rows_of(stored))
+}
+
+/// Converts the catalog's tables to rows. Without the bulk.
 pub(crate) fn rows_of(stored: &StoredTables) -> Rows {
     let mut rows = Rows::new();
     for table in Table::ALL
         .into_iter()
-        .filter(|table| !matches!(table, Table::Local | Table::V2))
+        .filter(|table| *table != Table::Local && !table.is_bulk())
     {
         rows.extend(
             stored
@@ -141,7 +147,7 @@ impl Importer {
         dir: impl Into<PathBuf>,
         options: SegmentsOptions,
     ) -> Result<Importer, Fault> {
-        let segments = Segments::open(disk, dir, &[], options)?;
+        let segments = Segments::create(disk, dir, options)?;
         Ok(Importer::into(params, segments))
     }
 
@@ -154,6 +160,7 @@ impl Importer {
         let segments = state.store.segments.successor()?;
         Ok(Importer {
             v2_before: state.v2.view(),
+            loader: Loader::within(state.params.index_room(state.index_bytes())),
             ..Importer::into(state.params.clone(), segments)
         })
     }
@@ -161,7 +168,10 @@ impl Importer {
     fn into(params: Params, segments: Segments) -> Importer {
         assert_eq!(segments.last(), None, "an import begins without records");
         Importer {
-            flush_bytes: segments.options().segment_bytes,
+            flush_bytes: segments
+                .options()
+                .segment_bytes
+                .min(segments.options().spill_bytes),
             params,
             segments,
             loader: Loader::default(),
@@ -310,7 +320,7 @@ impl Importer {
         Ok(keys)
     }
 
-    /// Size of the records that are in memory only or being written, in units of a segment.
+    /// Size of the records that are in memory only or being written, in units of one flush.
     #[must_use]
     pub fn gathered(&self) -> u64 {
         self.segments.unflushed_bytes() / self.flush_bytes
@@ -349,25 +359,51 @@ impl Importer {
     /// Returns the state, and the checkpoint that makes it durable and replaces the catalog's
     /// content. Write nothing else before that checkpoint has run.
     ///
+    /// If its index does not fit into memory [`beside`](Importer::beside) the running one, the state has
+    /// no keys, and a [`State::fault`] that asks for a restart.
+    ///
     /// # Errors
     /// As [`State::open`].
-    pub fn finish(self) -> Result<(State, CheckpointJob), Fault> {
-        let changes = self
-            .rows
-            .iter()
-            .map(|((table, key), value)| (*table, key.clone(), Some(value.clone())))
-            .collect();
-        let v2 = v2_of(of(&self.rows, Table::V2))?;
+    pub fn finish(mut self) -> Result<(State, CheckpointJob), Fault> {
+        let mut take = |table| {
+            let rows = self
+                .rows
+                .extract_if((table, Vec::new()).., |row, _| row.0 == table);
+            rows.map(|((_, key), value)| (key, value))
+                .collect::<Vec<_>>()
+                .into_iter()
+        };
+        let bulk = (leases_of(take(Table::Lease))?, v2_of(take(Table::V2))?);
+        let rows = self.rows.iter();
+        let rows = rows.map(|((table, key), value)| (*table, key.clone(), Some(value.clone())));
+        let changes = rows.collect();
+        let excess = self.loader.excess();
+        let loader = if excess.is_some() {
+            Loader::default()
+        } else {
+            self.loader
+        };
         let mut state = state(
             self.params,
             self.segments,
-            self.loader,
+            loader,
             self.rows,
-            v2,
+            bulk,
             self.applied,
         )?;
-        let job = CheckpointJob::replacing(state.store.segments.flush(), self.applied, changes);
-        Ok((state, job))
+        state.fault = excess.map(|bytes| {
+            let size = storage::human::size(bytes);
+            let text = format!(
+                "a snapshot from another member is stored, but its index of about {size} does not fit into memory beside the old \
+                 one; this member stops. Start it again: nothing is lost."
+            );
+            Fault::new(FaultKind::NoMemory, text)
+        });
+        let (flush, bulk) = (state.store.segments.flush(), state.bulk());
+        Ok((
+            state,
+            CheckpointJob::replacing(flush, self.applied, changes, bulk),
+        ))
     }
 
     fn set_v2(&mut self, v2: &v2::Store) {
@@ -457,9 +493,12 @@ fn alarms_of(rows: &Rows) -> Result<alarm::Table, Fault> {
     Ok(alarms)
 }
 
-fn leases_of(rows: &Rows) -> Result<lease::Table, Fault> {
+pub(crate) fn leases_of(
+    rows: impl Iterator<Item = (impl AsRef<[u8]>, impl AsRef<[u8]>)>,
+) -> Result<lease::Table, Fault> {
     let mut leases = lease::Table::default();
-    for (key, value) in of(rows, Table::Lease) {
+    for (key, value) in rows {
+        let (key, value) = (key.as_ref(), value.as_ref());
         let lease =
             leasepb::Lease::decode(value).map_err(|error| damaged(Table::Lease, key, error))?;
         if key != lease::row_key(lease.id) {
@@ -476,10 +515,10 @@ fn leases_of(rows: &Rows) -> Result<lease::Table, Fault> {
     Ok(leases)
 }
 
-pub(crate) fn v2_of<'r>(
-    rows: impl Iterator<Item = (&'r [u8], &'r [u8])>,
+pub(crate) fn v2_of(
+    rows: impl Iterator<Item = (impl AsRef<[u8]>, impl AsRef<[u8]>)>,
 ) -> Result<v2::Store, Fault> {
-    v2::Store::restore(rows).map_err(|(key, why)| damaged(Table::V2, key, why))
+    v2::Store::restore(rows).map_err(|(key, why)| damaged(Table::V2, &key, why))
 }
 
 fn members_of(rows: &Rows) -> Result<Membership, Fault> {

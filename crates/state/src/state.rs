@@ -4,12 +4,13 @@
 //! after each batch, and sometimes removes old versions ([`State::maintain`]).
 //! [`crate::apply`](crate) has the effects of each kind of entry.
 
+use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use proto::etcdserverpb::AlarmType;
 use proto::raftpb::Entry;
-use storage::catalog::{Recovered, Table};
+use storage::catalog::{Bulk, Recovered, Table};
 use storage::checkpoint::{CheckpointDone, CheckpointJob};
 use storage::disk::Disk;
 use storage::fault::{Fault, FaultKind};
@@ -48,6 +49,21 @@ pub struct Params {
     /// About this many bytes of pairs are read while an entry is applied. Others are left to the
     /// sender of the response: see [`crate::Deferred`].
     pub response_bytes: usize,
+    /// The memory beyond which the system would kill this process, if that is known.
+    pub memory_bytes: Option<u64>,
+}
+
+/// Memory of a member without data.
+const PROGRAM_BYTES: u64 = 24 << 20;
+
+impl Params {
+    /// Memory for a key index, beside other data of this size.
+    pub(crate) fn index_room(&self, other_bytes: u64) -> Option<u64> {
+        Some(
+            self.memory_bytes?
+                .saturating_sub(PROGRAM_BYTES + other_bytes),
+        )
+    }
 }
 
 impl Default for Params {
@@ -58,6 +74,7 @@ impl Default for Params {
             version: Version::new(3, 7, 1),
             quota_bytes: Some(2 << 30),
             response_bytes: 64 << 10,
+            memory_bytes: None,
         }
     }
 }
@@ -74,7 +91,7 @@ pub struct State {
     pub(crate) applied: (u64, u64),
     /// Set by the first fault. Nothing is applied after it, because the faulty entry may have been
     /// applied in part.
-    fault: Option<Fault>,
+    pub(crate) fault: Option<Fault>,
 }
 
 impl State {
@@ -100,22 +117,21 @@ impl State {
     /// Opens the state as of the last checkpoint.
     ///
     /// # Errors
-    /// A fault if the stored data is damaged, contradicts itself, or is unknown to this version.
+    /// A fault if the stored data is damaged, contradicts itself, or is unknown to this version; or if
+    /// it does not fit into [`Params::memory_bytes`].
     pub fn open(
         params: Params,
-        recovered: Recovered,
+        mut recovered: Recovered,
         disk: Arc<dyn Disk>,
         dir: impl Into<PathBuf>,
         options: SegmentsOptions,
     ) -> Result<State, Fault> {
-        let Recovered {
-            applied,
-            segments: ends,
-            tables,
-        } = recovered;
-        let mut loader = Loader::default();
+        let leases = restore::leases_of(recovered.tables.take(Table::Lease))?;
+        let v2 = restore::v2_of(recovered.tables.take(Table::V2))?;
+        let v2_bytes = v2.as_view().bytes();
+        let mut loader = Loader::within(params.index_room(v2_bytes));
         let mut first_fault = None;
-        let segments = Segments::open_with(disk, dir, &ends, options, |meta| {
+        let segments = Segments::open(disk, dir, &recovered, options, |meta| {
             if let Err(fault) = loader.push(meta) {
                 first_fault.get_or_insert(fault);
             }
@@ -123,10 +139,13 @@ impl State {
         if let Some(fault) = first_fault {
             return Err(fault);
         }
-        let rows = restore::rows_of(&tables);
-        let alarm_level = quota::AlarmLevel::stored(&tables, params.quota_bytes);
-        let v2 = restore::v2_of(tables.iter(Table::V2))?;
-        let mut state = restore::state(params, segments, loader, rows, v2, applied)?;
+        if let (Some(index_bytes), Some(limit)) = (loader.excess(), params.memory_bytes) {
+            return Err(no_memory(PROGRAM_BYTES + v2_bytes + index_bytes, limit));
+        }
+        let rows = restore::rows_of(&recovered.tables);
+        let alarm_level = quota::AlarmLevel::stored(&recovered.tables, params.quota_bytes);
+        let applied = recovered.applied;
+        let mut state = restore::state(params, segments, loader, rows, (leases, v2), applied)?;
         if state.small.alarms.is_on(AlarmType::Nospace) {
             state.small_mut().alarm_level = alarm_level;
         }
@@ -167,6 +186,12 @@ impl State {
             Err(fault) => self.fault = Some(fault.clone()),
         }
         result
+    }
+
+    /// The reason why this state can't be used.
+    #[must_use]
+    pub fn fault(&self) -> Option<&Fault> {
+        self.fault.as_ref()
     }
 
     /// Index and term of the last entry applied.
@@ -253,8 +278,28 @@ impl State {
     #[must_use]
     pub fn checkpoint(&mut self) -> CheckpointJob {
         let changes = self.tables.take_changes();
-        CheckpointJob::new(self.store.segments.flush(), self.applied, changes)
-            .with_late_ops(self.v2.take_changes())
+        CheckpointJob::new(
+            self.store.segments.flush(),
+            self.applied,
+            changes,
+            self.bulk(),
+        )
+        .with_late_ops(self.v2.take_changes())
+    }
+
+    /// The leases and the v2 keys as they are now, for the catalog.
+    pub(crate) fn bulk(&self) -> Box<Bulk> {
+        let (leases, v2) = (self.leases.view(), self.v2.view());
+        Box::new(move |visit| {
+            let _ = leases.rows(|key, value| {
+                visit(Table::Lease, key, value);
+                ControlFlow::Continue(())
+            });
+            v2.rows(|key, value| {
+                visit(Table::V2, key, value);
+                true
+            });
+        })
     }
 
     /// Ends a checkpoint, which is durable now. The raft log may then be cut up to its index.
@@ -268,9 +313,24 @@ impl State {
 
     /// Returns a job that rewrites the sealed segment with the smallest share of live bytes, if
     /// that share is at most `live_share_max`. Run it on another thread. Pass the result to
-    /// [`State::rewritten`]; if it failed for lack of space, call [`State::rewrite_abandoned`].
+    /// [`State::rewritten`]; if it failed for lack of space or of a record, call [`State::rewrite_abandoned`].
     pub fn rewrite(&mut self, live_share_max: f64) -> Option<RewriteJob> {
         self.store.segments.rewrite(live_share_max)
+    }
+
+    /// Like [`State::rewrite`], with [`Segments::pack`].
+    pub fn pack(&mut self, sequence: u64) -> Option<RewriteJob> {
+        self.store.segments.pack(sequence)
+    }
+
+    /// See [`Segments::tend`].
+    pub fn tend(&mut self) {
+        self.store.segments.tend();
+    }
+
+    /// See [`Segments::seal_damaged`].
+    pub fn seal_damaged(&mut self) -> bool {
+        self.store.segments.seal_damaged()
     }
 
     /// Seals the current segment if it has dead records, so that [`State::rewrite`] can free their
@@ -285,8 +345,8 @@ impl State {
     }
 
     /// Ends a rewrite that failed.
-    pub fn rewrite_abandoned(&mut self) {
-        self.store.segments.rewrite_abandoned();
+    pub fn rewrite_abandoned(&mut self, fault: &Fault) {
+        self.store.segments.rewrite_abandoned(fault);
     }
 
     /// Removes the files of a state that no commit names.
@@ -336,4 +396,14 @@ impl State {
             ),
         ))
     }
+}
+
+fn no_memory(needed: u64, limit: u64) -> Fault {
+    let (needed, limit) = (needed.div_ceil(1 << 20), limit >> 20);
+    let text = format!(
+        "the keys of this member need about {needed} MiB of memory, and it may have {limit} MiB; it does not start, and nothing is \
+         lost. Give it {} MiB, which leaves room for clients. If the system can swap, --memory-limit overrides this check.",
+        needed + needed / 2
+    );
+    Fault::new(FaultKind::NoMemory, text)
 }

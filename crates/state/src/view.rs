@@ -8,7 +8,6 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use prost::Message;
 use proto::etcdserverpb as pb;
 use storage::catalog::Table;
 use storage::fault::Fault;
@@ -16,11 +15,11 @@ use storage::segments::SegmentsView;
 
 use crate::membership::Membership;
 use crate::mvcc::compaction_hashes::KeptHashes;
-use crate::mvcc::hash::{KvHash, Row};
+use crate::mvcc::hash::{KvHash, row_key};
 use crate::mvcc::history::History;
 use crate::mvcc::old_versions::Queue;
 use crate::mvcc::read::{Keys, RangeResult, Reader};
-use crate::mvcc::tree::{End, Tree};
+use crate::mvcc::tree::Tree;
 use crate::mvcc::txn;
 use crate::mvcc::unread::Unread;
 use crate::outcome::ReadError;
@@ -88,10 +87,16 @@ const TABLES: [Option<Table>; 10] = [
 ];
 
 impl ReadView {
-    /// Number of files that the history keeps open.
+    /// The history's files, for the scrub and for repairs.
+    #[must_use]
+    pub fn segments(&self) -> &SegmentsView {
+        &self.segments
+    }
+
+    /// Most files that the history keeps open.
     #[must_use]
     pub fn open_files(&self) -> usize {
-        self.segments.count()
+        self.segments.open_files()
     }
 
     /// Bytes of the history and of the v2 keys, including those not yet written to disk. The quota
@@ -104,7 +109,7 @@ impl ReadView {
     /// Number of keys that exist now.
     #[must_use]
     pub fn key_count(&self) -> u64 {
-        self.index.weight_range(&[], End::Unbounded)
+        self.index.weight()
     }
 
     /// Size of the history in bytes without the records that a compaction has made unreachable.
@@ -284,10 +289,11 @@ impl ReadView {
             rows(&mut |key, kv| {
                 let (revision, tombstone) = restore::revision_of(key)?;
                 if revision.main <= upto {
-                    hash(&Row {
+                    hash(storage::segments::Summary {
                         revision,
                         tombstone,
-                        kv,
+                        kv_bytes: kv.len(),
+                        sum: Some(crc32c::crc32c(&kv)),
                     });
                 }
                 Ok(())
@@ -351,6 +357,26 @@ impl ReadView {
             }
             visit(bucket, key, value)
         })
+    }
+
+    /// The bucket and the lengths of key and value of each of [`ReadView::rows`]. Reads no file.
+    pub fn row_sizes(&self, mut visit: impl FnMut(&'static str, usize, usize)) {
+        for (bucket, table) in BUCKETS.into_iter().zip(TABLES) {
+            let mut measure = |bucket, key: &[u8], value: &[u8]| {
+                if bucket != "alarm" || !alarm::is_quarantine(key) {
+                    visit(bucket, key.len(), value.len());
+                }
+                ControlFlow::Continue(())
+            };
+            let _ = match table {
+                Some(Table::Lease) => self.lease_rows(bucket, &mut measure),
+                Some(table) => self.table_rows(bucket, table, &mut measure),
+                None => self.reader().row_summaries().try_for_each(|row| {
+                    visit(bucket, row_key(row.revision, row.tombstone).1, row.kv_bytes);
+                    ControlFlow::Continue(())
+                }),
+            };
+        }
     }
 
     fn buckets(
@@ -424,8 +450,9 @@ impl ReadView {
         visit: &mut impl FnMut(&'static str, &[u8], &[u8]) -> ControlFlow<()>,
     ) -> Result<ControlFlow<()>, Fault> {
         let mut flow = ControlFlow::Continue(());
-        self.reader().rows(|row| {
-            let (key, size) = row.key();
+        let reader = self.reader();
+        reader.rows_from(Default::default(), &reader.survivors(), |row| {
+            let (key, size) = row_key(row.revision, row.tombstone);
             flow = visit(bucket, &key[..size], &row.kv);
             flow
         })?;
@@ -437,14 +464,7 @@ impl ReadView {
         bucket: &'static str,
         visit: &mut impl FnMut(&'static str, &[u8], &[u8]) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
-        for (id, lease) in self.leases.all() {
-            visit(
-                bucket,
-                &lease::row_key(id),
-                &lease::row_of(id, lease).encode_to_vec(),
-            )?;
-        }
-        ControlFlow::Continue(())
+        self.leases.rows(|key, value| visit(bucket, key, value))
     }
 
     fn table_rows(

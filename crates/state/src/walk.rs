@@ -5,16 +5,15 @@ use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
 use storage::fault::Fault;
-use storage::segments::Revision;
+use storage::segments::{RecordSet, Revision};
 
-use crate::mvcc::compaction::Survivors;
+use crate::mvcc::hash::row_key;
 use crate::view::{BUCKETS, ReadView, V2};
 
 /// Visits the same rows as [`ReadView::all_rows`], in slices. Keeps the view, and the files it
 /// needs, until it is dropped.
 ///
-/// Memory: 16 bytes for each revision at or below the compacted one that is still part of the data,
-/// and the rows of one small table, or of the v2 keys.
+/// Memory: a bit for each record, and the rows of one small table, or of the v2 keys.
 pub struct RowWalk {
     view: ReadView,
     /// Remaining rows of the v2 keys, which come first.
@@ -23,7 +22,7 @@ pub struct RowWalk {
     bucket: usize,
     /// Remaining rows of the current bucket. Empty for the bucket `key`.
     small: VecDeque<(Vec<u8>, Vec<u8>)>,
-    survivors: Survivors,
+    survivors: RecordSet,
     /// Lower bound for the revision of the next row in the bucket `key`.
     next: Revision,
 }
@@ -109,12 +108,12 @@ impl RowWalk {
         let (mut next, mut is_full) = (self.next, false);
         self.view
             .reader()
-            .rows_from(self.next, &mut self.survivors, |row| {
+            .rows_from(self.next, &self.survivors, |row| {
                 next = Revision {
                     sub: row.revision.sub + 1,
                     ..row.revision
                 };
-                let (key, size) = row.key();
+                let (key, size) = row_key(row.revision, row.tombstone);
                 is_full = visit(&key[..size], &row.kv);
                 if is_full {
                     ControlFlow::Break(())

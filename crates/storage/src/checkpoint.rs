@@ -16,7 +16,7 @@
 #[cfg(test)]
 mod tests;
 
-use crate::catalog::{Catalog, Commit, Op, REPLACES_LOG, Table, position_bytes};
+use crate::catalog::{Bulk, Catalog, Commit, Op, REPLACES_LOG, Table, position_bytes};
 use crate::fault::Fault;
 use crate::planted;
 use crate::segments::{FlushJob, Flushed};
@@ -27,6 +27,7 @@ pub struct CheckpointJob {
     commit: Commit,
     /// Makes more changes of the tables when the job runs.
     late_ops: Option<Box<dyn FnOnce() -> Vec<Op> + Send>>,
+    bulk: Box<Bulk>,
     /// The result of step 1. A job that met a full disk must not repeat that step: it would empty
     /// files that a commit on the disk may name already.
     flushed: Option<Flushed>,
@@ -44,7 +45,13 @@ pub struct CheckpointDone {
 impl CheckpointJob {
     /// A checkpoint of everything up to the entry `applied` (index, term): what `flush` holds, and
     /// the changes of the tables since the last checkpoint.
-    pub fn new(flush: FlushJob, applied: (u64, u64), ops: Vec<Op>) -> CheckpointJob {
+    pub fn new(
+        flush: FlushJob,
+        applied: (u64, u64),
+        mut ops: Vec<Op>,
+        bulk: Box<Bulk>,
+    ) -> CheckpointJob {
+        ops.extend_from_slice(flush.ops());
         let segments = flush.ends().to_vec();
         CheckpointJob {
             flush,
@@ -55,6 +62,7 @@ impl CheckpointJob {
                 segments,
             },
             late_ops: None,
+            bulk,
             flushed: None,
             is_committed: false,
         }
@@ -73,9 +81,14 @@ impl CheckpointJob {
     }
 
     /// The same, for a store that replaces another (a snapshot from a peer): the tables hold `ops`
-    /// and nothing else.
-    pub fn replacing(flush: FlushJob, applied: (u64, u64), ops: Vec<Op>) -> CheckpointJob {
-        let job = CheckpointJob::new(flush.sweeping(), applied, ops);
+    /// and `bulk`, and nothing else.
+    pub fn replacing(
+        flush: FlushJob,
+        applied: (u64, u64),
+        ops: Vec<Op>,
+        bulk: Box<Bulk>,
+    ) -> CheckpointJob {
+        let job = CheckpointJob::new(flush.sweeping(), applied, ops, bulk);
         CheckpointJob {
             commit: Commit {
                 clear: true,
@@ -132,9 +145,9 @@ impl CheckpointJob {
             planted!(IndexApartFromData => catalog.commit(&Commit {
                 applied: catalog.applied(),
                 ..self.commit.clone()
-            })?);
+            }, &self.bulk)?);
             planted!(OldFileRemovedFirst => self.flush.remove_obsolete()?);
-            catalog.commit(&self.commit)?;
+            catalog.commit(&self.commit, &self.bulk)?;
             self.is_committed = true;
         }
         assert_eq!(

@@ -48,6 +48,8 @@ pub enum FaultKind {
     Locked,
     /// The file system is mounted read-only.
     ReadOnly,
+    /// The data needs more memory than this process may have.
+    NoMemory,
 }
 
 impl Fault {
@@ -67,6 +69,19 @@ impl Fault {
     /// The message for the operator, as `Display` prints it.
     pub fn message(&self) -> &str {
         &self.message
+    }
+
+    /// The message without its consequences and its advice: the object, and what is wrong with it.
+    pub fn finding(&self) -> &str {
+        self.message.split("; ").next().unwrap_or_default()
+    }
+
+    /// Whether stored bytes are wrong, missing or unreadable, so that another member's copy helps.
+    pub fn is_damage(&self) -> bool {
+        matches!(
+            self.kind,
+            FaultKind::Corrupted | FaultKind::Gap | FaultKind::ReadFailed
+        )
     }
 
     /// A sync of `object` (a file or directory, named as an operator would look for it) failed with

@@ -21,6 +21,7 @@ pub mod disk;
 pub mod etcd;
 pub mod fault;
 pub mod human;
+pub mod outdated;
 mod paced;
 pub mod peer_notes;
 #[cfg(any(test, planted))]

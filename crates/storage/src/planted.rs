@@ -136,6 +136,17 @@ defects! {
     V2IndexStaysUnsettled,
     /// A defragmentation that is requested while another one runs is never answered.
     DefragmentationForgotten,
+    /// Damage in a segment is worked around, but the file is never replaced.
+    DamageIsForgotten,
+    /// A damaged record is replaced by whatever another member sends last.
+    AnyCopyIsTaken,
+    /// A checkpoint does not store which records are dead, so a restart finds versions whose deletion
+    /// a rewrite has dropped.
+    DeadMarksForgotten,
+    /// The repair of a damaged log keeps what is before the damage, and drops the rest.
+    DamagedLogIsCut,
+    /// A member whose log is damaged takes any other member's state, and votes with it.
+    RepairWithoutBarrier,
     /// An append to the log returns `Ok` without a sync.
     AckBeforeSync,
     /// A torn tail of the log is cut in memory only: its bytes stay in the file.

@@ -119,7 +119,11 @@ impl Client {
         within(limits.timeout, fetched).await
     }
 
-    async fn connect(&self, url: &Url) -> Result<Connection, Error> {
+    /// Opens a connection of its own, for an answer that is read while it arrives.
+    ///
+    /// # Errors
+    /// The server can't be reached.
+    pub async fn connect(&self, url: &Url) -> Result<Connection, Error> {
         let stream = self.dialer.dial(url).await.map_err(Error::Dial)?;
         Connection::new(stream, host_of(url)).await
     }

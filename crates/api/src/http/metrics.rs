@@ -306,6 +306,11 @@ const TABLE: &[Row] = &[
     gauge("quorate_memory_limit_bytes", "Memory that this member may use.", |now| now.member.settings().memory.limit()),
     gauge("quorate_memory_used_bytes", "Memory that counts against the limit.", |now| now.member.settings().memory.used()),
     gauge("quorate_memory_short", "Whether this member refuses puts for lack of memory. 1 if it does, 0 if not.", |now| now.member.settings().memory.is_short().into()),
+    gauge("quorate_store_disk_bytes", "Size of the history on disk, with compression.", |now| now.view.segments().disk_bytes()),
+    counter("quorate_damaged_files_total", "Files in which damage was found since the start.", |now| now.metrics.damaged_files.get()),
+    counter("quorate_repaired_files_total", "Damaged files that were replaced since the start.", |now| now.metrics.repaired_files.get()),
+    counter("quorate_scrub_passes_total", "Times that the scrub has reached the end of the store.", |now| now.metrics.scrubs.get()),
+    counter("quorate_scrub_bytes_total", "Bytes of records that the scrub has checked.", |now| now.metrics.scrubbed_bytes.get()),
     row("quorate_refused_requests_total", "counter", "Requests that a limit on clients has refused.",
         |lines, now| for why in member::Overload::ALL {
             lines.put(&[("reason", why.label())], now.metrics.refused[why as usize].get());

@@ -179,6 +179,8 @@ pub(super) const TRACING: &[Row] = &[
 
 #[rustfmt::skip]
 pub(super) const FEATURES: &[Row] = &[
+    Row::new("scrub-interval", Duration, "24h0m0s", "", Works,
+        "Time in which a member reads all its data once, to find damage while others have sound copies; 0 for never."),
     Row::new("corrupt-check-time", Duration, "0s", "67", Works,
         "Time between the leader's comparisons of the members' newest data; 0 for never."),
     Row::new("compact-hash-check-time", Duration, "1m0s", "67", Works,

@@ -40,6 +40,7 @@ const OURS: &[&str] = &[
     "audit-log",
     "nospace-alarm",
     "memory-limit",
+    "scrub-interval",
     "client-cert-allowed-cn",
 ];
 
@@ -183,6 +184,6 @@ fn the_document_is_current() {
     let found = std::fs::read_to_string(path).unwrap_or_default();
     assert!(
         found == wanted,
-        "docs/configuration.md is old: run UPDATE_DOCS=1 cargo test -p server the_document_is_current"
+        "docs/configuration.md is old: run UPDATE_DOCS=1 cargo test -p config the_document_is_current"
     );
 }

@@ -2,7 +2,7 @@
 //! no member uses.
 //!
 //! A running member does the same work in the background. Here it runs to the end: drop dead
-//! records, rewrite segments that are partly dead, and write one checkpoint. The raft log is not
+//! records, rewrite segments that are partly dead, compress, and write one checkpoint. The raft log is not
 //! touched. A crash leaves the store either as it was before or as it is after.
 
 use std::path::Path;
@@ -67,7 +67,10 @@ fn defragment(data_dir: &Path, timeout: Duration) -> Result<(), String> {
     state.seal_early();
     let sealed = state.checkpoint().run(&mut catalog).map_err(text)?;
     state.checkpointed(sealed);
-    while let Some(job) = state.rewrite(LIVE_SHARE_MAX) {
+    while let Some(job) = state
+        .rewrite(LIVE_SHARE_MAX)
+        .or_else(|| state.pack(u64::MAX))
+    {
         let rewritten = job.run().map_err(text)?;
         state.rewritten(rewritten);
     }

@@ -46,11 +46,15 @@ pub(crate) fn run(args: &[String]) -> Result<(), CommandError> {
         report_log(log);
     }
     match Catalog::inspect(&OsDisk, &layout.store_dir()) {
-        Ok(None) => say!("catalog  no checkpoint yet"),
+        Ok(None) => {
+            say!("catalog  no checkpoint yet");
+            damage.extend(log.as_ref().and_then(|log| gap(&layout.wal_dir(), log, 0)));
+        }
         Ok(Some(recovered)) => {
             let salt = log.as_ref().map_or(0, |log| log.identity.member_id as u32);
             check_store(&layout.store_dir(), &recovered, salt, &mut damage);
-            if let Some(log) = &log {
+            // A start completes the installation of a snapshot that a crash has interrupted.
+            if let Some(log) = log.as_ref().filter(|_| !recovered.replaces_log()) {
                 damage.extend(gap(&layout.wal_dir(), log, recovered.applied.0));
             }
         }
@@ -140,14 +144,24 @@ fn report_log(log: &Log) {
 fn check_store(store: &Path, recovered: &Recovered, salt: u32, damage: &mut Vec<String>) {
     say!("catalog  checkpoint of entry {}", recovered.applied.0);
     note(damage, state::check_tables(&recovered.tables));
-    let all: u64 = recovered.segments.iter().map(|end| end.end).sum();
+    let all: u64 = recovered
+        .segments
+        .iter()
+        .map(|end| u64::from(end.records))
+        .sum();
     let mut told = Instant::now();
-    let seen = segments::verify(&OsDisk, store, &recovered.segments, salt, |so_far| {
-        if told.elapsed() >= PROGRESS_EVERY {
-            told = Instant::now();
-            eprintln!("checked {} of {} MB", so_far.bytes >> 20, all >> 20);
-        }
-    });
+    let seen = segments::verify(
+        std::sync::Arc::new(OsDisk),
+        store,
+        &recovered.segments,
+        salt,
+        |so_far| {
+            if told.elapsed() >= PROGRESS_EVERY {
+                told = Instant::now();
+                eprintln!("checked {} of {all} records", so_far.records);
+            }
+        },
+    );
     say!(
         "store    {} segments, {} sound records, {} bytes",
         seen.segments,

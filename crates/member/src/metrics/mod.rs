@@ -53,6 +53,13 @@ pub struct Metrics {
     pub deletes: Counter,
     pub txns: Counter,
 
+    /// Files in which damage was found, and those of them that were replaced.
+    pub damaged_files: Counter,
+    pub repaired_files: Counter,
+    /// Passes of the scrub that have ended, and the bytes of all its steps.
+    pub scrubs: Counter,
+    pub scrubbed_bytes: Counter,
+
     pub slow_applies: Counter,
     /// Time to apply a batch of entries.
     pub applied_batches: Histogram,
@@ -116,6 +123,10 @@ impl Default for Metrics {
             put_bytes: Counter::default(),
             deletes: Counter::default(),
             txns: Counter::default(),
+            damaged_files: Counter::default(),
+            repaired_files: Counter::default(),
+            scrubs: Counter::default(),
+            scrubbed_bytes: Counter::default(),
             slow_applies: Counter::default(),
             applied_batches: Histogram::new(0.0001, 20),
             heartbeat_send_failures: Counter::default(),

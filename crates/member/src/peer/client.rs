@@ -5,21 +5,26 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderName, HeaderValue, Request, Response, StatusCode, header, request};
+use http::{HeaderValue, Request, Response, StatusCode, header, request};
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
+use replica::repair::Need;
 use serde_json::{Value, json};
 use state::KvHash;
 use state::digest::Digest;
 use state::membership::{Member, id_from_hex, id_to_hex};
+use storage::segments::Revision;
+use storage::wal::Identity;
 use transport::dial::Dialer;
-use transport::http_client::{self, Client, Limits};
+use transport::http_client::{self, Client, Connection, Incoming, Limits};
 use transport::url::Url;
 
-/// Header with the id of the sender's cluster.
-pub const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
+pub use super::copies::CLUSTER_ID;
+use super::copies::{Records, Wanted};
 
+/// Largest answer with records. It ends with the first record beyond a MiB.
+const RECORDS_MAX: usize = (1 << 30) + (2 << 20);
 /// Largest answer with a few numbers or words, in bytes.
 const SMALL_MAX: usize = 64 << 10;
 /// Largest list of members, in bytes.
@@ -226,6 +231,44 @@ impl PeerClient {
         serde_json::from_slice(response.body()).map_err(|why| refused(&response, &why.to_string()))
     }
 
+    /// The sound records of `from..=to` that a member has.
+    pub async fn records(
+        &self,
+        url: &str,
+        me: Identity,
+        (from, to): (Revision, Revision),
+        timeout: Duration,
+    ) -> Result<Records, RequestError> {
+        let request = Wanted::Records(from, to).request(me);
+        let response = self.send(url, request, RECORDS_MAX, timeout).await?;
+        Records::decode(response.body().clone())
+            .ok_or_else(|| refused(&response, "these are no records"))
+    }
+
+    /// All rows of a member, as they arrive. They end when the connection is dropped. The caller limits the
+    /// time.
+    pub async fn copy(
+        &self,
+        url: &str,
+        me: Identity,
+        need: Need,
+    ) -> Result<(Connection, Incoming), RequestError> {
+        let url = Url::parse(url).map_err(RequestError::Url)?;
+        let mut connection = self.http.connect(&url).await?;
+        let request = Wanted::Copy(need)
+            .request(me)
+            .map(|_| http_body_util::Empty::new());
+        let (head, body) = connection.send(request).await?.into_parts();
+        if head.status == StatusCode::OK {
+            return Ok((connection, body));
+        }
+        let text = http_client::read_body(body, SMALL_MAX).await?;
+        Err(RequestError::Refused {
+            status: head.status,
+            text: String::from_utf8_lossy(&text).trim_end().to_owned(),
+        })
+    }
+
     /// The first answer with status 200 from one of a member's URLs, or the last URL's error.
     async fn first(
         &self,
@@ -301,6 +344,12 @@ fn refused(response: &Response<Bytes>, why: &str) -> RequestError {
 }
 
 impl RequestError {
+    /// Whether the member may answer later.
+    pub fn may_pass(&self) -> bool {
+        matches!(self, RequestError::Http(_))
+            || self.refused_with(StatusCode::SERVICE_UNAVAILABLE).is_some()
+    }
+
     /// The text of the answer, if the member rejected the request with status `wanted`.
     pub fn refused_with(&self, wanted: StatusCode) -> Option<&str> {
         match self {

@@ -22,9 +22,10 @@ use transport::timed::Timed;
 use transport::tls::{Acceptor, Address, TlsIdentity};
 use transport::url::Url;
 
-use super::handlers;
+use super::copies::Wanted;
 use super::rafthttp::{self, Body};
 use super::response::{Rejection, refuse};
+use super::{donation, handlers};
 use crate::Member;
 
 /// Open connections per listener: two streams, four posts and a probe for each of some dozens of
@@ -176,6 +177,10 @@ impl Port {
         let path = request.uri().path();
         if path == "/raft" || path.starts_with("/raft/") {
             return self.raft.answer(request).await;
+        }
+        if let Some(wanted) = Wanted::parse(path) {
+            return donation::answer(&self.member, wanted, request.method(), request.headers())
+                .await;
         }
         let answer = handlers::answer(&self.member, request).await?;
         Ok(answer.map(Body::from))

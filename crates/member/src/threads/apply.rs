@@ -189,6 +189,10 @@ pub(super) struct Outlets {
 
 impl Applier {
     pub(crate) fn new(scheduler: Scheduler, to: Outlets, alarm: Alarm) -> Self {
+        to.member
+            .settings()
+            .memory
+            .set_keys(to.member.view.load().key_count());
         Applier {
             scheduler,
             to,
@@ -310,6 +314,7 @@ impl Applier {
                 Effect::Publish(published) => {
                     let compacted = published.view.compact_revision();
                     let view = Arc::new(published.view);
+                    member.settings().memory.set_keys(view.key_count());
                     let replaced = member.view.swap(view.clone());
                     member.credentials.published(&replaced, &view);
                     if view.v2().index() != replaced.v2().index() || !published.v2.is_empty() {
@@ -377,7 +382,7 @@ impl Outlets {
         if took > expected {
             self.member.metrics.slow_applies.inc();
             let changes = effects.iter().map(|effect| match effect {
-                Effect::Publish(published) => published.events.len(),
+                Effect::Publish(published) => published.changes,
                 _ => 0,
             });
             let changes: usize = changes.sum();

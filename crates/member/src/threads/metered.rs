@@ -148,6 +148,10 @@ impl File for MeteredFile {
         });
         synced
     }
+
+    fn uncache(&self, offset: u64, bytes: u64) {
+        self.file.uncache(offset, bytes);
+    }
 }
 
 #[cfg(test)]

@@ -41,6 +41,7 @@ fn start(callers: usize) -> Running {
         watch_sink: Arc::new(|_| {}),
         watch_limits: watch::Limits::default(),
         tick: Duration::from_millis(5),
+        scrub: None,
         disk: MeteredDisk::new(Arc::new(storage::disk::MemDisk::new())),
     };
     let threads = Threads::start(core, inboxes, around).expect("threads");

@@ -94,7 +94,7 @@ impl Defragmentation {
             Stage::Rewrite { left } => {
                 if *left > 0
                     && may_rewrite
-                    && let Some(job) = apply.rewrite(SHARE)
+                    && let Some(job) = apply.rewrite(SHARE, 0)
                 {
                     *left -= 1;
                     return Some(job);

@@ -48,7 +48,10 @@ pub struct ApplyDone {
 #[derive(Clone)]
 pub struct Published {
     pub view: ReadView,
+    /// Empty if the changes are too many for memory.
     pub events: Arc<[Event]>,
+    /// Number of changes of keys, in any case.
+    pub changes: usize,
     /// Changes of v2 keys.
     pub v2: Arc<[v2::Change]>,
 }
@@ -95,8 +98,10 @@ pub struct Replaced {
 pub enum Stored {
     /// For the replica, as [`crate::Input::Checkpointed`].
     Checkpoint(Marker),
-    /// A segment was rewritten, or the disk had no room for that. Nothing follows.
+    /// A rewrite has ended, with or without a new file.
     Rewrite,
+    /// The catalog was checked.
+    Scrub { is_damaged: bool },
     /// A received snapshot has replaced the state.
     Replaced(Box<Replaced>),
 }
@@ -149,7 +154,7 @@ impl ApplyWorker {
             "the effects of these entries would be lost"
         );
         let mut answers = Vec::new();
-        let mut events = Vec::new();
+        let (mut events, mut changes) = (Vec::new(), 0);
         let mut v2 = Vec::new();
         let mut done = ApplyDone::default();
         let mut done_jobs = 0;
@@ -163,7 +168,11 @@ impl ApplyWorker {
             );
             done.bytes += entry.data.as_ref().map_or(0, |data| data.len() as u64) + ENTRY_OVERHEAD;
             done.operations.add(&applied.tally, ticket.is_some());
+            changes += applied.changes as usize;
             events.append(&mut applied.events);
+            if events.len() != changes || changes > EVENTS_MAX {
+                (events, applied.events) = (Vec::new(), Vec::new());
+            }
             v2.append(&mut applied.v2);
             let physical = applied.facts.iter().find_map(|fact| match fact {
                 Fact::Compacted {
@@ -208,6 +217,7 @@ impl ApplyWorker {
             published: Published {
                 view,
                 events: events.into(),
+                changes,
                 v2: v2.into(),
             },
             answers,
@@ -226,6 +236,7 @@ impl ApplyWorker {
         Published {
             view: self.state.view(),
             events: Arc::new([]),
+            changes: 0,
             v2: Arc::new([]),
         }
     }
@@ -274,7 +285,10 @@ impl ApplyWorker {
     }
 
     /// Takes back a finished job.
-    pub fn stored(&mut self, done: StoreDone) -> Stored {
+    ///
+    /// # Errors
+    /// A snapshot has replaced the store, and only a restart can load it.
+    pub fn stored(&mut self, done: StoreDone) -> Result<Stored, Fault> {
         assert!(self.store_busy, "a job comes back once");
         assert_eq!(
             self.is_replacing,
@@ -282,7 +296,10 @@ impl ApplyWorker {
             "another job comes back than was issued"
         );
         self.store_busy = false;
-        match done {
+        Ok(match done {
+            StoreDone::Scrubbed(damage) => Stored::Scrub {
+                is_damaged: damage.is_some(),
+            },
             StoreDone::Checkpoint(done) => {
                 let marker = self
                     .marker
@@ -300,11 +317,14 @@ impl ApplyWorker {
                 self.state.rewritten(done);
                 Stored::Rewrite
             }
-            StoreDone::RewriteAbandoned(_) => {
-                self.state.rewrite_abandoned();
+            StoreDone::RewriteAbandoned(fault) => {
+                self.state.rewrite_abandoned(&fault);
                 Stored::Rewrite
             }
             StoreDone::Replaced(received, done) => {
+                if let Some(fault) = received.state.fault() {
+                    return Err(fault.clone());
+                }
                 self.is_replacing = false;
                 let before = self.state.applied().0;
                 self.state = received.state;
@@ -320,7 +340,7 @@ impl ApplyWorker {
                     published,
                 }))
             }
-        }
+        })
     }
 
     /// Whether [`ApplyWorker::maintain`] has work: dead versions to remove, or a finished
@@ -385,15 +405,33 @@ impl ApplyWorker {
         self.state.seal_early();
     }
 
-    /// A job that rewrites a mostly dead segment; `None` if there is none, or while the store
-    /// worker has another job.
-    pub fn rewrite(&mut self, live_share_max: f64) -> Option<StoreJob> {
+    /// A job that rewrites a damaged or mostly dead segment, or else compresses one with a sequence below
+    /// `ripe_below`. `None` if there is none, or while the store worker has another job.
+    pub fn rewrite(&mut self, live_share_max: f64, ripe_below: u64) -> Option<StoreJob> {
         if self.store_busy {
             return None;
         }
-        let job = self.state.rewrite(live_share_max)?;
+        let job = self.state.rewrite(live_share_max);
+        let job = job.or_else(|| self.state.pack(ripe_below))?;
         self.store_busy = true;
         Some(StoreJob::Rewrite(job))
+    }
+
+    /// A job that checks the catalog, for the idle store worker.
+    pub fn scrub(&mut self) -> StoreJob {
+        assert!(!self.store_busy, "the store worker has a job");
+        self.store_busy = true;
+        StoreJob::Scrub
+    }
+
+    /// See [`State::tend`].
+    pub fn tend(&mut self) {
+        self.state.tend();
+    }
+
+    /// See [`State::seal_damaged`].
+    pub fn seal_damaged(&mut self) -> bool {
+        self.state.seal_damaged()
     }
 
     /// Read access to the whole state, for the parts that a view does not have.
@@ -402,6 +440,8 @@ impl ApplyWorker {
     }
 }
 
+/// Most events of a batch. Watchers read those of a larger one from the history.
+const EVENTS_MAX: usize = 16_384;
 /// Estimated bytes of an entry besides its data.
 const ENTRY_OVERHEAD: u64 = 32;
 

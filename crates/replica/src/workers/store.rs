@@ -11,20 +11,24 @@ use crate::snapshots::Received;
 pub enum StoreJob {
     /// Make everything durable that was applied when the job was created.
     Checkpoint(CheckpointJob),
-    /// Copy the live data of a mostly dead segment.
+    /// Copy the live data of a segment that is mostly dead, damaged, or not compressed yet.
     Rewrite(RewriteJob),
     /// Replace the store by a received snapshot.
     Replace(Box<Received>),
+    /// Check the catalog on the disk.
+    Scrub,
 }
 
 /// A finished job, for [`super::ApplyWorker::stored`].
 pub enum StoreDone {
     Checkpoint(CheckpointDone),
     Rewrite(Rewritten),
-    /// The disk had no room for the copy. The segment stays as it is.
+    /// The disk had no room for the copy, or no member had a damaged record. The segment stays as it is.
     RewriteAbandoned(Fault),
     /// The received snapshot has replaced the store.
     Replaced(Box<Received>, CheckpointDone),
+    /// The damage of the catalog. The next checkpoint replaces a damaged file.
+    Scrubbed(Option<Fault>),
 }
 
 /// The reason why a job was not finished.
@@ -65,9 +69,10 @@ impl StoreWorker {
                 )),
                 Err(fault) => Err(StoreError::Fault(fault)),
             },
+            StoreJob::Scrub => Ok(StoreDone::Scrubbed(self.catalog.scrub())),
             StoreJob::Rewrite(rewrite) => match rewrite.run() {
                 Ok(done) => Ok(StoreDone::Rewrite(done)),
-                Err(fault) if fault.kind() == FaultKind::NoSpace => {
+                Err(fault) if fault.kind() == FaultKind::NoSpace || fault.is_damage() => {
                     Ok(StoreDone::RewriteAbandoned(fault))
                 }
                 Err(fault) => Err(StoreError::Fault(fault)),

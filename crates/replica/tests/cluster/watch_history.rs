@@ -32,7 +32,7 @@ impl Bed {
             hot_bytes: 8 << 10,
             cache_bytes: 8 << 10,
             salt: 7,
-            sequence_first: 1,
+            ..SegmentsOptions::default()
         };
         let params = Params {
             quota_bytes: None,

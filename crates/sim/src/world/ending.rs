@@ -70,12 +70,24 @@ impl World {
                 self.standings()
             ));
         }
+        self.run_while(SETTLE_US, |world| {
+            world.damage().is_some() || !world.is_settled()
+        });
+        if let Some(damage) = self.damage().filter(|_| !self.is_over) {
+            return self.fail(format!("damage is not repaired: {damage}"));
+        }
         if self.failure.is_none()
+            && !self.is_over
             && let Err(why) = self.compare()
         {
             self.fail(why);
         }
         self.watchers_must_be_done();
+    }
+
+    fn damage(&self) -> Option<storage::fault::Fault> {
+        let mut members = self.members().filter(|machine| !machine.is_lost);
+        members.find_map(|machine| self.damage_in_store(machine.id as usize - 1))
     }
 
     /// Waits until the cluster is at rest. False if it stops before.
@@ -234,7 +246,7 @@ impl World {
             let (kv_hash, hash) = match (view.hash_kv(0), view.hash()) {
                 (Ok(kv_hash), Ok(hash)) => (kv_hash, hash),
                 // The member notices only now that its files are damaged.
-                _ if machine.rotten.is_some() => continue,
+                _ if machine.has_rotted && self.machines.len() == 1 => continue,
                 (Err(error), _) => return Err(format!("member {id}: {error}")),
                 (_, Err(error)) => return Err(format!("member {id}: {error}")),
             };
@@ -280,7 +292,7 @@ impl World {
             let Some(life) = &machine.life else { continue };
             let found = match life.view.range(&everything) {
                 Ok(found) => found,
-                Err(_) if machine.rotten.is_some() => continue,
+                Err(_) if machine.has_rotted && self.machines.len() == 1 => continue,
                 Err(error) => return Err(format!("member {}: {error}", machine.id)),
             };
             let found = range_response(found);

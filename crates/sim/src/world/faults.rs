@@ -279,6 +279,7 @@ impl World {
         let Some(life) = machine.life.take() else {
             return false;
         };
+        self.repairs.publish(member, None);
         for op in life.tickets.into_values() {
             let delay = self.dice.network.delay(20, 300);
             self.schedule(

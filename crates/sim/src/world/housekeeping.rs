@@ -116,6 +116,7 @@ impl World {
         match effect {
             Effect::Publish(published) => {
                 let (index, revision) = (published.view.applied().0, published.view.revision());
+                self.repairs.publish(member, Some(&published.view));
                 let life = self.life(member);
                 let v2_before = life.view.v2().index();
                 let has_alarm = |view: &ReadView| view.alarms().is_on(AlarmType::Nospace);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use prost::Message as _;
 use proto::raftpb;
-use replica::boot::{self, Booted, Params};
+use replica::boot::{Booted, Params};
 use replica::duties::{self, LeaseCheckpoints};
 use replica::housekeeping::{self, Scheduler};
 use replica::ids::RequestIds;
@@ -22,7 +22,7 @@ use state::{HashJob, ReadView};
 use storage::datadir::{DataDir, Layout};
 use storage::disk::MemDisk;
 use storage::fault::{Fault, FaultKind};
-use storage::segments::SegmentsOptions;
+use storage::segments::{Revision, SegmentsOptions};
 use storage::wal::{self, Identity, SpareJob};
 
 use super::{Event, Mend, Moment, World, v2};
@@ -45,8 +45,11 @@ pub(super) struct Machine {
     /// A fault was injected that explains the end of the current life.
     pub expects_end: bool,
     pub is_full: bool,
-    /// The file with a flipped bit.
-    pub rotten: Option<String>,
+    /// The files with a flipped bit, and whether there ever was one.
+    pub rotten: BTreeSet<String>,
+    pub has_rotted: bool,
+    /// An entry that was proposed after its log was found damaged.
+    pub barrier: Option<u64>,
     /// The member has noticed that its files are damaged or missing. It will not start again.
     pub is_lost: bool,
     /// Its disk was emptied after it had taken part.
@@ -126,12 +129,15 @@ pub(super) struct Life {
     /// changes.
     pub asides: BTreeSet<Ticket>,
     pub ticket_last: u64,
+    pub ticks: u64,
+    /// Where the scrub goes on.
+    pub scrubbed: Revision,
 }
 
 impl Machine {
     /// Whether its disk is damaged or was emptied, noticed or not.
     pub fn is_impaired(&self) -> bool {
-        self.rotten.is_some() || self.is_lost || self.is_wiped
+        !self.rotten.is_empty() || self.is_lost || self.is_wiped
     }
 
     pub fn new(id: u64, disk: MemDisk) -> Machine {
@@ -150,7 +156,9 @@ impl Machine {
             slow_until_us: 0,
             expects_end: false,
             is_full: false,
-            rotten: None,
+            rotten: BTreeSet::new(),
+            has_rotted: false,
+            barrier: None,
             is_lost: false,
             is_wiped: false,
             began_us: None,
@@ -201,7 +209,7 @@ impl World {
         machine.lives += 1;
         machine.expects_end = machine.is_full || machine.is_impaired();
         machine.began_us.get_or_insert(self.now_us);
-        match boot::start(Arc::new(machine.disk.clone()), params) {
+        match self.open(member, &params) {
             Ok(booted) => self.begin(member, booted),
             Err(fault) => self.boot_failed(member, &fault),
         }
@@ -245,6 +253,11 @@ impl World {
         } = booted;
         let view = apply.published().view;
         let (applied, revision) = (view.applied().0, view.revision());
+        let donor = self
+            .repairs
+            .donor(member, self.machines[member].disk.clone());
+        view.segments().repair_from(donor);
+        self.repairs.publish(member, Some(&view));
         let hub = Hub::new(limits, view.clone());
         let status = replica.status();
         self.note(member, "start", applied, revision as u64);
@@ -280,6 +293,8 @@ impl World {
             tickets: BTreeMap::new(),
             asides: BTreeSet::new(),
             ticket_last: 0,
+            ticks: 0,
+            scrubbed: Revision::default(),
         });
         self.ledger.started(member, applied);
         let first_tick = self.dice.clock.below(TICK_US);
@@ -361,6 +376,8 @@ impl World {
                 segment_bytes: plan.segment_bytes,
                 hot_bytes: plan.segment_bytes,
                 cache_bytes: plan.segment_bytes,
+                spill_bytes: 100 << (plan.seed % 3 * 4),
+                open_files: 2,
                 salt: id as u32,
                 ..SegmentsOptions::default()
             },
@@ -388,6 +405,7 @@ impl World {
                 let next = machine.clock.takes(TICK_US);
                 self.schedule(next, Event::Life(member, life, Moment::Tick));
                 self.input(member, Input::Tick);
+                self.care(member);
             }
             Moment::Step => self.step(member),
             Moment::Timer => {

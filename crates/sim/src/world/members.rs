@@ -270,6 +270,7 @@ impl World {
         match answer {
             Ok(Reply::LeaderMoved) => self.links.count("transfer"),
             Ok(Reply::Applied(applied)) => {
+                self.barrier_passed(ticket, applied.index);
                 let promoted = self.promotions.remove(&ticket);
                 if let Ok(Response::Members(_)) = applied.outcome {
                     self.history

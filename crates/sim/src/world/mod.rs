@@ -20,6 +20,7 @@
 //! | `etcd` | a time in which etcd 3.7 belongs to the cluster |
 //! | `members` | members that are added, promoted, removed |
 //! | `faults`, `rot` | faults, and when they happen |
+//! | `repair` | the scrub, and copies for damaged members |
 //! | `reports` | reports to members that others are gone, true or false |
 //! | `ledger` | invariants checked at every step |
 //! | `ending` | the liveness phase, and the comparison at the end |
@@ -33,6 +34,7 @@ mod housekeeping;
 mod ledger;
 mod machine;
 mod members;
+mod repair;
 mod reports;
 mod rot;
 mod snapshots;
@@ -195,6 +197,7 @@ pub struct World {
     clients: Vec<Client>,
     watching: Watching,
     snapshots: Streams,
+    repairs: repair::Repairs,
     /// Members whose removal (true) or promotion (false) was requested and may still happen.
     changes_asked: BTreeMap<u64, bool>,
     /// Ids whose removal a member has applied. After a power cut, no other member may have done so
@@ -311,6 +314,7 @@ impl World {
                 .collect(),
             watching: Watching::new(plan.watchers),
             snapshots: Streams::default(),
+            repairs: repair::Repairs::default(),
             changes_asked: BTreeMap::new(),
             ids_removed: BTreeSet::new(),
             promotions: BTreeMap::new(),

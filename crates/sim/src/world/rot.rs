@@ -1,70 +1,127 @@
 //! Bit rot: one bit flips in a file of a member.
 //!
-//! The member must notice it when it reads that place, name the file, and stop. It must never serve
-//! the damaged data. Nothing can repair it yet, so the member counts as lost for good.
+//! The member must never serve the damaged data, and must recover by itself ([`super::repair`]).
 //!
-//! Bits flip only in members that the others can do without. The member of a cluster of one is
-//! damaged as well: everything that its clients saw until it stopped must be right.
+//! - A record of a sealed segment may rot on any number of members, as long as one keeps a sound copy.
+//! - Any other byte may rot in members that the others can do without: it stops a start.
+//! - The member of a cluster of one may be lost. Everything that its clients saw until then must be right.
 
+use std::collections::BTreeSet;
 use std::path::Path;
+use std::sync::Arc;
 
-use storage::disk::{Disk as _, Open};
+use storage::catalog::Catalog;
+use storage::disk::{Disk as _, MemDisk, Open};
 use storage::fault::{Fault, FaultKind};
+use storage::segments::{self, Revision, Segments, SegmentsOptions};
+use storage::wal;
 
 use super::World;
 
-/// Directories of the files that a member relies on.
-const DIRS: [&str; 2] = ["data/member/wal", "data/member/store"];
+pub(super) const STORE: &str = "data/member/store";
+const WAL: &str = "data/member/wal";
 
 impl World {
     /// Flips a bit in a random file of the member.
     pub(super) fn rot(&mut self, member: usize) {
-        if self.machines[member].is_impaired() || !self.can_do_without(member) {
-            return;
-        }
+        let machine = &self.machines[member];
         let files = self.rotting(member);
-        if files.is_empty() {
+        if machine.is_lost || machine.is_wiped || machine.is_removed || files.is_empty() {
             return;
         }
+        let disk = machine.disk.clone();
         let name = self.dice.disk.pick(&files).clone();
-        let disk = &self.machines[member].disk;
-        let length = disk
-            .open(Path::new(&name), Open::Read)
-            .and_then(|file| file.len())
-            .unwrap_or(0);
-        let (offset, bit) = (self.dice.disk.below(length), self.dice.disk.below(8));
-        if !disk.flip_bit(Path::new(&name), offset, bit as u8) {
+        let path = Path::new(&name);
+        let length = disk.open(path, Open::Read).and_then(|file| file.len());
+        let (offset, bit) = (
+            self.dice.disk.below(length.unwrap_or(0)),
+            self.dice.disk.below(8),
+        );
+        let rotten = disk.fork();
+        if !rotten.flip_bit(path, offset, bit as u8) {
             return;
         }
-        self.links.count("bit rot");
+        // In the newest log segment, damage may look like a torn write (see [`storage::wal`]).
+        let is_newest_log = files.iter().rfind(|file| file.starts_with(WAL)) == Some(&name);
+        if is_newest_log && (machine.life.is_some() || wal::read(&rotten, Path::new(WAL)).is_ok()) {
+            return;
+        }
+        let is_spared = !machine.is_impaired() && self.can_do_without(member);
+        if !is_spared && !self.loses_only_copied_records(member, &rotten) {
+            return;
+        }
+        disk.flip_bit(path, offset, bit as u8);
+        self.links.count(if is_spared {
+            "bit rot"
+        } else {
+            "bit rot beyond a minority"
+        });
         self.note(member, "a bit flips", offset, bit);
         let machine = &mut self.machines[member];
-        machine.rotten = Some(name);
+        machine.rotten.insert(name);
+        machine.has_rotted = true;
         machine.expects_end = true;
     }
 
-    /// Files in which a bit may flip: all but the newest log segment. If its last record is
-    /// damaged, it may look like a torn one (see [`storage::wal`]).
+    /// Files that a member relies on.
     fn rotting(&self, member: usize) -> Vec<String> {
-        let mut files = Vec::new();
-        for dir in DIRS {
-            let mut names = self.machines[member]
-                .disk
-                .list(Path::new(dir))
-                .unwrap_or_default();
-            names.retain(|name| !name.ends_with(".tmp") && !name.ends_with(".new"));
-            if dir.ends_with("wal") {
-                names.retain(|name| name.ends_with(".wal"));
-                names.pop();
-            }
-            files.extend(names.into_iter().map(|name| format!("{dir}/{name}")));
-        }
-        files
+        let disk = &self.machines[member].disk;
+        let files = [WAL, STORE].into_iter().flat_map(|dir| {
+            let names = disk.list(Path::new(dir)).unwrap_or_default();
+            names.into_iter().map(move |name| format!("{dir}/{name}"))
+        });
+        let is_used = |name: &String| {
+            [".wal", ".seg", ".log"]
+                .iter()
+                .any(|end| name.ends_with(end))
+        };
+        files.filter(is_used).collect()
     }
 
-    /// Whether the fault comes from injected damage. If so, the member is lost.
+    /// Whether the member starts with the `rotten` disk, and has lost records of which others have copies.
+    fn loses_only_copied_records(&self, member: usize, rotten: &MemDisk) -> bool {
+        let store = |disk: &MemDisk| Catalog::inspect(&disk.fork(), Path::new(STORE)).ok();
+        if store(&self.machines[member].disk) != store(rotten) {
+            return false;
+        }
+        let (Some(before), Some(after)) = (
+            sound_records(&self.machines[member].disk),
+            sound_records(rotten),
+        ) else {
+            return false;
+        };
+        let stays = |id: u64| id != member as u64 + 1 && !self.changes_asked.contains_key(&id);
+        let others = self
+            .members()
+            .filter(|other| stays(other.id) && !other.is_lost && !other.is_wiped);
+        let others = others.filter(|other| wal::read(&other.disk.fork(), Path::new(WAL)).is_ok());
+        let copies: BTreeSet<_> = others
+            .filter_map(|other| sound_records(&other.disk))
+            .flatten()
+            .collect();
+        after.len() < before.len() && before.difference(&after).all(|lost| copies.contains(lost))
+    }
+
+    /// Checks that the scrub has found and repaired all damage in a store.
+    pub(super) fn damage_in_store(&self, member: usize) -> Option<Fault> {
+        let machine = &self.machines[member];
+        if machine.rotten.is_empty() || self.machines.len() == 1 {
+            return None;
+        }
+        let disk = Arc::new(machine.disk.fork());
+        let ends = match Catalog::inspect(&*disk, Path::new(STORE)) {
+            Ok(store) => store?.segments,
+            Err(damage) => return Some(damage),
+        };
+        segments::verify(disk, Path::new(STORE), &ends, 0, |_| {})
+            .damage
+            .pop()
+    }
+
+    /// Whether the fault comes from injected damage that nothing can repair. If so, the member is lost.
     pub(super) fn is_lost_to(&mut self, member: usize, fault: &Fault) -> bool {
-        if self.machines[member].is_wiped {
+        let machine = &self.machines[member];
+        if machine.is_wiped {
             // Any other fault of this member may have another cause.
             let is_lost = matches!(fault.kind(), FaultKind::Gap | FaultKind::Identity);
             if is_lost {
@@ -72,23 +129,29 @@ impl World {
             }
             return is_lost;
         }
-        let Some(rotten) = self.machines[member].rotten.clone() else {
-            return false;
-        };
-        let is_damage = matches!(
-            fault.kind(),
-            FaultKind::Corrupted | FaultKind::Gap | FaultKind::Format | FaultKind::Identity
-        );
-        if !is_damage {
+        if machine.rotten.is_empty() || !fault.is_damage() {
             return false;
         }
-        let name = rotten.rsplit('/').next().unwrap_or_default();
-        if fault.kind() == FaultKind::Corrupted && !fault.message().contains(name) {
-            self.fail(format!("{rotten} is damaged, but the member says: {fault}"));
+        let is_named = |file: &String| {
+            fault
+                .message()
+                .contains(file.rsplit('/').next().unwrap_or_default())
+        };
+        if fault.kind() == FaultKind::Corrupted && !machine.rotten.iter().any(is_named) {
+            self.fail(format!(
+                "{:?} is damaged, but the member says: {fault}",
+                machine.rotten
+            ));
         }
         self.links.count("bit rot found");
-        self.lose(member);
-        true
+        // Without its id in the log it can't ask anybody.
+        let is_nameless =
+            wal::Wal::identity_of(&self.machines[member].disk.fork(), Path::new(WAL)).is_err();
+        let is_lost = self.machines.len() == 1 || is_nameless;
+        if is_lost {
+            self.lose(member);
+        }
+        is_lost
     }
 
     /// Marks the member as lost for good.
@@ -98,4 +161,16 @@ impl World {
         self.machines[member].is_lost = true;
         self.is_over = self.machines.iter().all(|machine| machine.is_lost);
     }
+}
+
+/// The records that a start on this disk could read. `None` if its store does not open.
+fn sound_records(disk: &MemDisk) -> Option<BTreeSet<Revision>> {
+    let disk = Arc::new(disk.fork());
+    disk.faults(|faults| *faults = Default::default());
+    let store = Catalog::inspect(&*disk, Path::new(STORE)).ok()??;
+    let segments = Segments::open(disk, STORE, &store, SegmentsOptions::default(), |_| {}).ok()?;
+    let records = segments
+        .view()
+        .donate(Revision::default(), segments.last()?, usize::MAX);
+    Some(records.iter().map(|record| record.revision).collect())
 }

@@ -53,7 +53,7 @@ pub(super) fn put(
     let response = txn::put(&mut writer, &mut reads, request)?;
     let revision = writer.finish();
     assert_eq!(response.header, header(revision));
-    assert_eq!(outputs.events.len(), 1, "a put has one event");
+    assert_eq!(outputs.changes, 1, "a put is one change");
     outputs.deferred = reads.finish(&outputs.tally);
     quota::answer(state, room, Response::Put(response), outputs)
 }
@@ -72,9 +72,9 @@ pub(super) fn delete_range(
     let revision = writer.finish();
     assert_eq!(response.header, header(revision));
     assert_eq!(
-        outputs.events.len() as i64,
+        i64::from(outputs.changes),
         response.deleted,
-        "each deleted key has an event"
+        "each deleted key is a change"
     );
     outputs.deferred = reads.finish(&outputs.tally);
     Ok(Response::DeleteRange(response))

@@ -11,7 +11,6 @@ use crate::State;
 use crate::alarm::Effect;
 use crate::auth::{self, Caller};
 use crate::lease::{Lease, row_key, row_of};
-use crate::mvcc::read::Keys;
 use crate::mvcc::write::Writer;
 use crate::outcome::{Fact, Response, header, reject};
 use crate::quota;
@@ -54,21 +53,9 @@ pub(super) fn revoke(
     if state.leases.get(id).is_none() {
         return reject(&error::LEASE_NOT_FOUND);
     }
-    let keys = state.leases.keys(id);
     let mut writer = Writer::new(&mut state.store, &mut state.leases, outputs);
-    for key in &keys {
-        let deleted = writer.delete(Keys::One(key));
-        assert_eq!(
-            deleted, 1,
-            "a key attached to lease {id:016x} does not exist"
-        );
-    }
+    writer.delete_attached(id);
     let revision = writer.finish();
-    assert_eq!(
-        outputs.events.len(),
-        keys.len(),
-        "watchers see each key of a lease go"
-    );
     state.leases.remove(id);
     state.tables.note(Table::Lease, row_key(id), None);
     outputs.facts.push(Fact::LeaseRevoked { id });

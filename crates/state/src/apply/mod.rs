@@ -42,6 +42,7 @@ use crate::{Deferred, State, Tally};
 #[derive(Default)]
 pub(crate) struct Outputs {
     pub events: Vec<Event>,
+    pub changes: u32,
     pub facts: Vec<Fact>,
     pub v2: Vec<crate::v2::Change>,
     pub deferred: Deferred,
@@ -113,6 +114,7 @@ pub(crate) fn entry(state: &mut State, entry: &Entry) -> Result<Applied, Fault> 
     };
     let Outputs {
         events,
+        changes,
         facts,
         v2,
         deferred,
@@ -120,8 +122,8 @@ pub(crate) fn entry(state: &mut State, entry: &Entry) -> Result<Applied, Fault> 
     } = outputs;
     assert_eq!(
         state.store.revision - revision,
-        i64::from(!events.is_empty()),
-        "an entry with events takes one revision, others none"
+        i64::from(changes > 0),
+        "an entry with changes takes one revision, others none"
     );
     assert_eq!(
         facts
@@ -137,6 +139,7 @@ pub(crate) fn entry(state: &mut State, entry: &Entry) -> Result<Applied, Fault> 
         outcome,
         deferred,
         events,
+        changes,
         facts,
         v2,
         tally,

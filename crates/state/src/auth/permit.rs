@@ -221,7 +221,7 @@ pub(crate) fn check_lease(
     if !store.enabled || leases.get(id).is_none() || store.may_administer(caller).is_ok() {
         return Ok(());
     }
-    for key in leases.keys(id) {
+    for key in leases.attached(id) {
         store.may_write(caller, &key, &[])?;
     }
     Ok(())

@@ -13,19 +13,14 @@
 
 use proto::error;
 use storage::planted;
-use storage::segments::Revision;
+use storage::segments::{RecordSet, Revision};
 
 use super::Store;
 use super::compaction_hashes::Moment;
 use super::history::History;
-use super::tree::{Change, End, Tree};
+use super::read::Reader;
+use super::tree::End;
 use crate::outcome::Rejected;
-
-/// A deletion whose tombstone is not removed yet.
-pub(crate) struct Deletion {
-    pub revision: Revision,
-    pub key: Box<[u8]>,
-}
 
 impl Store {
     /// Makes everything below `revision` unreadable.
@@ -59,9 +54,8 @@ impl Store {
     /// Whether everything made unreachable by the compaction at `revision`, or by an earlier one,
     /// is removed from memory.
     pub(crate) fn is_tidy(&self, revision: i64) -> bool {
-        let dead = |deletion: &Deletion| deletion.revision.main < revision;
         self.old_versions.oldest_replaced_by(revision).is_none()
-            && !self.deletions.front().is_some_and(dead)
+            && self.deletions.are_gone_below(revision)
     }
 
     /// Removes up to `budget` dead versions. Returns true if more are left.
@@ -86,43 +80,24 @@ impl Store {
             }
             left -= 1;
         }
-        while left > 0 && self.dead_deletion().is_some() {
-            let Deletion { revision, key } = self
-                .deletions
-                .pop_front()
-                .expect("there is a dead deletion");
+        let below = self.compacted;
+        planted!(DeletionLostAtCompaction: below = self.compacted + 1);
+        while left > 0
+            && let Some(revision) = self.deletions.pop_below(below)
+        {
             assert!(
                 self.old_versions
                     .oldest_replaced_by(revision.main)
                     .is_none(),
                 "tombstone {revision} dies before an older version"
             );
-            assert!(
-                self.deletions
-                    .front()
-                    .is_none_or(|next| revision < next.revision),
-                "deletions are in order"
-            );
             self.declare_dead(revision);
-            self.forget(&key, revision);
             left -= 1;
         }
-        assert!(
-            self.index.len() - self.index.weight() <= self.deletions.len() as u64,
-            "a deleted key would stay in the index for ever"
-        );
+        self.deletions.forget(&mut self.index, &mut left);
         let has_more = !self.is_tidy(self.compacted);
         assert!(left == 0 || !has_more, "the sweep is stuck");
         has_more
-    }
-
-    /// The oldest deletion, if it is below the compacted revision.
-    fn dead_deletion(&self) -> Option<&Deletion> {
-        let below = self.compacted;
-        planted!(DeletionLostAtCompaction: below = self.compacted + 1);
-        self.deletions
-            .front()
-            .filter(|deletion| deletion.revision.main < below)
     }
 
     fn declare_dead(&mut self, revision: Revision) {
@@ -130,66 +105,20 @@ impl Store {
         assert!(was_live, "revision {revision} dies twice, or has no record");
         self.removed += 1;
     }
-
-    /// Removes a key from the index if its newest version is the deletion at `revision`. A key that
-    /// was put again stays.
-    fn forget(&mut self, key: &[u8], revision: Revision) {
-        let newest = self
-            .index
-            .get(key)
-            .expect("a key stays until its last deletion dies")
-            .newest();
-        assert!(
-            newest.revision() >= revision,
-            "the index lacks deletion {revision}"
-        );
-        if newest.revision() == revision {
-            assert!(newest.is_tombstone(), "a live key is forgotten");
-            self.index.alter(key, |_| Change::Remove);
-        }
-    }
 }
 
-/// The revisions at or below the compacted one that are still part of the data, sorted. Hashes and
-/// snapshots check each row against them, in revision order.
-pub(crate) struct Survivors {
-    revisions: Vec<Revision>,
-    /// Position of the next survivor to compare.
-    at: usize,
-}
-
-impl Survivors {
-    /// Collects one revision from each key, chosen by `of`.
-    pub(crate) fn collect(
-        index: &Tree<History>,
-        of: impl Fn(&History) -> Option<Revision>,
-    ) -> Survivors {
-        let mut revisions = Vec::new();
-        let mut cursor = index.range(&[], End::Unbounded);
+impl Reader<'_> {
+    /// One record of each key, chosen by `of`. Of the records at or below the compacted revision,
+    /// hashes and snapshots take only such survivors.
+    pub(crate) fn records_of(&self, of: impl Fn(&History) -> Option<Revision>) -> RecordSet {
+        let mut records = RecordSet::new(self.segments.clone());
+        let mut cursor = self.index.range(&[], End::Unbounded);
         while let Some(history) = cursor.next_value() {
-            revisions.extend(of(history));
+            if let Some(revision) = of(history).filter(|revision| revision.main <= self.compacted) {
+                let is_new = records.insert(revision);
+                assert!(is_new, "revision {revision} has two keys, or no record");
+            }
         }
-        revisions.sort_unstable();
-        assert!(
-            revisions.is_sorted_by(|a, b| a < b),
-            "two keys share a revision"
-        );
-        Survivors { revisions, at: 0 }
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.revisions.is_empty()
-    }
-
-    /// Whether `revision` is one of them. Calls must be in ascending order of revisions.
-    pub(crate) fn contains(&mut self, revision: Revision) -> bool {
-        while self
-            .revisions
-            .get(self.at)
-            .is_some_and(|survivor| *survivor < revision)
-        {
-            self.at += 1;
-        }
-        self.revisions.get(self.at) == Some(&revision)
+        records
     }
 }

@@ -5,7 +5,7 @@
 //! after the revision itself is unreadable. Members compare these hashes with each other.
 //!
 //! The dropped rows disappear soon, so the hash must be computed from a view taken when the
-//! compaction began. That takes time proportional to the data, so it is a job for another thread. A
+//! compaction began. That takes time proportional to the keys, so it is a job for another thread. A
 //! request that arrives before the job is done computes the hash from the same view itself, so the
 //! answer never depends on the job's progress.
 //!
@@ -71,7 +71,7 @@ pub struct HashDone {
 }
 
 impl HashJob {
-    /// Reads everything up to the compacted revision and hashes it.
+    /// Hashes everything up to the compacted revision.
     ///
     /// # Errors
     /// A fault, if a record cannot be read.

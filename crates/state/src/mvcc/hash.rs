@@ -2,18 +2,18 @@
 //!
 //! Rows are hashed in revision order. Versions made unreachable by a compaction are left out even
 //! if a segment still has them, so the hash does not depend on how far their removal has come.
+//! No value is read for a hash: the segments keep the sum of each record, and [`crc`] joins them.
 //! Source of the rules: upstream `server/storage/mvcc/hash.go`.
 
 use std::ops::ControlFlow;
 
-use bytes::Bytes;
 use proto::error;
 use storage::fault::Fault;
-use storage::segments::{Record, Revision};
+use storage::segments::{Record, RecordSet, Revision, Summary};
 
-use super::compaction::Survivors;
+use super::crc;
 use super::history::History;
-use super::read::Reader;
+use super::read::{Reader, missing_record};
 use crate::outcome::{ReadError, reject};
 
 /// The answer to `HashKV`.
@@ -29,23 +29,16 @@ pub struct KvHash {
     pub current_revision: i64,
 }
 
-/// A row of etcd's key bucket.
-pub(crate) struct Row {
-    pub revision: Revision,
-    pub tombstone: bool,
-    pub kv: Bytes,
+/// The key of a row in etcd's key bucket, and its length: main and sub revision, big endian, with an
+/// underscore between them. The key of a tombstone ends with a `t`.
+pub(crate) fn row_key(revision: Revision, tombstone: bool) -> ([u8; 18], usize) {
+    let mut key = [b't'; 18];
+    key[..17].copy_from_slice(&revision_key(revision));
+    (key, if tombstone { 18 } else { 17 })
 }
 
-impl Row {
-    /// The row's key: main and sub revision, big endian, with an underscore between them. The key
-    /// of a tombstone ends with a `t`.
-    pub(crate) fn key(&self) -> ([u8; 18], usize) {
-        let mut key = [0; 18];
-        key[..17].copy_from_slice(&revision_key(self.revision));
-        key[17] = b't';
-        (key, if self.tombstone { 18 } else { 17 })
-    }
-}
+/// Takes the rows of a hash, which must have their sums.
+pub(crate) type Hashing<'a> = dyn FnMut(Summary) + 'a;
 
 /// A revision as etcd writes it into bucket keys and into `scheduledCompactRev`.
 pub(crate) fn revision_key(revision: Revision) -> [u8; 17] {
@@ -66,7 +59,7 @@ impl Reader<'_> {
     pub(crate) fn hash_kv_of(
         &self,
         revision: i64,
-        scan: impl FnOnce(i64, &mut dyn FnMut(&Row)) -> Result<(), Fault>,
+        scan: impl FnOnce(i64, &mut Hashing<'_>) -> Result<(), Fault>,
     ) -> Result<KvHash, ReadError> {
         if revision > 0 && revision < self.compacted {
             return reject(&error::COMPACTED);
@@ -79,9 +72,7 @@ impl Reader<'_> {
         } else {
             revision
         };
-        let hashed = Survivors::collect(self.index, |history| {
-            history.hashed_at(self.old_versions, upto)
-        });
+        let hashed = |history: &History| history.hashed_at(self.old_versions, upto);
         Ok(KvHash {
             hash: self.hash_rows(hashed, |hash| scan(upto, hash))?,
             compact_revision: self.compacted,
@@ -98,109 +89,91 @@ impl Reader<'_> {
             self.compacted < revision,
             "the dropped versions may be gone"
         );
-        let kept = Survivors::collect(self.index, |history| {
-            history.kept_at(self.old_versions, revision)
-        });
+        let kept = |history: &History| history.kept_at(self.old_versions, revision);
         self.hash_rows(kept, |hash| self.each(revision, hash))
     }
 
     /// Hashes all rows that `scan` provides. Of the rows at or below the compacted revision, only
-    /// those in `kept` count.
+    /// those that `kept` chooses count.
     fn hash_rows(
         &self,
-        mut kept: Survivors,
-        scan: impl FnOnce(&mut dyn FnMut(&Row)) -> Result<(), Fault>,
+        kept: impl Fn(&History) -> Option<Revision>,
+        scan: impl FnOnce(&mut Hashing<'_>) -> Result<(), Fault>,
     ) -> Result<u32, Fault> {
-        if kept.is_empty() {
+        let is_any = std::cell::Cell::new(false);
+        let mut kept = self.records_of(|history| kept(history).inspect(|_| is_any.set(true)));
+        if !is_any.get() {
             // With an empty set etcd skips no row: it hashes everything that its last compaction
             // has left.
-            kept = Survivors::collect(self.index, |history| {
-                history.kept_at(self.old_versions, self.compacted)
-            });
+            kept = self.survivors();
         }
-        let mut crc = crc32c::crc32c(b"key");
+        let mut hash = crc32c::crc32c(b"key");
         scan(&mut |row| {
-            let compacted = row.revision.main <= self.compacted;
-            let skip = (compacted && !kept.contains(row.revision))
-                || (row.tombstone && row.revision.main == self.compacted);
-            if !skip {
-                let (key, size) = row.key();
-                crc = crc32c::crc32c_append(crc, &key[..size]);
-                crc = crc32c::crc32c_append(crc, &row.kv);
+            let is_last_deletion = row.tombstone && row.revision.main == self.compacted;
+            if self.is_among(&kept, row.revision) && !is_last_deletion {
+                let (key, size) = row_key(row.revision, row.tombstone);
+                let sum = row.sum.expect("a row of a hash has its sum");
+                hash = crc::join(crc32c::crc32c_append(hash, &key[..size]), sum, row.kv_bytes);
             }
         })?;
-        Ok(crc)
+        Ok(hash)
     }
 
-    /// Passes all stored rows up to `upto` to `hash`.
-    fn each(&self, upto: i64, hash: &mut dyn FnMut(&Row)) -> Result<(), Fault> {
-        self.scan(upto, |row| {
-            hash(&row);
-            ControlFlow::Continue(())
-        })
+    /// Passes the stored rows up to `upto` to `hash`. Files of the first format have no sums, so their
+    /// records are read, unless they are dead.
+    fn each(&self, upto: i64, hash: &mut Hashing<'_>) -> Result<(), Fault> {
+        let mut survivors = None;
+        for mut row in self.segments.summaries(after(upto)) {
+            if row.sum.is_none() {
+                if !self.is_among(
+                    survivors.get_or_insert_with(|| self.survivors()),
+                    row.revision,
+                ) {
+                    continue;
+                }
+                let record = self.segments.read(row.revision)?;
+                let record = record.ok_or_else(|| missing_record(row.revision))?;
+                row.sum = Some(crc32c::crc32c(&record.kv));
+            }
+            hash(row);
+        }
+        Ok(())
     }
 
-    /// Passes every row that etcd's key bucket would hold to `visit`, in order, until `visit`
-    /// breaks.
-    pub(crate) fn rows(&self, visit: impl FnMut(Row) -> ControlFlow<()>) -> Result<(), Fault> {
-        self.rows_from(Revision::default(), &mut self.survivors(), visit)
-    }
-
-    /// [`Reader::rows`], starting at `from`. `survivors` must not have been asked for a revision at
-    /// or after `from`.
+    /// Passes every row that etcd's key bucket would hold to `visit`, in order and starting at `from`,
+    /// until `visit` breaks. `survivors` is [`Reader::survivors`].
     pub(crate) fn rows_from(
         &self,
         from: Revision,
-        survivors: &mut Survivors,
-        mut visit: impl FnMut(Row) -> ControlFlow<()>,
+        survivors: &RecordSet,
+        visit: impl FnMut(Record) -> ControlFlow<()>,
     ) -> Result<(), Fault> {
-        self.scan_from(from, self.revision, |row| {
-            if row.revision.main <= self.compacted && !survivors.contains(row.revision) {
-                return ControlFlow::Continue(());
-            }
-            visit(row)
-        })
+        let is_row = |revision| self.is_among(survivors, revision);
+        self.segments
+            .scan_where(from, after(self.revision), is_row, visit)
     }
 
-    /// The revisions at or below the compacted one that are still part of the data.
-    pub(crate) fn survivors(&self) -> Survivors {
-        Survivors::collect(self.index, |history: &History| {
-            history.kept_at(self.old_versions, self.compacted)
-        })
+    /// The same rows without their values. Reads no file.
+    pub(crate) fn row_summaries(&self) -> impl Iterator<Item = Summary> {
+        let survivors = self.survivors();
+        let all = self.segments.summaries(after(self.revision));
+        all.filter(move |row| self.is_among(&survivors, row.revision))
     }
 
-    fn scan(&self, upto: i64, visit: impl FnMut(Row) -> ControlFlow<()>) -> Result<(), Fault> {
-        self.scan_from(Revision::default(), upto, visit)
+    /// The records at or below the compacted revision that are still part of the data.
+    pub(crate) fn survivors(&self) -> RecordSet {
+        self.records_of(|history| history.kept_at(self.old_versions, self.compacted))
     }
 
-    fn scan_from(
-        &self,
-        from: Revision,
-        upto: i64,
-        mut visit: impl FnMut(Row) -> ControlFlow<()>,
-    ) -> Result<(), Fault> {
-        let end = Revision {
-            main: upto.saturating_add(1),
-            sub: 0,
-        };
-        self.segments.scan(
-            from,
-            end,
-            |Record {
-                 revision,
-                 tombstone,
-                 kv,
-             }| {
-                assert!(
-                    (from..end).contains(&revision),
-                    "{revision} is outside of the scan"
-                );
-                visit(Row {
-                    revision,
-                    tombstone,
-                    kv,
-                })
-            },
-        )
+    fn is_among(&self, survivors: &RecordSet, revision: Revision) -> bool {
+        revision.main > self.compacted || survivors.contains(revision)
+    }
+}
+
+/// The first change after a revision.
+fn after(main: i64) -> Revision {
+    Revision {
+        main: main.saturating_add(1),
+        sub: 0,
     }
 }

@@ -13,7 +13,7 @@ use storage::planted;
 use storage::segments::{RecordMeta, Revision};
 
 use super::Store;
-use super::compaction::Deletion;
+use super::deletions::Deletions;
 use super::history::{History, SUB_MAX, Stamp, VERSION_MAX};
 use super::old_versions::{NONE, Queue};
 use super::tree::{Builder, KEY_SIZE_MAX};
@@ -23,16 +23,40 @@ use runs::{Item, Merge, Runs};
 /// Old versions that are freed at once when they enter their queue.
 const CHUNK_VERSIONS: usize = 1024;
 
+/// Memory of a record besides its packed description, and of a key's place in its lease besides two
+/// copies of the key. Measured with keys of 16 to 200 bytes.
+const RECORD_BYTES: u64 = 48;
+const LEASED_BYTES: u64 = 16;
+
 /// Collects descriptions of records and builds the index from them.
 #[derive(Default)]
 pub(crate) struct Loader {
     runs: Runs,
     records: u64,
-    tombstones: usize,
+    leased_bytes: u64,
+    deletions: Deletions,
     newest: Revision,
+    /// Memory that the index may have. Beyond it the loader only counts.
+    room: Option<u64>,
 }
 
 impl Loader {
+    pub(crate) fn within(room: Option<u64>) -> Loader {
+        Loader {
+            room,
+            ..Loader::default()
+        }
+    }
+
+    /// About how much memory the index needs, if that is more than there is room for. It can't be built
+    /// then.
+    pub(crate) fn excess(&self) -> Option<u64> {
+        let needed = self.runs.packed_bytes() + self.records * RECORD_BYTES + self.leased_bytes;
+        self.room
+            .is_some_and(|room| needed > room)
+            .then_some(needed)
+    }
+
     /// Adds the next description; revisions must grow.
     pub(crate) fn push(&mut self, meta: &RecordMeta<'_>) -> Result<(), Fault> {
         let Revision { main, sub } = meta.revision;
@@ -62,7 +86,14 @@ impl Loader {
         };
         self.runs.push(meta.key, item);
         self.records += 1;
-        self.tombstones += usize::from(meta.tombstone);
+        if meta.tombstone {
+            self.deletions.push(meta.revision);
+        } else if meta.lease != 0 && meta.version == 1 {
+            self.leased_bytes += LEASED_BYTES + 2 * meta.key.len() as u64;
+        }
+        if self.excess().is_some() {
+            self.runs.forget_packed();
+        }
         Ok(())
     }
 
@@ -79,9 +110,9 @@ impl Loader {
         leases: &mut lease::Table,
     ) -> Result<(), Fault> {
         assert!(store.index.is_empty(), "an index is loaded once");
-        assert_eq!(
-            store.segments.last().unwrap_or_default(),
-            self.newest,
+        assert_eq!(self.excess(), None, "descriptions were dropped");
+        assert!(
+            store.segments.last().unwrap_or_default() >= self.newest,
             "the loader has seen the records of these segments"
         );
         store.revision = self.newest.main.max(compacted).max(1);
@@ -95,7 +126,6 @@ impl Loader {
         store.compacted = compacted;
         let [first, second] = self.runs.merged_twice();
         let mut old = OldVersions::find(first, self.records);
-        let mut deletions = Vec::with_capacity(self.tombstones);
         let mut tree = Builder::new();
         let mut add = |key: &[u8], newest: Item, older: u64| {
             tree.push(key, History::restore(newest.stamp, older));
@@ -116,10 +146,6 @@ impl Loader {
                 older = NONE;
             }
             newest = Some(item);
-            if item.stamp.is_tombstone() {
-                let (revision, key) = (item.stamp.revision(), next_key.into());
-                deletions.push(Deletion { revision, key });
-            }
         });
         newest.inspect(|newest| add(&key, *newest, older));
         store.index = tree.finish();
@@ -129,9 +155,7 @@ impl Loader {
             "each record is the newest of its key, or old"
         );
         old.move_to(&mut store.old_versions);
-        assert_eq!(deletions.len(), self.tombstones);
-        deletions.sort_unstable_by_key(|deletion| deletion.revision);
-        store.deletions = deletions.into();
+        store.deletions = self.deletions;
         Ok(())
     }
 }

@@ -14,7 +14,9 @@
 
 pub(crate) mod compaction;
 pub(crate) mod compaction_hashes;
+mod crc;
 pub(crate) mod deferred;
+mod deletions;
 pub(crate) mod hash;
 pub(crate) mod history;
 pub(crate) mod load;
@@ -27,12 +29,10 @@ pub(crate) mod txn;
 pub(crate) mod unread;
 pub(crate) mod write;
 
-use std::collections::VecDeque;
-
 use storage::segments::{Segments, SegmentsView};
 
-use compaction::Deletion;
 use compaction_hashes::KeptHashes;
+use deletions::Deletions;
 use history::History;
 use old_versions::Queue;
 use read::Reader;
@@ -42,8 +42,7 @@ use tree::Tree;
 pub(crate) struct Store {
     pub index: Tree<History>,
     pub old_versions: Queue,
-    /// All deletions that the index or the queue of old versions still has, oldest first.
-    pub deletions: VecDeque<Deletion>,
+    deletions: Deletions,
     pub segments: Segments,
     /// The newest revision; 1 before the first write.
     pub revision: i64,
@@ -60,7 +59,7 @@ impl Store {
         Store {
             index: Tree::new(),
             old_versions: Queue::default(),
-            deletions: VecDeque::new(),
+            deletions: Deletions::default(),
             segments,
             revision: 1,
             compacted: -1,

@@ -21,10 +21,13 @@
 //! A clone takes O(1) and never changes: each slot is set once, and a clone cannot reach slots set
 //! after it was made.
 
+mod packed;
+
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 
 use super::history::Stamp;
+use packed::{Block, Packed};
 
 /// An old version of a key, with links to earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,80 +41,6 @@ pub(crate) struct OldVersion {
     /// Number of versions of this key before this one, as far as they were in the queue when its
     /// block was full. Starts again at 0 after 2^32. Only the difference between two versions counts.
     depth: u32,
-}
-
-/// A version as it is in memory.
-#[derive(Clone, Copy, Debug)]
-struct Packed {
-    main: i64,
-    created: i64,
-    version: i64,
-    until: i64,
-    marks: u32,
-    /// Distances from the version's own place back to the linked ones; 0 if there is none.
-    older: u32,
-    jump: u32,
-    depth: u32,
-}
-
-const _: () = assert!(
-    size_of::<Packed>() == 48,
-    "an old version has grown; each change of a key leaves one"
-);
-
-impl Packed {
-    /// For place 0, which no version has.
-    const UNUSED: Packed = Packed {
-        main: 0,
-        created: 0,
-        version: 0,
-        until: 0,
-        marks: 0,
-        older: 0,
-        jump: 0,
-        depth: 0,
-    };
-
-    /// Packs the version at `place`.
-    fn new(place: u64, version: &OldVersion) -> Packed {
-        assert!(
-            version.older < place && version.jump < place,
-            "links lead back"
-        );
-        let back = |link: u64| match link {
-            NONE => 0,
-            link => u32::try_from(place - link).expect("fewer than 2^32 versions are in memory"),
-        };
-        Packed {
-            main: version.stamp.main,
-            created: version.stamp.created,
-            version: version.stamp.version,
-            until: version.until,
-            marks: version.stamp.marks,
-            older: back(version.older),
-            jump: back(version.jump),
-            depth: version.depth,
-        }
-    }
-
-    fn unpacked(&self, place: u64) -> OldVersion {
-        let link = |back: u32| match back {
-            0 => NONE,
-            back => place - u64::from(back),
-        };
-        OldVersion {
-            stamp: Stamp {
-                main: self.main,
-                created: self.created,
-                version: self.version,
-                marks: self.marks,
-            },
-            until: self.until,
-            older: link(self.older),
-            jump: link(self.jump),
-            depth: self.depth,
-        }
-    }
 }
 
 /// The place that means "no version".
@@ -135,7 +64,7 @@ const BLOCK: u64 = 512;
 const GROUP: u64 = 128;
 
 /// Neighbouring blocks. `None`: removed, or not full yet.
-type Group = [Option<Arc<[Packed]>>; GROUP as usize];
+type Group = [Option<Arc<Block>>; GROUP as usize];
 
 fn new_block() -> Arc<[OnceLock<Packed>]> {
     (0..BLOCK).map(|_| OnceLock::new()).collect()
@@ -184,7 +113,7 @@ impl Queue {
     }
 
     /// The versions of the newest block, which is full, with all their links.
-    fn linked(&self) -> Arc<[Packed]> {
+    fn linked(&self) -> Arc<Block> {
         let begin = self.next - BLOCK;
         let mut block: Vec<Packed> = Vec::with_capacity(BLOCK as usize);
         for (place, version) in (begin..).zip(self.open.iter()) {
@@ -215,7 +144,7 @@ impl Queue {
             }
             block.push(Packed::new(place, &version));
         }
-        block.into()
+        Arc::new(Block::new(&block))
     }
 
     /// The oldest version, if it was replaced at or before revision `until`.
@@ -246,7 +175,7 @@ impl Queue {
         (group as usize, (place / BLOCK % GROUP) as usize)
     }
 
-    fn set_block(&mut self, place: u64, block: Option<Arc<[Packed]>>) {
+    fn set_block(&mut self, place: u64, block: Option<Arc<Block>>) {
         let (group, at) = self.block_of(place);
         let groups = Arc::make_mut(&mut self.full);
         if group == groups.len() {
@@ -279,7 +208,7 @@ impl Queue {
             return None;
         }
         let packed = if place / BLOCK == self.next / BLOCK {
-            self.open[slot(place)]
+            *self.open[slot(place)]
                 .get()
                 .expect("every place below the next is set")
         } else {
@@ -287,7 +216,7 @@ impl Queue {
             let block = self.full[group][at]
                 .as_ref()
                 .expect("full blocks stay until all of them is taken");
-            &block[slot(place)]
+            block.get(slot(place))
         };
         Some(packed.unpacked(place))
     }

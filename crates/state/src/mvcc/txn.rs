@@ -24,6 +24,7 @@ use storage::fault::{Fault, FaultKind};
 use storage::planted;
 
 use super::deferred::Reads;
+use super::history::Stamp;
 use super::read::{Keys, RangeResult, Reader};
 use super::record;
 use super::tree::KEY_SIZE_MAX;
@@ -265,6 +266,9 @@ pub(crate) fn put(
         }
     }
     writer.put(&request.key, value, lease);
+    if request.ignore_value {
+        writer.copied(value.len());
+    }
     Ok(pb::PutResponse {
         header: header(writer.revision()),
         prev_kv,
@@ -395,46 +399,28 @@ pub(crate) fn response_of(result: RangeResult) -> Result<pb::RangeResponse, Faul
 /// Whether a comparison holds for every key in its range. If the range has no key, it is compared
 /// with an absent key: version, revisions and lease are 0, and a comparison of values is false.
 fn holds(reader: &Reader<'_>, compare: &pb::Compare) -> Result<bool, Fault> {
-    let mut stamps = Vec::new();
     let target = CompareTarget::try_from(compare.target);
-    let reads = matches!(target, Ok(CompareTarget::Value | CompareTarget::Lease));
-    let (mut found, mut holds) = (false, true);
-    reader.walk(
-        Keys::new(&compare.key, &compare.range_end),
-        reader.revision,
-        false,
-        |_, stamp| {
-            found = true;
-            if reads {
-                stamps.push(*stamp);
-            } else {
-                let number = match target {
-                    Ok(CompareTarget::Version) => stamp.version,
-                    Ok(CompareTarget::Create) => stamp.created,
-                    Ok(CompareTarget::Mod) => stamp.main(),
-                    _ => 0,
-                };
-                holds = agrees(compare, compare_number(compare, number));
-            }
-            holds
-        },
-    );
-    if !found {
-        return Ok(
-            target != Ok(CompareTarget::Value) && agrees(compare, compare_number(compare, 0))
-        );
-    }
-    for stamp in &stamps {
-        let kv = record::decode(stamp.revision(), reader.record(stamp.revision())?)?;
-        let ordering = match target {
-            Ok(CompareTarget::Value) => kv.value.cmp(&wanted_value(compare)),
-            _ => compare_number(compare, kv.lease),
+    let ordering_of = |stamp: &Stamp| -> Result<Ordering, Fault> {
+        let pair = || record::decode(stamp.revision(), reader.record(stamp.revision())?);
+        let number = match target {
+            Ok(CompareTarget::Value) => return Ok(pair()?.value.cmp(&wanted_value(compare))),
+            Ok(CompareTarget::Lease) => pair()?.lease,
+            Ok(CompareTarget::Version) => stamp.version,
+            Ok(CompareTarget::Create) => stamp.created,
+            Ok(CompareTarget::Mod) => stamp.main(),
+            Err(_) => 0,
         };
-        if !agrees(compare, ordering) {
-            return Ok(false);
-        }
-    }
-    Ok(holds)
+        Ok(compare_number(compare, number))
+    };
+    let mut holds = None;
+    let keys = Keys::new(&compare.key, &compare.range_end);
+    reader.walk(keys, reader.revision, false, |_, stamp| {
+        let outcome = ordering_of(stamp).map(|ordering| agrees(compare, ordering));
+        *holds.insert(outcome) == Ok(true)
+    });
+    holds.unwrap_or_else(|| {
+        Ok(target != Ok(CompareTarget::Value) && agrees(compare, compare_number(compare, 0)))
+    })
 }
 
 /// Compares `number` with the field of the request that belongs to the target. If another field is

@@ -6,7 +6,6 @@
 use storage::segments::Revision;
 
 use super::Store;
-use super::compaction::Deletion;
 use super::history::{History, SUB_MAX, Stamp};
 use super::operations::Tally;
 use super::read::Keys;
@@ -16,13 +15,22 @@ use crate::apply::Outputs;
 use crate::lease;
 use crate::outcome::{Event, EventKind};
 
+/// Most events of an entry, and most bytes that they may keep besides those of its request. Beyond
+/// that it has none: watchers read them from the history.
+const EVENTS_MAX: u32 = 4_096;
+const COPIED_BYTES_MAX: usize = 2 << 20;
+/// Bytes of the keys that a deletion takes from the index at once.
+const LISTED_BYTES: usize = 64 << 10;
+
 /// A transaction in progress. [`Writer::finish`] makes its changes the store's newest revision.
 pub(crate) struct Writer<'a> {
     pub store: &'a mut Store,
     leases: &'a mut lease::Table,
     events: &'a mut Vec<Event>,
     pub tally: &'a mut Tally,
-    changes: u32,
+    changes: &'a mut u32,
+    /// Bytes of records that are not from the request.
+    copied_bytes: usize,
 }
 
 impl<'a> Writer<'a> {
@@ -31,21 +39,27 @@ impl<'a> Writer<'a> {
         leases: &'a mut lease::Table,
         outputs: &'a mut Outputs,
     ) -> Writer<'a> {
-        let Outputs { events, tally, .. } = outputs;
-        assert!(events.is_empty(), "an entry has one transaction");
+        let Outputs {
+            events,
+            tally,
+            changes,
+            ..
+        } = outputs;
+        assert_eq!(*changes, 0, "an entry has one transaction");
         Writer {
             store,
             leases,
             events,
             tally,
-            changes: 0,
+            changes,
+            copied_bytes: 0,
         }
     }
 
     /// The newest revision visible inside this transaction: the store's current one, or once the
     /// transaction has changed something, the revision of its changes.
     pub(crate) fn revision(&self) -> i64 {
-        self.store.revision + i64::from(self.changes > 0)
+        self.store.revision + i64::from(*self.changes > 0)
     }
 
     pub(crate) fn has_lease(&self, id: i64) -> bool {
@@ -92,7 +106,7 @@ impl<'a> Writer<'a> {
             lease,
         });
         self.store.segments.append(revision, false, kv.clone());
-        self.events.push(Event {
+        self.add_event(Event {
             revision,
             kind: EventKind::Put,
             is_creation: created == revision.main,
@@ -117,31 +131,71 @@ impl<'a> Writer<'a> {
                 i64::from(live)
             }
             Keys::Range(from, end) => {
-                let mut live = Vec::new();
-                let mut cursor = self.store.index.range(from, end);
-                while let Some(history) = cursor.next_value() {
-                    if history.live().is_some() {
-                        live.push(cursor.key().to_vec());
-                    }
-                }
                 let before = self.store.index.weight();
-                live.iter().for_each(|key| self.delete_one(key));
+                let (mut from, mut deleted) = (from.to_vec(), 0);
+                loop {
+                    let mut cursor = self.store.index.range(&from, end);
+                    let live = listed(|| {
+                        loop {
+                            if cursor.next_value()?.live().is_some() {
+                                return Some(cursor.key().to_vec());
+                            }
+                        }
+                    });
+                    let Some(last) = live.last() else { break };
+                    last.clone_into(&mut from);
+                    live.iter().for_each(|key| self.delete_one(key));
+                    deleted += live.len() as u64;
+                }
                 assert_eq!(
                     before - self.store.index.weight(),
-                    live.len() as u64,
+                    deleted,
                     "deleted keys are not counted"
                 );
-                live.len() as i64
+                deleted as i64
             }
+        }
+    }
+
+    /// Deletes the keys of a lease, in their order.
+    pub(crate) fn delete_attached(&mut self, id: i64) {
+        loop {
+            let mut attached = self.leases.as_view().attached(id);
+            let keys = listed(|| attached.next());
+            drop(attached);
+            if keys.is_empty() {
+                return;
+            }
+            for key in &keys {
+                let deleted = self.delete(Keys::One(key));
+                assert_eq!(
+                    deleted, 1,
+                    "a key attached to lease {id:016x} does not exist"
+                );
+            }
+        }
+    }
+
+    /// Notes a record that has this many bytes from the store instead of the request. A small request
+    /// can make any amount of them.
+    pub(crate) fn copied(&mut self, bytes: usize) {
+        self.copied_bytes += bytes;
+        self.store.segments.spill(bytes);
+    }
+
+    fn add_event(&mut self, event: Event) {
+        if *self.changes <= EVENTS_MAX && self.copied_bytes <= COPIED_BYTES_MAX {
+            self.events.push(event);
+        } else {
+            *self.events = Vec::new();
         }
     }
 
     /// Ends the transaction. Returns the store's revision, which is new if anything changed.
     pub(crate) fn finish(self) -> i64 {
-        assert_eq!(
-            self.events.len(),
-            self.changes as usize,
-            "each change has an event"
+        assert!(
+            self.events.is_empty() || self.events.len() == *self.changes as usize,
+            "each change has an event, or none has"
         );
         if let Some(event) = self.events.last() {
             assert_eq!(
@@ -172,16 +226,14 @@ impl<'a> Writer<'a> {
             history.push(old_versions, Stamp::tombstone(revision));
             Change::Keep
         });
-        deletions.push_back(Deletion {
-            revision,
-            key: key.into(),
-        });
+        deletions.push(revision);
         if was_leased {
             self.leases.move_key(key, 0);
         }
         let (stored, Encoded { kv, key }) = record::encode_tombstone(key, revision.main);
         self.store.segments.append(revision, true, stored);
-        self.events.push(Event {
+        self.copied(key.len());
+        self.add_event(Event {
             revision,
             kind: EventKind::Delete,
             is_creation: false,
@@ -192,14 +244,26 @@ impl<'a> Writer<'a> {
 
     fn next(&mut self) -> Revision {
         assert!(
-            self.changes < SUB_MAX,
+            *self.changes < SUB_MAX,
             "a transaction has at most {SUB_MAX} changes"
         );
         let revision = Revision {
             main: self.store.revision + 1,
-            sub: i64::from(self.changes),
+            sub: i64::from(*self.changes),
         };
-        self.changes += 1;
+        *self.changes += 1;
         revision
     }
+}
+
+/// The first of some keys, about [`LISTED_BYTES`].
+fn listed(mut next: impl FnMut() -> Option<Vec<u8>>) -> Vec<Vec<u8>> {
+    let (mut keys, mut bytes) = (Vec::new(), 0);
+    while bytes < LISTED_BYTES
+        && let Some(key) = next()
+    {
+        bytes += size_of_val(&key) + key.len();
+        keys.push(key);
+    }
+    keys
 }

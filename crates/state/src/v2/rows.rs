@@ -13,7 +13,7 @@ use super::renumber::Marked;
 use super::store::Store;
 use super::view::{Stored, View};
 use super::{Action, Count, Counters, Event, Node, path};
-use crate::mvcc::tree::{End, Tree};
+use crate::mvcc::tree::{Builder, End};
 
 /// First byte of the key of a node's row. Its key in the tree follows.
 const NODE: u8 = b'n';
@@ -163,26 +163,28 @@ impl Store {
     ///
     /// # Errors
     /// The key of a row that is damaged or unknown, and the reason.
-    pub(crate) fn restore<'r>(
-        rows: impl Iterator<Item = (&'r [u8], &'r [u8])>,
-    ) -> Result<Store, (&'r [u8], String)> {
+    pub(crate) fn restore(
+        rows: impl Iterator<Item = (impl AsRef<[u8]>, impl AsRef<[u8]>)>,
+    ) -> Result<Store, (Vec<u8>, String)> {
         let mut view = View::default();
-        let (mut nodes, mut values) = (Vec::new(), Values::default());
+        let (mut nodes, mut values) = (Builder::new(), Values::default());
         for (key, value) in rows {
-            restore_row(key, value, &mut view, &mut nodes, &mut values)
-                .map_err(|why| (key, why))?;
+            restore_row(
+                key.as_ref(),
+                value.as_ref(),
+                &mut view,
+                &mut nodes,
+                &mut values,
+            )
+            .map_err(|why| (key.as_ref().to_vec(), why))?;
         }
         let last = view.history.ends().1;
         if last > view.index {
             let why = format!("event {last} is newer than the index {}", view.index);
-            return Err((TOTALS, why));
+            return Err((TOTALS.to_vec(), why));
         }
-        planted!(V2KeysExpireAtRestart => {
-            let newest = view.history.events_from(last).first().and_then(|event| event.time_ns);
-            nodes.retain(|(_, node): &(_, Stored)| node.expiration_ns.is_none_or(|at| Some(at) > newest));
-        });
         planted!(V2HistoryForgotten => view.history = History::default());
-        view.nodes = Tree::from_sorted(nodes);
+        view.nodes = nodes.finish();
         Ok(Store::of(view))
     }
 }
@@ -236,7 +238,7 @@ fn restore_row(
     key: &[u8],
     value: &[u8],
     view: &mut View,
-    nodes: &mut Vec<(Vec<u8>, Stored)>,
+    nodes: &mut Builder<Stored>,
     values: &mut Values,
 ) -> Result<(), String> {
     let text = |error: prost::DecodeError| error.to_string();
@@ -276,7 +278,14 @@ fn restore_row(
                 modified: row.modified,
                 created: row.created,
             };
-            nodes.push((slot.to_vec(), stored));
+            planted!(V2KeysExpireAtRestart => {
+                let last = view.history.ends().1;
+                let newest = view.history.events_from(last).first().and_then(|event| event.time_ns);
+                if stored.expiration_ns.is_some_and(|at| Some(at) <= newest) {
+                    return Ok(());
+                }
+            });
+            nodes.push(slot, stored);
         }
         _ => return Err("the row is of an unknown kind".to_owned()),
     }

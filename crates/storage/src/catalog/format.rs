@@ -17,7 +17,9 @@ pub(super) const HEADER_BYTES: usize = 32;
 /// Bytes of a frame before its payload.
 pub(super) const HEAD_BYTES: usize = 20;
 /// The format version this program writes, and the newest it reads.
-pub(super) const VERSION: u32 = 1;
+pub(super) const VERSION: u32 = 2;
+/// Has the same bytes. Its readers do not know the marks of dead records.
+const VERSION_FIRST: u32 = 1;
 /// The largest payload of a frame.
 pub(super) const PAYLOAD_BYTES_MAX: u64 = 1 << 30;
 
@@ -154,6 +156,7 @@ pub(super) struct FrameWriter {
     chain: u32,
     /// The number of the next frame, from 1.
     number: u64,
+    pub version: u32,
 }
 
 /// A frame head whose checksum is right.
@@ -173,9 +176,13 @@ pub(super) enum HeaderError {
 impl FrameWriter {
     /// The header of a new generation, and the writer for its first frame.
     pub(super) fn begin(generation: u64) -> ([u8; HEADER_BYTES], FrameWriter) {
+        FrameWriter::of_version(generation, VERSION)
+    }
+
+    fn of_version(generation: u64, version: u32) -> ([u8; HEADER_BYTES], FrameWriter) {
         let mut header = [0; HEADER_BYTES];
         header[..8].copy_from_slice(&MAGIC);
-        header[8..12].copy_from_slice(&VERSION.to_le_bytes());
+        header[8..12].copy_from_slice(&version.to_le_bytes());
         header[16..24].copy_from_slice(&generation.to_le_bytes());
         let seed = crc32c::crc32c(&header[..28]);
         header[28..].copy_from_slice(&seed.to_le_bytes());
@@ -185,6 +192,7 @@ impl FrameWriter {
                 seed,
                 chain: seed,
                 number: 1,
+                version,
             },
         )
     }
@@ -198,10 +206,10 @@ impl FrameWriter {
             return Err(HeaderError::Damaged("header checksum mismatch"));
         }
         let version = u32_at(header, 8);
-        if version != VERSION {
+        if !(VERSION_FIRST..=VERSION).contains(&version) {
             return Err(HeaderError::Version(version));
         }
-        let (expected, writer) = FrameWriter::begin(generation);
+        let (expected, writer) = FrameWriter::of_version(generation, version);
         if header[..HEADER_BYTES] != expected {
             return Err(HeaderError::Damaged(
                 "it is the header of another generation",

@@ -2,7 +2,7 @@
 //! valid.
 //!
 //! Leases, users, roles, members, alarms and markers live here in tables named as etcd's buckets,
-//! held in memory and kept on disk as a log of commits. One [`Commit`] names the applied raft
+//! kept on disk as a log of commits. One [`Commit`] names the applied raft
 //! index, the changes of the tables, and the end of each segment ([`SegmentEnd`]). After a crash
 //! either all of a commit is there or nothing of it. When garbage outweighs content, the catalog is
 //! written anew as the next *generation*, which replaces the old file with one rename.
@@ -19,10 +19,10 @@
 
 mod format;
 mod read;
+mod tables;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -30,133 +30,14 @@ use crate::disk::{Disk, File, Open};
 use crate::fault::{Fault, FaultKind};
 use crate::paced::PacedFile;
 use crate::segments::SegmentEnd;
-use format::{FrameWriter, Mark, OpRef};
+use format::{FrameWriter, Mark};
+use tables::PAIR_BYTES;
 
-/// A table, named after the etcd bucket with the same content.
-///
-/// The numbers are on disk: a new table gets a new number, and old numbers are never reused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[repr(u8)]
-pub enum Table {
-    /// `meta`: consistent index, compaction markers, conf state, storage version.
-    Meta = 1,
-    /// `lease`.
-    Lease = 2,
-    /// `auth`.
-    Auth = 3,
-    /// `authUsers`.
-    AuthUsers = 4,
-    /// `authRoles`.
-    AuthRoles = 5,
-    /// `members`.
-    Members = 6,
-    /// `members_removed`.
-    MembersRemoved = 7,
-    /// `cluster`.
-    Cluster = 8,
-    /// `alarm`.
-    Alarm = 9,
-    /// The tree of the v2 API, which etcd keeps outside bbolt.
-    V2 = 10,
-    /// Data about this member's own files. Never part of a hash or of a snapshot.
-    Local = 11,
-}
+pub use tables::{Table, Tables};
 
-impl Table {
-    /// All tables, in the order of their numbers.
-    pub const ALL: [Table; 11] = [
-        Table::Meta,
-        Table::Lease,
-        Table::Auth,
-        Table::AuthUsers,
-        Table::AuthRoles,
-        Table::Members,
-        Table::MembersRemoved,
-        Table::Cluster,
-        Table::Alarm,
-        Table::V2,
-        Table::Local,
-    ];
-
-    /// etcd's name of the bucket.
-    pub fn name(self) -> &'static str {
-        match self {
-            Table::Meta => "meta",
-            Table::Lease => "lease",
-            Table::Auth => "auth",
-            Table::AuthUsers => "authUsers",
-            Table::AuthRoles => "authRoles",
-            Table::Members => "members",
-            Table::MembersRemoved => "members_removed",
-            Table::Cluster => "cluster",
-            Table::Alarm => "alarm",
-            Table::V2 => "v2",
-            Table::Local => "local",
-        }
-    }
-
-    fn from_number(number: u32) -> Option<Table> {
-        Table::ALL.into_iter().find(|table| *table as u32 == number)
-    }
-}
-
-/// The content of all tables. A clone shares each table until it is changed.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Tables {
-    maps: BTreeMap<Table, Arc<Pairs>>,
-    /// Bytes of all keys and values, plus [`PAIR_BYTES`] for each pair.
-    bytes: u64,
-}
-
-type Pairs = BTreeMap<Vec<u8>, Vec<u8>>;
-
-/// Approximate bytes on disk of a pair, besides its key and value.
-const PAIR_BYTES: u64 = 8;
-
-impl Tables {
-    /// Value of a key.
-    pub fn get(&self, table: Table, key: &[u8]) -> Option<&[u8]> {
-        self.maps.get(&table)?.get(key).map(Vec::as_slice)
-    }
-
-    /// All pairs of a table, by key.
-    pub fn iter(&self, table: Table) -> impl Iterator<Item = (&[u8], &[u8])> {
-        self.maps
-            .get(&table)
-            .into_iter()
-            .flat_map(|pairs| pairs.iter())
-            .map(|(key, value)| (key.as_slice(), value.as_slice()))
-    }
-
-    /// The number of pairs in a table.
-    pub fn len(&self, table: Table) -> usize {
-        self.maps.get(&table).map_or(0, |pairs| pairs.len())
-    }
-
-    /// Whether all tables are empty.
-    pub fn is_empty(&self) -> bool {
-        self.maps.values().all(|pairs| pairs.is_empty())
-    }
-
-    fn apply(&mut self, table: Table, key: &[u8], value: Option<&[u8]>) {
-        let map = Arc::make_mut(self.maps.entry(table).or_default());
-        let size = |value: &[u8]| key.len() as u64 + value.len() as u64 + PAIR_BYTES;
-        let Some(value) = value else {
-            self.bytes -= map.remove(key).map_or(0, |old| size(&old));
-            return;
-        };
-        self.bytes += size(value);
-        let stored = map.entry(key.to_vec()).and_modify(|old| {
-            self.bytes -= size(old);
-            old.clear();
-        });
-        // A new value mostly has the size of the old one, and takes its place in memory.
-        let stored = stored.or_default();
-        stored.reserve_exact(value.len());
-        stored.extend_from_slice(value);
-        stored.shrink_to_fit();
-    }
-}
+/// Passes all rows of the bulk tables ([`Table::is_bulk`]) to its argument, as they are after a commit.
+/// Their owner has them in memory anyway, so the catalog asks it when it writes a generation.
+pub type Bulk = dyn Fn(&mut dyn FnMut(Table, &[u8], &[u8])) + Send;
 
 /// One change of a table: the key's new value, or `None` to remove it.
 pub type Op = (Table, Vec<u8>, Option<Vec<u8>>);
@@ -167,8 +48,8 @@ pub struct Commit {
     /// Index and term of the last raft entry whose effects are in the tables and segments. Never
     /// goes back.
     pub applied: (u64, u64),
-    /// Whether to empty all tables before `ops`. True for a store that a snapshot from a peer
-    /// replaces.
+    /// Whether the tables hold only `ops` and the [`Bulk`] from now on. True for a store that a snapshot
+    /// from a peer replaces.
     pub clear: bool,
     /// Changes of tables, in order.
     pub ops: Vec<Op>,
@@ -211,13 +92,14 @@ pub struct Catalog {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     generation: u64,
-    file: Arc<dyn File>,
-    writer: FrameWriter,
-    /// Offset of the end of the last good frame.
-    end: u64,
+    /// `None` if the next commit must begin a generation: the file is damaged, or has an old format.
+    log: Option<Made>,
     /// Offset of the end of the base, the frames that this generation began with.
     base_end: u64,
+    /// All but the bulk tables.
     tables: Tables,
+    /// Size of the bulk tables when they were last counted, and the end of the file at that time.
+    counted: (u64, u64),
     mark: Option<Mark>,
     /// The file of the previous generation. It stays until the name of this one is durable.
     replaced: Option<PathBuf>,
@@ -289,22 +171,56 @@ impl Catalog {
             base_end,
             ..
         } = log;
-        let recovered = mark.as_ref().map(|mark| recovered(mark, &tables));
+        let small = tables.small();
         let catalog = Catalog {
+            log: (writer.version == format::VERSION).then_some(Made { file, writer, end }),
+            base_end,
+            counted: (tables.bytes - small.bytes, end),
+            tables: small,
+            mark: mark.clone(),
+            ..Catalog::blank(disk, dir, newest)
+        };
+        Ok((catalog, mark.map(|mark| recovered(&mark, tables))))
+    }
+
+    /// A catalog that does not read the one in `dir`. Its first commit replaces that.
+    ///
+    /// # Errors
+    /// A [`Fault`] if the directory cannot be used.
+    pub fn replacing(disk: Arc<dyn Disk>, dir: impl Into<PathBuf>) -> Result<Catalog, Fault> {
+        let dir = dir.into();
+        crate::disk::create_dir_durable(&*disk, &dir)
+            .map_err(|error| Fault::write_failed(dir.display(), &error))?;
+        let newest = match read::generations(&*disk, &dir) {
+            Err(fault) if fault.kind() == FaultKind::Gap => None,
+            generations => generations?.newest,
+        };
+        Ok(Catalog::blank(disk, dir, newest.unwrap_or(0)))
+    }
+
+    fn blank(disk: Arc<dyn Disk>, dir: PathBuf, generation: u64) -> Catalog {
+        Catalog {
             disk,
             dir,
-            generation: newest,
-            file,
-            writer,
-            end,
-            base_end,
-            tables,
-            mark,
+            generation,
+            log: None,
+            base_end: 0,
+            tables: Tables::default(),
+            counted: (0, 0),
+            mark: None,
             replaced: None,
             poison: None,
             garbage_bytes_min: GARBAGE_BYTES_MIN,
-        };
-        Ok((catalog, recovered))
+        }
+    }
+
+    /// Reads the file from the disk and returns its damage. The next commit then replaces it.
+    pub fn scrub(&mut self) -> Option<Fault> {
+        let path = log_path(&self.dir, self.generation);
+        let damage =
+            read::check(&*self.disk, &path, self.generation, self.log.as_ref()?.end).err()?;
+        self.log = None;
+        Some(damage)
     }
 
     /// Whether a file of the store belongs to the catalog.
@@ -329,7 +245,7 @@ impl Catalog {
             .open(&path, Open::Read)
             .map_err(|error| Fault::read_failed(path.display(), &error))?;
         let log = read::read_log(&*file, &path, newest)?;
-        Ok(log.mark.as_ref().map(|mark| recovered(mark, &log.tables)))
+        Ok(log.mark.map(|mark| recovered(&mark, log.tables)))
     }
 
     /// Makes a commit durable with one write and one sync for each MiB. The segments it names must
@@ -343,7 +259,7 @@ impl Catalog {
     ///
     /// # Panics
     /// If the applied index is lower than in the last commit.
-    pub fn commit(&mut self, commit: &Commit) -> Result<(), Fault> {
+    pub fn commit(&mut self, commit: &Commit, bulk: &Bulk) -> Result<(), Fault> {
         if let Some(fault) = &self.poison {
             return Err(fault.clone());
         }
@@ -360,10 +276,11 @@ impl Catalog {
         );
         let result = self
             .remove_replaced()
-            .and_then(|()| self.write_commit(commit));
+            .and_then(|()| self.write_commit(commit, bulk));
         self.keep_poison(result)?;
-        if self.end - self.base_end > self.garbage_bytes_min + self.tables.bytes {
-            let result = self.next_generation();
+        if self.has_much_garbage(bulk) {
+            let mark = Mark::of(commit);
+            let result = self.next_generation(self.tables.clone(), bulk, mark);
             match self.keep_poison(result) {
                 // The commit itself is durable. The next commit goes on with the generation.
                 Err(fault) if fault.kind() == FaultKind::NoSpace => {}
@@ -373,7 +290,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// The tables as of the last commit.
+    /// The tables as of the last commit, without the bulk.
     pub fn tables(&self) -> &Tables {
         &self.tables
     }
@@ -387,7 +304,7 @@ impl Catalog {
 
     /// Size of the file in bytes.
     pub fn bytes(&self) -> u64 {
-        self.end
+        self.log.as_ref().map_or(0, |log| log.end)
     }
 
     /// Number of the generation; it grows by one with each rewrite.
@@ -396,79 +313,83 @@ impl Catalog {
     }
 
     fn create(disk: Arc<dyn Disk>, dir: PathBuf) -> Result<Catalog, Fault> {
-        let made = write_generation(&*disk, &dir, 1, &Tables::default(), None)?;
+        let (log, _) = write_generation(&*disk, &dir, 1, &Tables::default(), &|_| {}, None)?;
         disk.sync_dir(&dir)
             .map_err(|error| Fault::sync_failed(dir.display(), &error))?;
-        let Made { file, writer, end } = made;
         Ok(Catalog {
-            disk,
-            dir,
-            generation: 1,
-            file,
-            writer,
-            end,
-            base_end: end,
-            tables: Tables::default(),
-            mark: None,
-            replaced: None,
-            poison: None,
-            garbage_bytes_min: GARBAGE_BYTES_MIN,
+            base_end: log.end,
+            log: Some(log),
+            ..Catalog::blank(disk, dir, 1)
         })
     }
 
-    fn write_commit(&mut self, commit: &Commit) -> Result<(), Fault> {
+    fn write_commit(&mut self, commit: &Commit, bulk: &Bulk) -> Result<(), Fault> {
         assert!(
             self.replaced.is_none(),
             "a crash could bring back the old generation"
         );
-        let path = log_path(&self.dir, self.generation);
         let mark = Mark::of(commit);
         let ops = commit.ops.iter();
         let ops = ops.map(|(table, key, value)| (*table, key.as_slice(), value.as_deref()));
-        let (bytes, writer) = self.writer.frame(Some(&mark), commit.clear, ops.clone());
-        let mut file = PacedFile::new(self.file.clone(), &path);
-        if let Err(fault) = file.write_at(self.end, &bytes) {
+        let apply = |tables: &mut Tables| {
+            for (table, key, value) in ops.clone().filter(|(table, ..)| !table.is_bulk()) {
+                tables.apply(table, key, value);
+            }
+            assert_eq!(tables.bytes == 0, tables.is_empty());
+        };
+        let Some(log) = self.log.as_mut().filter(|_| !commit.clear) else {
+            let mut tables = if commit.clear {
+                Tables::default()
+            } else {
+                self.tables.clone()
+            };
+            apply(&mut tables);
+            return self.next_generation(tables, bulk, mark);
+        };
+        let path = log_path(&self.dir, self.generation);
+        let (bytes, writer) = log.writer.frame(Some(&mark), false, ops.clone());
+        let mut file = PacedFile::new(log.file.clone(), &path);
+        if let Err(fault) = file.write_at(log.end, &bytes) {
             // Best effort. If it fails, the next commit overwrites the leftover, or the next open
             // cuts it as a torn commit.
-            let _ = self.file.set_len(self.end);
+            let _ = log.file.set_len(log.end);
             return Err(fault);
         }
         file.finish()?;
-        self.writer = writer;
-        self.end += bytes.len() as u64;
-        // The tables need about as much memory again.
-        drop(bytes);
-        if commit.clear {
-            self.tables = Tables::default();
-        }
-        for (table, key, value) in ops {
-            self.tables.apply(table, key, value);
-        }
-        assert_eq!(self.tables.bytes == 0, self.tables.is_empty());
+        log.writer = writer;
+        log.end += bytes.len() as u64;
+        apply(&mut self.tables);
         self.mark = Some(mark);
         Ok(())
     }
 
-    fn next_generation(&mut self) -> Result<(), Fault> {
-        assert!(
-            self.mark.is_some(),
-            "only the first generation begins without a commit"
-        );
+    /// Whether the commits since the base outweigh the content. Counts the bulk again whenever the file
+    /// has grown by a quarter of it.
+    fn has_much_garbage(&mut self, bulk: &Bulk) -> bool {
+        let end = self.bytes();
+        let (bulk_bytes, counted_at) = self.counted;
+        if end - counted_at > self.garbage_bytes_min + bulk_bytes / 4 {
+            let mut bytes = 0;
+            bulk(&mut |_, key, value| bytes += (key.len() + value.len()) as u64 + PAIR_BYTES);
+            self.counted = (bytes, end);
+        }
+        end - self.base_end > self.garbage_bytes_min + self.tables.bytes + self.counted.0
+    }
+
+    fn next_generation(&mut self, tables: Tables, bulk: &Bulk, mark: Mark) -> Result<(), Fault> {
         let old = log_path(&self.dir, self.generation);
-        let made = write_generation(
+        let generation = self.generation + 1;
+        let (log, bulk_bytes) = write_generation(
             &*self.disk,
             &self.dir,
-            self.generation + 1,
-            &self.tables,
-            self.mark.as_ref(),
+            generation,
+            &tables,
+            bulk,
+            Some(&mark),
         )?;
-        self.generation += 1;
-        Made {
-            file: self.file,
-            writer: self.writer,
-            end: self.end,
-        } = made;
-        self.base_end = self.end;
+        (self.base_end, self.counted) = (log.end, (bulk_bytes, log.end));
+        (self.generation, self.log) = (generation, Some(log));
+        (self.tables, self.mark) = (tables, Some(mark));
         self.replaced = Some(old);
         self.remove_replaced()
     }
@@ -482,9 +403,12 @@ impl Catalog {
         self.disk
             .sync_dir(&self.dir)
             .map_err(|error| Fault::sync_failed(self.dir.display(), &error))?;
-        self.disk
-            .remove(old)
-            .map_err(|error| Fault::write_failed(old.display(), &error))?;
+        match self.disk.remove(old) {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                return Err(Fault::write_failed(old.display(), &error));
+            }
+            _ => {}
+        }
         self.replaced = None;
         Ok(())
     }
@@ -499,11 +423,11 @@ impl Catalog {
     }
 }
 
-fn recovered(mark: &Mark, tables: &Tables) -> Recovered {
+fn recovered(mark: &Mark, tables: Tables) -> Recovered {
     Recovered {
         applied: (mark.index, mark.term),
         segments: mark.segment_ends(),
-        tables: tables.clone(),
+        tables,
     }
 }
 
@@ -515,24 +439,26 @@ fn new_path(dir: &Path, generation: u64) -> PathBuf {
     dir.join(format!("catalog-{generation:016x}.new"))
 }
 
-/// A new generation, complete and synced. Its final name is not durable yet.
+/// The file of a generation.
 struct Made {
     file: Arc<dyn File>,
     writer: FrameWriter,
+    /// Offset of the end of the last good frame.
     end: u64,
 }
 
 /// Writes a whole generation to a temporary file, syncs it, and only then renames it. So every file
-/// with the name of a log is complete.
+/// with the name of a log is complete. The name is not durable yet. Also returns the size of the bulk.
 fn write_generation(
     disk: &dyn Disk,
     dir: &Path,
     generation: u64,
     tables: &Tables,
+    bulk: &Bulk,
     mark: Option<&Mark>,
-) -> Result<Made, Fault> {
+) -> Result<(Made, u64), Fault> {
     let (new, log) = (new_path(dir, generation), log_path(dir, generation));
-    let result = fill_generation(disk, &new, generation, tables, mark).and_then(|made| {
+    let result = fill_generation(disk, &new, generation, tables, bulk, mark).and_then(|made| {
         disk.rename(&new, &log)
             .map_err(|error| Fault::write_failed(log.display(), &error))?;
         Ok(made)
@@ -551,8 +477,9 @@ fn fill_generation(
     path: &Path,
     generation: u64,
     tables: &Tables,
+    bulk: &Bulk,
     mark: Option<&Mark>,
-) -> Result<Made, Fault> {
+) -> Result<(Made, u64), Fault> {
     let failed = |error: std::io::Error| Fault::write_failed(path.display(), &error);
     let file = disk.open(path, Open::Create).map_err(failed)?;
     file.set_len(0).map_err(failed)?;
@@ -560,37 +487,38 @@ fn fill_generation(
     let mut file = PacedFile::new(file, path);
     file.write_at(0, &header)?;
     let mut end = header.len() as u64;
-    let mut put = |mark, ops: &[OpRef<'_>]| -> Result<(), Fault> {
-        let (bytes, next) = writer.frame(mark, false, ops.iter().copied());
+    let mut put = |mark, ops: &mut Vec<Op>| -> Result<(), Fault> {
+        let rows = ops.iter();
+        let rows = rows.map(|(table, key, value)| (*table, key.as_slice(), value.as_deref()));
+        let (bytes, next) = writer.frame(mark, false, rows);
         file.write_at(end, &bytes)?;
         writer = next;
         end += bytes.len() as u64;
+        ops.clear();
         Ok(())
     };
-    let (mut ops, mut frame_bytes, mut earlier_bytes) = (Vec::new(), 0, 0);
-    for table in Table::ALL {
-        for (key, value) in tables.iter(table) {
-            ops.push((table, key, Some(value)));
-            frame_bytes += (key.len() + value.len()) as u64 + PAIR_BYTES;
-            if frame_bytes >= BASE_FRAME_BYTES {
-                put(None, &ops)?;
-                ops.clear();
-                earlier_bytes += std::mem::take(&mut frame_bytes);
-            }
+    let (mut ops, mut all_bytes, mut written_bytes, mut written) = (Vec::new(), 0, 0, Ok(()));
+    let mut add = |table, key: &[u8], value: &[u8]| {
+        if written.is_err() {
+            return;
         }
+        ops.push((table, key.to_vec(), Some(value.to_vec())));
+        all_bytes += (key.len() + value.len()) as u64 + PAIR_BYTES;
+        if all_bytes - written_bytes >= BASE_FRAME_BYTES {
+            (written, written_bytes) = (put(None, &mut ops), all_bytes);
+        }
+    };
+    for table in Table::ALL {
+        tables
+            .iter(table)
+            .for_each(|(key, value)| add(table, key, value));
     }
-    assert_eq!(
-        earlier_bytes + frame_bytes,
-        tables.bytes,
-        "a generation has all pairs"
-    );
-    assert!(
-        mark.is_some() || tables.is_empty(),
-        "pairs without a commit"
-    );
+    bulk(&mut add);
+    written?;
+    assert!(mark.is_some() || all_bytes == 0, "pairs without a commit");
     if mark.is_some() {
-        put(mark, &ops)?;
+        put(mark, &mut ops)?;
     }
     let file = file.finish()?;
-    Ok(Made { file, writer, end })
+    Ok((Made { file, writer, end }, all_bytes - tables.bytes))
 }

@@ -77,7 +77,27 @@ pub(super) fn generations(disk: &dyn Disk, dir: &Path) -> Result<Generations, Fa
     })
 }
 
-pub(super) fn read_log(file: &dyn File, path: &Path, generation: u64) -> Result<Log, Fault> {
+/// Checks on the disk itself that the frames of a generation are sound up to `end`.
+pub(super) fn check(disk: &dyn Disk, path: &Path, generation: u64, end: u64) -> Result<(), Fault> {
+    let read_failed = |error: std::io::Error| Fault::read_failed(path.display(), &error);
+    let file = disk.open(path, disk::Open::Read).map_err(read_failed)?;
+    file.uncache(0, end.next_multiple_of(4096));
+    let mut log = begin_log(&*file, path, generation)?;
+    while log.end < end {
+        let Some((payload, writer)) = next_frame(&*file, &log).map_err(read_failed)? else {
+            let what = format_args!("checksum mismatch at byte {}", log.end);
+            return Err(Fault::corrupted(
+                format_args!("catalog {}", path.display()),
+                what,
+            ));
+        };
+        (log.writer, log.end) = (writer, log.end + (HEAD_BYTES + payload.len()) as u64);
+    }
+    Ok(())
+}
+
+/// Reads the header.
+fn begin_log(file: &dyn File, path: &Path, generation: u64) -> Result<Log, Fault> {
     let read_failed = |error: std::io::Error| Fault::read_failed(path.display(), &error);
     let len = file.len().map_err(read_failed)?;
     let mut header = [0; HEADER_BYTES];
@@ -91,7 +111,7 @@ pub(super) fn read_log(file: &dyn File, path: &Path, generation: u64) -> Result<
         }
     })?;
     let begin = HEADER_BYTES as u64;
-    let mut log = Log {
+    Ok(Log {
         tables: Tables::default(),
         mark: None,
         writer,
@@ -99,7 +119,13 @@ pub(super) fn read_log(file: &dyn File, path: &Path, generation: u64) -> Result<
         last: Vec::new(),
         base_end: begin,
         len,
-    };
+    })
+}
+
+pub(super) fn read_log(file: &dyn File, path: &Path, generation: u64) -> Result<Log, Fault> {
+    let read_failed = |error: std::io::Error| Fault::read_failed(path.display(), &error);
+    let mut log = begin_log(file, path, generation)?;
+    let begin = log.end;
     let mut last = begin;
     while let Some((payload, writer)) = next_frame(file, &log).map_err(read_failed)? {
         let next = log.end + (HEAD_BYTES + payload.len()) as u64;

@@ -38,7 +38,7 @@ fn options() -> SegmentsOptions {
         hot_bytes: 0,
         cache_bytes: 0,
         salt: 1,
-        sequence_first: 1,
+        ..SegmentsOptions::default()
     }
 }
 
@@ -100,20 +100,19 @@ impl Store {
         let (mut catalog, recovered) =
             Catalog::open(disk.clone(), DIR).map_err(|fault| fault.to_string())?;
         catalog.garbage_bytes_min = 100;
-        let Recovered {
-            applied,
-            segments: ends,
-            tables,
-        } = recovered.unwrap_or(Recovered {
+        let recovered = recovered.unwrap_or(Recovered {
             applied: (0, 0),
             segments: Vec::new(),
             tables: Default::default(),
         });
         let mut present = Vec::new();
-        let segments = Segments::open_with(disk, DIR, &ends, options(), |meta| {
+        let segments = Segments::open(disk, DIR, &recovered, options(), |meta| {
             present.push(meta.revision.main as u64)
         });
-        let mut segments = segments.map_err(|fault| fault.to_string())?;
+        let Recovered {
+            applied, tables, ..
+        } = recovered;
+        let segments = segments.map_err(|fault| fault.to_string())?;
         let compacted = tables
             .get(Table::Meta, b"compacted")
             .map_or(0, |value| u64::from_le_bytes(value.try_into().unwrap()));
@@ -137,12 +136,6 @@ impl Store {
                 return Err(format!("revision {n} is not what was written"));
             }
         }
-        let through: Vec<Revision> = found
-            .iter()
-            .filter(|n| **n <= compacted)
-            .map(|n| rev(*n))
-            .collect();
-        segments.keep_only(rev(compacted), &through);
         segments.check();
         Ok(Store {
             segments,
@@ -171,7 +164,7 @@ impl Store {
         if let Some(job) = self.segments.rewrite(0.8) {
             match job.run() {
                 Err(fault) if fault.kind() == FaultKind::NoSpace => {
-                    self.segments.rewrite_abandoned();
+                    self.segments.rewrite_abandoned(&fault);
                 }
                 rewritten => self.segments.rewritten(rewritten?),
             }
@@ -181,7 +174,12 @@ impl Store {
             b"compacted".to_vec(),
             Some(self.compacted.to_le_bytes().to_vec()),
         )];
-        let mut job = CheckpointJob::new(self.segments.flush(), (self.applied, 1), ops);
+        let mut job = CheckpointJob::new(
+            self.segments.flush(),
+            (self.applied, 1),
+            ops,
+            Box::new(|_| {}),
+        );
         let done = run(&mut job, &mut self.catalog)?;
         assert_eq!(done.applied, (self.applied, 1));
         self.segments.flushed(done.flushed);
@@ -341,7 +339,7 @@ fn no_crash_loses_a_checkpoint_while_overwrites_syncs_and_renames_lack_room() {
 #[test]
 fn a_commit_before_the_segments_are_synced_is_caught() {
     let run: Run = |job, catalog| {
-        catalog.commit(&job.commit)?;
+        catalog.commit(&job.commit, &job.bulk)?;
         let flushed = job.flush.run()?;
         job.flush.remove_obsolete()?;
         Ok(CheckpointDone {
@@ -357,7 +355,7 @@ fn a_removal_before_the_commit_is_caught() {
     let run: Run = |job, catalog| {
         let flushed = job.flush.run()?;
         job.flush.remove_obsolete()?;
-        catalog.commit(&job.commit)?;
+        catalog.commit(&job.commit, &job.bulk)?;
         Ok(CheckpointDone {
             flushed,
             applied: job.commit.applied,
@@ -373,7 +371,7 @@ fn an_acknowledgement_before_the_commit_is_caught() {
         let flushed = job.flush.run()?;
         let applied = job.commit.applied;
         if catalog.applied().0 + 2 * BATCH <= applied.0 {
-            catalog.commit(&job.commit)?;
+            catalog.commit(&job.commit, &job.bulk)?;
         }
         Ok(CheckpointDone { flushed, applied })
     };
@@ -402,7 +400,12 @@ fn a_full_disk_postpones_a_checkpoint_and_loses_nothing() {
     }
     store.applied += BATCH;
     let used: u64 = 700;
-    let mut job = CheckpointJob::new(store.segments.flush(), (store.applied, 1), Vec::new());
+    let mut job = CheckpointJob::new(
+        store.segments.flush(),
+        (store.applied, 1),
+        Vec::new(),
+        Box::new(|_| {}),
+    );
     let mut done = None;
     // Raises the capacity step by step: the job fails at every place where the disk can be full,
     // and must then succeed as if nothing had happened.
@@ -431,7 +434,7 @@ fn after_a_failed_sync_nothing_is_written_any_more() {
     let disk = MemDisk::new();
     let mut store = Store::open(Arc::new(disk.clone())).unwrap();
     store.segments.append(rev(1), deletes(1), kv(1));
-    let mut job = CheckpointJob::new(store.segments.flush(), (1, 1), Vec::new());
+    let mut job = CheckpointJob::new(store.segments.flush(), (1, 1), Vec::new(), Box::new(|_| {}));
     disk.faults(|faults| faults.failing_syncs = 1);
     let fault = job.run(&mut store.catalog).err().unwrap();
     assert_eq!(fault.kind(), crate::fault::FaultKind::SyncFailed);

@@ -112,6 +112,9 @@ pub trait File: Send + Sync {
     /// written since the last good sync may be lost. The caller must stop (see
     /// [`crate::fault::FaultKind::SyncFailed`]), or on a full disk write all of it again.
     fn sync(&self) -> io::Result<()>;
+
+    /// Asks that the next read of these bytes comes from the disk, not from a copy in memory.
+    fn uncache(&self, _offset: u64, _bytes: u64) {}
 }
 
 /// A held lock. Dropping it releases the lock.

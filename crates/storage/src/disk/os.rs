@@ -213,6 +213,14 @@ impl File for OsFile {
         // timestamps.
         self.0.sync_data()
     }
+
+    #[cfg(target_os = "linux")]
+    fn uncache(&self, offset: u64, bytes: u64) {
+        if let Some(bytes) = std::num::NonZero::new(bytes) {
+            // Only advice: a file system may refuse it.
+            let _ = rustix::fs::fadvise(&self.0, offset, Some(bytes), rustix::fs::Advice::DontNeed);
+        }
+    }
 }
 
 impl Lock for OsLock {}

@@ -1,22 +1,16 @@
-//! Segments and blocks as readers see them: immutable, shared, and searched by revision.
+//! Blocks: runs of neighbouring records, immutable, shared, and searched by revision.
 //!
-//! A block is a run of neighbouring records with a small sorted array of their offsets (4 bytes a
-//! record, or 12 if there are transactions with several changes). Blocks exist in memory only; on disk the records simply follow each other. A *hot*
-//! block holds the bytes of its records as they are in the file. The records of a *cold* block are
-//! in the file, and also in the cache if clients read them often. Each record from the file is
-//! checked before it is returned.
+//! A block has the offset and the sum of each record: 8 bytes, or 16 if it mixes revisions with one and
+//! with several changes. Blocks exist in memory only. A *hot* block also holds the bytes of its records.
+//! Those of a *cold* block are in the file, and in the cache if clients read them often.
 
-use std::ops::Range;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::cache::{BlockKey, Cache};
-use super::format::{self, HEADER_BYTES, RECORD_HEADER_BYTES, SegmentId};
-use super::{Record, Revision};
-use crate::disk::{self, File};
-use crate::fault::{Fault, FaultKind};
+use super::Revision;
+use super::cache::BlockKey;
+use super::format::{self, Payload, RECORD_HEADER_BYTES};
 
 /// A block is closed when its records reach this many bytes. A scan of cold blocks reads about this
 /// much at a time.
@@ -28,6 +22,8 @@ enum Entries {
     /// Each record is the only change of its revision, and no revision is left out. So its place
     /// says which revision it has. The top bit of the offset marks a tombstone.
     Even(Arc<[u32]>),
+    /// The same for consecutive changes of one revision, from this one on.
+    Within(u32, Arc<[u32]>),
     Any(Arc<[Entry]>),
 }
 
@@ -39,7 +35,12 @@ impl Entries {
         let is_even = |(at, entry): (usize, &Entry)| {
             entry.main as usize == at && format::unpack_sub(entry.sub).0 == 0
         };
-        if !entries.iter().enumerate().all(is_even) {
+        let sub_of = |entry: &Entry| format::unpack_sub(entry.sub).0 as usize;
+        let first_sub = entries.first().map_or(0, sub_of);
+        let is_within =
+            |(at, entry): (usize, &Entry)| entry.main == 0 && sub_of(entry) == first_sub + at;
+        let is_even = entries.iter().enumerate().all(is_even);
+        if !is_even && !entries.iter().enumerate().all(is_within) {
             return Entries::Any(entries.into());
         }
         let even = entries.iter().map(|entry| {
@@ -49,12 +50,15 @@ impl Entries {
                 false => entry.start,
             }
         });
-        Entries::Even(even.collect())
+        match is_even {
+            true => Entries::Even(even.collect()),
+            false => Entries::Within(first_sub as u32, even.collect()),
+        }
     }
 
     fn len(&self) -> usize {
         match self {
-            Entries::Even(starts) => starts.len(),
+            Entries::Even(starts) | Entries::Within(_, starts) => starts.len(),
             Entries::Any(entries) => entries.len(),
         }
     }
@@ -64,6 +68,14 @@ impl Entries {
             Entries::Even(starts) => Entry {
                 main: u32::try_from(at).expect("a block has fewer records than bytes"),
                 sub: format::pack_sub(0, starts[at] & EVEN_TOMBSTONE != 0),
+                start: starts[at] & !EVEN_TOMBSTONE,
+            },
+            Entries::Within(first, starts) => Entry {
+                main: 0,
+                sub: format::pack_sub(
+                    i64::from(*first) + at as i64,
+                    starts[at] & EVEN_TOMBSTONE != 0,
+                ),
                 start: starts[at] & !EVEN_TOMBSTONE,
             },
             Entries::Any(entries) => entries[at],
@@ -89,15 +101,17 @@ pub(super) struct Block {
     first: Revision,
     /// The number of the first record within its segment.
     pub ordinal: u32,
-    /// Offset of the first record in the file.
+    /// Offset of the first record in the file, without compression.
     pub offset: u64,
     /// Bytes of all records.
     pub bytes: u32,
     entries: Entries,
+    /// CRC-32C of each payload. Empty if the block comes from a footer of the first version.
+    sums: Arc<[u32]>,
     /// The records as in the file, while the block is hot; `None` when cold.
     pub data: Option<Bytes>,
     /// The block's place in the cache, for when it is cold.
-    cached: Arc<BlockKey>,
+    pub cached: Arc<BlockKey>,
 }
 
 impl Block {
@@ -131,6 +145,20 @@ impl Block {
         (start, end)
     }
 
+    /// Size and sum of the record's payload.
+    pub(super) fn payload(&self, at: usize) -> Payload {
+        let (start, end) = self.span(at);
+        (
+            end - start - RECORD_HEADER_BYTES,
+            self.sums.get(at).copied(),
+        )
+    }
+
+    /// Offset of the end of the last record.
+    pub(super) fn end(&self) -> u64 {
+        self.offset + u64::from(self.bytes)
+    }
+
     /// Position of the record of this revision if it is found without a search. In most blocks it is:
     /// they have one record of each revision.
     pub(super) fn quick_find(&self, revision: Revision) -> Option<usize> {
@@ -147,6 +175,11 @@ impl Block {
             Entries::Even(starts) => {
                 let behind = revision.main - self.first.main + i64::from(revision.sub > 0);
                 usize::try_from(behind).map_or(0, |behind| behind.min(starts.len()))
+            }
+            Entries::Within(_, starts) if revision.main > self.first.main => starts.len(),
+            Entries::Within(..) if revision < self.first => 0,
+            Entries::Within(_, starts) => {
+                starts.len().min((revision.sub - self.first.sub) as usize)
             }
             Entries::Any(entries) => entries.partition_point(|entry| {
                 let main = self.first.main + i64::from(entry.main);
@@ -171,6 +204,7 @@ impl Block {
         Block {
             data: None,
             entries: self.entries.clone(),
+            sums: self.sums.clone(),
             cached: self.cached.clone(),
             ..*self
         }
@@ -185,6 +219,7 @@ pub(super) struct BlockBuilder {
     offset: u64,
     bytes: u32,
     entries: Vec<Entry>,
+    sums: Vec<u32>,
 }
 
 impl BlockBuilder {
@@ -196,6 +231,7 @@ impl BlockBuilder {
             offset,
             bytes: 0,
             entries: Vec::new(),
+            sums: Vec::new(),
         }
     }
 
@@ -207,6 +243,7 @@ impl BlockBuilder {
             offset: block.offset,
             bytes: block.bytes,
             entries: (0..block.len()).map(|at| block.entries.get(at)).collect(),
+            sums: block.sums.to_vec(),
         }
     }
 
@@ -219,7 +256,9 @@ impl BlockBuilder {
     }
 
     /// Adds the next record.
-    pub(super) fn push(&mut self, revision: Revision, tombstone: bool, record_bytes: usize) {
+    pub(super) fn push(&mut self, revision: Revision, tombstone: bool, (bytes, sum): Payload) {
+        let record_bytes = RECORD_HEADER_BYTES + bytes;
+        self.sums.extend(sum);
         assert!(self.takes(revision, record_bytes), "the block is full");
         if self.entries.is_empty() {
             self.first = revision;
@@ -241,14 +280,24 @@ impl BlockBuilder {
             .expect("a block holds its limit, or one record of at most 1 GiB");
     }
 
-    /// Bytes so far.
-    pub(super) fn bytes(&self) -> usize {
-        self.bytes as usize
+    /// Adds the next record of a file. If it does not fit, closes the block, which is cold, and begins
+    /// the next one.
+    pub(super) fn push_cold(
+        &mut self,
+        (revision, tombstone): (Revision, bool),
+        payload: Payload,
+        blocks: &mut Vec<Arc<Block>>,
+    ) {
+        if !self.takes(revision, RECORD_HEADER_BYTES + payload.0) {
+            let next = BlockBuilder::new(self.next_ordinal(), self.end());
+            blocks.push(std::mem::replace(self, next).finish(None));
+        }
+        self.push(revision, tombstone, payload);
     }
 
-    /// Offset of the block in the file.
-    pub(super) fn offset(&self) -> u64 {
-        self.offset
+    /// Offset of the record that would follow the last one.
+    pub(super) fn end(&self) -> u64 {
+        self.offset + u64::from(self.bytes)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -275,227 +324,18 @@ impl BlockBuilder {
             offset,
             bytes,
             entries,
+            sums,
         } = self;
+        assert!(sums.is_empty() || sums.len() == entries.len());
         Arc::new(Block {
             first,
             ordinal,
             offset,
             bytes,
             entries: Entries::new(entries),
+            sums: sums.into(),
             data,
             cached: Arc::default(),
         })
-    }
-}
-
-/// One segment at one moment. The writer replaces it with a new value; readers keep the one they
-/// have.
-#[derive(Clone)]
-pub(super) struct Segment {
-    pub id: SegmentId,
-    /// Initial value of the checksums (see [`format::encode_header`]).
-    pub seed: u32,
-    /// Salt from the file's header. The first flush writes that header.
-    pub salt: u32,
-    pub path: PathBuf,
-    pub blocks: Vec<Arc<Block>>,
-    /// `None` until the first flush.
-    pub file: Option<Arc<dyn File>>,
-    /// Blocks that clients read often. All segments of a store share it.
-    pub cache: Arc<Cache>,
-}
-
-/// Neighbouring records of one block, as bytes.
-pub(super) struct Piece {
-    bytes: Bytes,
-    /// Offset of the bytes in the block.
-    skip: usize,
-    /// Whether the records were checked when they came into memory.
-    is_checked: bool,
-}
-
-impl Piece {
-    /// Records read from the file, beginning `skip` bytes into their block.
-    pub(super) fn read(bytes: Bytes, skip: usize) -> Piece {
-        Piece {
-            bytes,
-            skip,
-            is_checked: false,
-        }
-    }
-
-    /// A whole block that is in memory.
-    pub(super) fn held(bytes: Bytes) -> Piece {
-        Piece {
-            bytes,
-            skip: 0,
-            is_checked: true,
-        }
-    }
-
-    /// Whether the records were in memory, where they are checked already.
-    pub(super) fn is_checked(&self) -> bool {
-        self.is_checked
-    }
-}
-
-impl Segment {
-    pub(super) fn records(&self) -> u32 {
-        self.blocks
-            .last()
-            .map_or(0, |block| block.ordinal + block.len() as u32)
-    }
-
-    /// Offset of the end of the last record.
-    pub(super) fn end(&self) -> u64 {
-        self.blocks
-            .last()
-            .map_or(HEADER_BYTES, |block| block.offset + u64::from(block.bytes))
-    }
-
-    pub(super) fn first(&self) -> Option<Revision> {
-        self.blocks.first().map(|block| block.first())
-    }
-
-    pub(super) fn last(&self) -> Option<Revision> {
-        self.blocks
-            .last()
-            .map(|block| block.revision(block.len() - 1).0)
-    }
-
-    /// The block that would hold `revision`, and the position in it of the first record at or after
-    /// `revision`.
-    pub(super) fn locate(&self, revision: Revision) -> Option<(usize, usize)> {
-        let block = self.blocks_until(revision).checked_sub(1)?;
-        assert!(self.blocks[block].first() <= revision);
-        Some((block, self.blocks[block].lower_bound(revision)))
-    }
-
-    /// Number of blocks that begin at or before `revision`.
-    fn blocks_until(&self, revision: Revision) -> usize {
-        let begins = |block: &Arc<Block>| block.first() <= revision;
-        // Blocks have about the same number of records. So look first where the block would be if
-        // all had exactly the same: a search reads memory in many places.
-        if let [first, .., last] = &self.blocks[..]
-            && begins(first)
-        {
-            let behind = |main: i64| (main - first.first().main) as f64;
-            let part = behind(revision.main) / behind(last.first().main).max(1.0);
-            let guess = (part * (self.blocks.len() - 1) as f64) as usize;
-            let guess = guess.min(self.blocks.len() - 1);
-            if begins(&self.blocks[guess]) && !self.blocks.get(guess + 1).is_some_and(begins) {
-                return guess + 1;
-            }
-        }
-        self.blocks.partition_point(begins)
-    }
-
-    /// The position of exactly this revision.
-    pub(super) fn find(&self, revision: Revision) -> Option<(usize, usize)> {
-        let (block, at) = self.locate(revision)?;
-        (at < self.blocks[block].len() && self.blocks[block].revision(at).0 == revision)
-            .then_some((block, at))
-    }
-
-    /// Reads the records at these positions of a block, from memory or with one read of the file.
-    pub(super) fn piece(&self, block: &Block, records: Range<usize>) -> Result<Piece, Fault> {
-        assert!(!records.is_empty(), "a piece has records");
-        if let Some(bytes) = block.in_memory() {
-            assert_eq!(bytes.len(), block.bytes as usize, "memory has whole blocks");
-            return Ok(Piece::held(bytes));
-        }
-        let (start, end) = (block.span(records.start).0, block.span(records.end - 1).1);
-        let revision = block.revision(records.start).0;
-        let bytes = self.read_range(block.offset + start as u64, end - start, revision)?;
-        Ok(Piece::read(bytes, start))
-    }
-
-    /// Reads all records of a block.
-    pub(super) fn whole(&self, block: &Block) -> Result<Piece, Fault> {
-        self.piece(block, 0..block.len())
-    }
-
-    /// Takes the record at `at` out of a piece of its block. Checks it, unless that was done.
-    pub(super) fn record(&self, block: &Block, at: usize, piece: &Piece) -> Result<Record, Fault> {
-        let (start, end) = block.span(at);
-        let (revision, tombstone) = block.revision(at);
-        let place = start - piece.skip..end - piece.skip;
-        if !piece.is_checked {
-            let offset = block.offset + start as u64;
-            let head = format::decode_record(&piece.bytes[place.clone()], self.seed, offset)
-                .map_err(|what| self.damaged(offset, revision, what))?;
-            if head.revision != revision
-                || head.tombstone != tombstone
-                || head.record_bytes() != end - start
-            {
-                return Err(self.damaged(
-                    offset,
-                    revision,
-                    "the record is not the one the footer names",
-                ));
-            }
-        }
-        Ok(Record {
-            revision,
-            tombstone,
-            kv: piece
-                .bytes
-                .slice(place.start + RECORD_HEADER_BYTES..place.end),
-        })
-    }
-
-    /// Notes that a client's read took `bytes` of a block from the file, and brings the block into
-    /// the cache if that happens often. A block with a damaged record stays out, and the reader who
-    /// needs this record gets the fault.
-    pub(super) fn taken(&self, block: &Block, bytes: usize) {
-        assert!(block.data.is_none(), "a hot block is read from its file");
-        if !self.cache.wants(&block.cached, bytes, block.bytes) {
-            return;
-        }
-        let Ok(piece) = self.whole(block) else {
-            return;
-        };
-        if (0..block.len()).all(|at| self.record(block, at, &piece).is_ok()) {
-            self.cache.insert(&block.cached, piece.bytes);
-        }
-    }
-
-    /// Reads bytes of the file. `revision` appears in the fault if that fails.
-    pub(super) fn read_range(
-        &self,
-        offset: u64,
-        length: usize,
-        revision: Revision,
-    ) -> Result<Bytes, Fault> {
-        let file = self
-            .file
-            .as_ref()
-            .expect("a block leaves memory only after its segment was flushed to a file");
-        let mut bytes = vec![0; length];
-        match disk::read_exact_at(&**file, offset, &mut bytes) {
-            Ok(()) => Ok(bytes.into()),
-            Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => {
-                Err(self.damaged(offset, revision, "the file ends before the record does"))
-            }
-            Err(error) => Err(Fault::read_failed(
-                format_args!(
-                    "segment {} at byte {offset} (revision {revision})",
-                    self.path.display()
-                ),
-                &error,
-            )),
-        }
-    }
-
-    /// The fault for a damaged record.
-    pub(super) fn damaged(&self, offset: u64, revision: Revision, what: &str) -> Fault {
-        Fault::new(
-            FaultKind::Corrupted,
-            format!(
-                "segment {}: {what} at byte {offset} (revision {revision}); nothing of it was served and the member stops. Remove it from \
-                 the cluster and add it again, or restore from a snapshot.",
-                self.path.display()
-            ),
-        )
     }
 }

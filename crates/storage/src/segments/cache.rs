@@ -59,11 +59,11 @@ impl BlockKey {
 }
 
 impl Cache {
-    pub(super) fn new(bytes_max: u64) -> Arc<Cache> {
-        Arc::new(Cache {
+    pub(super) fn new(bytes_max: u64) -> Cache {
+        Cache {
             bytes_max,
             line: Mutex::default(),
-        })
+        }
     }
 
     /// Notes that a reader took `taken` bytes of a block from its file. Returns whether the whole

@@ -9,25 +9,32 @@
 //!
 //! If step 2 never happens, the files have bytes beyond the valid ends. The next open cuts them.
 
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use bytes::Bytes;
+use prost::Message;
 
-use super::block::Segment;
-use super::format::{self, FooterWriter, HEADER_BYTES, KeyMeta, SegmentId};
+use super::files::Files;
+use super::format::{FooterWriter, HEADER_BYTES, KeyMeta, SegmentId};
+use super::ledger::{self, Ledger};
+use super::repair::OnDamage;
+use super::segment::Segment;
 use super::{SegmentEnd, Segments};
+use crate::catalog::{Op, Table};
 use crate::disk::{Disk, File, Open};
 use crate::fault::{Fault, FaultKind};
 use crate::paced::PacedFile;
-use prost::Message;
+use crate::planted;
 
 /// A flush, ready to run. Immutable; [`FlushJob::run`] may be called on any thread.
 pub struct FlushJob {
-    disk: Arc<dyn Disk>,
+    files: Arc<Files>,
     dir: PathBuf,
     writes: Vec<Write>,
     ends: Vec<SegmentEnd>,
+    /// Changes of the marks of dead records.
+    ops: Vec<Op>,
     obsolete: Vec<PathBuf>,
     /// Whether to remove every segment file that `ends` does not name.
     sweeps: bool,
@@ -37,9 +44,8 @@ pub struct FlushJob {
 /// One segment's part of a flush.
 struct Write {
     segment: Arc<Segment>,
-    /// Offset up to which the file is synced; 0 if the file must be created.
-    from: u64,
-    seal: bool,
+    /// Set if the footer is due.
+    seal: Option<Ledger>,
 }
 
 /// A flush that was written and synced. Pass it to [`Segments::flushed`] after the catalog has
@@ -50,7 +56,6 @@ pub struct Flushed {
 
 struct Done {
     id: SegmentId,
-    file: Arc<dyn File>,
     end: u64,
     footer: Option<u64>,
 }
@@ -63,34 +68,31 @@ impl Segments {
     /// # Panics
     /// If the previous flush was not passed to [`Segments::flushed`].
     pub fn flush(&mut self) -> FlushJob {
-        assert!(!self.flush_in_flight, "one flush at a time");
-        self.flush_in_flight = true;
+        assert!(self.flush_in_flight.is_none(), "one flush at a time");
+        self.flush_in_flight = Some(self.sequence());
         self.freeze();
+        self.unspilled_bytes = 0;
         let mut writes = Vec::new();
         let mut ends = Vec::new();
-        for (segment, ledger) in self.frozen.iter().zip(&self.ledgers) {
+        let mut ops = std::mem::take(&mut self.obsolete_rows);
+        for (segment, ledger) in self.frozen.iter().zip(&mut self.ledgers) {
             if segment.records() == 0 {
                 continue;
             }
             assert!(
-                !self.obsolete.contains(&segment.path),
+                !self.obsolete.iter().any(|path| path == segment.path()),
                 "{} is in use and would be removed",
-                segment.path.display()
+                segment.path().display()
             );
-            ends.push(SegmentEnd {
-                sequence: segment.id.sequence,
-                generation: segment.id.generation,
-                end: segment.end(),
-                records: segment.records(),
-                sealed: ledger.sealed,
-            });
-            let seal = ledger.sealed && ledger.footer.is_none();
-            if seal || ledger.flushed < segment.end() {
-                writes.push(Write {
-                    segment: segment.clone(),
-                    from: ledger.flushed,
-                    seal,
-                });
+            ends.push(segment.catalog_end(ledger.sealed));
+            writes.extend(Write::of(segment, ledger));
+            planted!(DeadMarksForgotten => continue);
+            if std::mem::take(&mut ledger.is_unsaved) {
+                ops.push((
+                    Table::Local,
+                    ledger::row_key(segment.header.id),
+                    Some(ledger.row()),
+                ));
             }
         }
         assert!(
@@ -98,10 +100,11 @@ impl Segments {
             "a restart would refuse these segments"
         );
         FlushJob {
-            disk: self.disk.clone(),
+            files: self.shared.files.clone(),
             dir: self.dir.clone(),
             writes,
             ends,
+            ops,
             obsolete: std::mem::take(&mut self.obsolete),
             sweeps: false,
             poison: self.poison.clone(),
@@ -110,28 +113,58 @@ impl Segments {
 
     /// Ends a flush. Blocks beyond the hot budget then leave memory.
     pub fn flushed(&mut self, flushed: Flushed) {
-        assert!(self.flush_in_flight, "a flush comes back once");
-        self.flush_in_flight = false;
+        assert!(
+            self.flush_in_flight.take().is_some(),
+            "a flush comes back once"
+        );
+        self.written(flushed.done);
+    }
+
+    /// Notes `bytes` of new records that no large entry of the log stands for, such as tombstones.
+    /// Nothing bounds what one entry makes of them, and no checkpoint can begin before it ends. So
+    /// whenever [`super::SegmentsOptions::spill_bytes`] have gathered, this seals the segment and
+    /// writes it at once.
+    ///
+    /// With a full disk the records stay in memory. Any other fault shows at the next checkpoint.
+    pub fn spill(&mut self, bytes: usize) {
+        self.unspilled_bytes += (super::RECORD_HEADER_BYTES + bytes) as u64;
+        if self.unspilled_bytes < self.options.spill_bytes || self.poison.get().is_some() {
+            return;
+        }
+        self.unspilled_bytes = 0;
+        if self.open_len > 0 || self.unsealed().records() > 0 {
+            self.seal();
+        }
+        let is_free = |segment: &Segment| Some(segment.header.id.sequence) > self.flush_in_flight;
+        let all = self.frozen.iter().zip(&self.ledgers);
+        let free = all.filter(|(segment, ledger)| ledger.sealed && is_free(segment));
+        let writes: Vec<_> = free
+            .filter_map(|(segment, ledger)| Write::of(segment, ledger))
+            .collect();
+        match write_all(&self.shared.files, &self.dir, &writes) {
+            Ok(done) => self.written(done),
+            Err(fault) => drop(poisoned(&self.poison, fault)),
+        }
+    }
+
+    fn written(&mut self, done: Vec<Done>) {
+        self.settled = None;
         let frozen = Arc::make_mut(&mut self.frozen);
-        for done in flushed.done {
-            let at = frozen
-                .iter()
-                .position(|segment| segment.id == done.id)
+        for done in done {
+            let segment = frozen
+                .iter_mut()
+                .find(|segment| segment.header.id == done.id)
                 .expect("what is being flushed is not rewritten or dropped");
-            let ledger = &mut self.ledgers[at];
+            let segment = Arc::make_mut(segment);
             assert!(
-                ledger.flushed <= done.end && done.end <= frozen[at].end(),
+                segment.flushed <= done.end && done.end <= segment.end(),
                 "a flush only goes forward"
             );
             assert!(
-                done.footer.is_none() || done.end == frozen[at].end(),
+                done.footer.is_none() || done.end == segment.end(),
                 "records would overwrite the footer"
             );
-            ledger.flushed = done.end;
-            ledger.footer = ledger.footer.or(done.footer);
-            if frozen[at].file.is_none() {
-                Arc::make_mut(&mut frozen[at]).file = Some(done.file);
-            }
+            (segment.flushed, segment.footer) = (done.end, done.footer);
         }
         self.file_bytes = self.count_files();
         self.cool();
@@ -148,7 +181,7 @@ impl Segments {
                     continue;
                 }
                 let bytes = u64::from(block.bytes);
-                let is_flushed = block.offset + bytes <= ledger.flushed;
+                let is_flushed = block.end() <= segment.flushed;
                 // The next records join the last block of the unsealed segment.
                 let grows = !ledger.sealed && at + 1 == segment.blocks.len();
                 if bytes > room && is_flushed && !grows {
@@ -159,7 +192,7 @@ impl Segments {
             if cools.is_empty() {
                 continue;
             }
-            assert!(segment.file.is_some(), "cold blocks need a file");
+            assert!(segment.flushed > 0, "cold blocks need a file");
             let segment = Arc::make_mut(segment);
             for at in cools {
                 segment.blocks[at] = Arc::new(segment.blocks[at].cooled());
@@ -174,6 +207,11 @@ impl FlushJob {
         &self.ends
     }
 
+    /// Changes of the catalog's tables, for the same commit.
+    pub fn ops(&self) -> &[Op] {
+        &self.ops
+    }
+
     /// Files that are no longer needed once [`FlushJob::ends`] is committed. They must stay until
     /// that commit is durable.
     pub fn obsolete(&self) -> &[PathBuf] {
@@ -184,7 +222,7 @@ impl FlushJob {
     pub fn bytes(&self) -> u64 {
         self.writes
             .iter()
-            .map(|write| write.segment.end() - write.from)
+            .map(|write| write.segment.end() - write.segment.flushed)
             .sum()
     }
 
@@ -196,8 +234,9 @@ impl FlushJob {
     /// this job and every later one of the same store.
     pub fn run(&self) -> Result<Flushed, Fault> {
         Segments::check_poison(&self.poison)?;
-        self.write_all()
-            .map_err(|fault| poisoned(&self.poison, fault))
+        let done = write_all(&self.files, &self.dir, &self.writes);
+        let done = done.map_err(|fault| poisoned(&self.poison, fault))?;
+        Ok(Flushed { done })
     }
 
     /// The same job for a store that replaces the one in the same directory. The old store may have
@@ -211,7 +250,7 @@ impl FlushJob {
         }
     }
 
-    /// Removes the files of [`FlushJob::obsolete`]. Call it only after the commit of
+    /// Removes the files of [`FlushJob::obsolete`], or lets their last view do so. Call it only after the commit of
     /// [`FlushJob::ends`] is durable. The removal need not be durable: the next checkpoint after a
     /// restart removes files that no commit names.
     ///
@@ -219,12 +258,13 @@ impl FlushJob {
     /// A [`Fault`] if an existing file cannot be removed.
     pub fn remove_obsolete(&self) -> Result<(), Fault> {
         for path in &self.obsolete {
-            remove_if_there(&*self.disk, path)?;
+            self.files.remove(path)?;
         }
         if !self.sweeps {
             return Ok(());
         }
         let names = self
+            .files
             .disk
             .list(&self.dir)
             .map_err(|error| Fault::read_failed(self.dir.display(), &error))?;
@@ -235,50 +275,52 @@ impl FlushJob {
             let is_named =
                 |end: &SegmentEnd| (end.sequence, end.generation) == (id.sequence, id.generation);
             if !self.ends.iter().any(is_named) {
-                remove_if_there(&*self.disk, &self.dir.join(name))?;
+                self.files.remove(&self.dir.join(name))?;
             }
         }
         Ok(())
     }
+}
 
-    fn write_all(&self) -> Result<Flushed, Fault> {
-        let mut done = Vec::with_capacity(self.writes.len());
-        for write in &self.writes {
-            done.push(write.run(&*self.disk)?);
-        }
-        if self.writes.iter().any(|write| write.from == 0) {
-            self.disk
-                .sync_dir(&self.dir)
-                .map_err(|error| Fault::sync_failed(self.dir.display(), &error))?;
-        }
-        Ok(Flushed { done })
+fn write_all(files: &Files, dir: &Path, writes: &[Write]) -> Result<Vec<Done>, Fault> {
+    let done = writes.iter().map(|write| write.run(&*files.disk));
+    let done = done.collect::<Result<_, _>>()?;
+    if writes.iter().any(|write| write.segment.flushed == 0) {
+        let synced = files.disk.sync_dir(dir);
+        synced.map_err(|error| Fault::sync_failed(dir.display(), &error))?;
     }
+    Ok(done)
 }
 
 impl Write {
+    /// `None` if the file has everything.
+    fn of(segment: &Arc<Segment>, ledger: &Ledger) -> Option<Write> {
+        let seal = (ledger.sealed && segment.footer.is_none()).then(|| ledger.clone());
+        (seal.is_some() || segment.flushed < segment.end()).then(|| Write {
+            segment: segment.clone(),
+            seal,
+        })
+    }
+
     fn run(&self, disk: &dyn Disk) -> Result<Done, Fault> {
-        let segment = &self.segment;
-        assert_eq!(
-            segment.file.is_none(),
-            self.from == 0,
-            "only the first flush creates the file"
+        let (segment, path) = (&self.segment, self.segment.path());
+        assert!(
+            segment.frames.end().is_none(),
+            "a rewritten file is complete"
         );
-        let file = match &segment.file {
-            Some(file) => file.clone(),
-            None => create(disk, &segment.path)?,
+        let file = match segment.flushed {
+            0 => create(disk, path)?,
+            // If the file is gone, readers find holes in the new one, and take copies.
+            _ => (disk.open(path, Open::Create))
+                .map_err(|error| Fault::write_failed(path.display(), &error))?,
         };
-        let mut file = PacedFile::new(file, &segment.path);
-        if self.from == 0 {
-            let (header, _) = format::encode_header(segment.id, segment.salt);
-            file.write_at(0, &header)?;
+        let mut file = PacedFile::new(file, path);
+        if segment.flushed == 0 {
+            file.write_at(0, &segment.header.encode())?;
         }
-        let from = self.from.max(HEADER_BYTES);
+        let from = segment.flushed.max(HEADER_BYTES);
         let mut written = from;
-        for block in segment
-            .blocks
-            .iter()
-            .filter(|block| block.offset + u64::from(block.bytes) > from)
-        {
+        for block in segment.blocks.iter().filter(|block| block.end() > from) {
             let data = block
                 .data
                 .as_ref()
@@ -289,28 +331,19 @@ impl Write {
             written += data.len() as u64 - skip;
         }
         assert_eq!(written, segment.end(), "the commit names this end");
-        let footer = if self.seal {
-            let footer = build_footer(segment)?;
+        let footer = if let Some(ledger) = &self.seal {
+            let footer = build_footer(segment, ledger)?;
             file.write_at(segment.end(), &footer)?;
             Some(footer.len() as u64)
         } else {
             None
         };
+        file.finish()?;
         Ok(Done {
-            id: segment.id,
-            file: file.finish()?,
+            id: segment.header.id,
             end: segment.end(),
             footer,
         })
-    }
-}
-
-pub(super) fn remove_if_there(disk: &dyn Disk, path: &Path) -> Result<(), Fault> {
-    match disk.remove(path) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(Fault::write_failed(path.display(), &error))
-        }
-        _ => Ok(()),
     }
 }
 
@@ -334,21 +367,24 @@ pub(super) fn poisoned(poison: &OnceLock<Fault>, fault: Fault) -> Fault {
     fault
 }
 
-/// The footer of a segment that is being sealed. Blocks that have left memory are read again.
-fn build_footer(segment: &Segment) -> Result<Vec<u8>, Fault> {
-    let mut footer = FooterWriter::new();
+/// The footer of a segment that is being sealed. Live records that have left memory are read again.
+/// Dead ones get no key: no start looks at them, and if they are damaged, no member may have a copy.
+fn build_footer(segment: &Segment, ledger: &Ledger) -> Result<Vec<u8>, Fault> {
+    let mut footer = FooterWriter::new(segment.header);
     for block in &segment.blocks {
-        let piece = segment.whole(block)?;
-        for at in 0..block.len() {
-            let record = segment.record(block, at, &piece)?;
-            let meta = decode_meta(segment, block.offset + block.span(at).0 as u64, &record)?;
-            footer.push(
-                &meta.as_meta(record.revision, record.tombstone),
-                record.kv.len(),
-            );
+        let is_live = |at: &usize| !ledger.is_dead(block.ordinal + *at as u32);
+        let live: Vec<usize> = (0..block.len()).filter(is_live).collect();
+        let mut metas = vec![KeyMeta::default(); block.len()];
+        let _ = segment.read(block, &live, OnDamage::Wait, &mut |at, record| {
+            metas[at] = decode_meta(segment, block.offset + block.span(at).0 as u64, &record)?;
+            Ok(ControlFlow::Continue(()))
+        })?;
+        for (at, meta) in metas.iter().enumerate() {
+            let (revision, tombstone) = block.revision(at);
+            footer.push(&meta.as_meta(revision, tombstone), block.payload(at));
         }
     }
-    Ok(footer.finish(segment.seed))
+    Ok(footer.finish(&[]))
 }
 
 /// Decodes the parts of a record's payload that the key index needs.
@@ -357,7 +393,6 @@ pub(super) fn decode_meta(
     offset: u64,
     record: &super::Record,
 ) -> Result<KeyMeta, Fault> {
-    let payload: Bytes = record.kv.clone();
-    KeyMeta::decode(payload)
+    KeyMeta::decode(record.kv.clone())
         .map_err(|_| segment.damaged(offset, record.revision, "the record is no key-value"))
 }

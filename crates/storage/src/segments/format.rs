@@ -7,6 +7,7 @@ use bytes::Bytes;
 use prost::Message;
 use prost::encoding::{decode_varint, encode_varint};
 
+use super::frames::Frames;
 use super::{RecordMeta, Revision};
 use crate::planted;
 
@@ -17,7 +18,9 @@ pub(super) const RECORD_HEADER_BYTES: usize = 20;
 /// Bytes of the footer before its entries.
 pub(super) const FOOTER_HEADER_BYTES: usize = 24;
 /// The format version this program writes, and the newest it reads.
-pub(super) const VERSION: u32 = 1;
+pub(super) const VERSION: u32 = 2;
+/// Footers of this version have neither sums nor frames.
+pub(super) const VERSION_FIRST: u32 = 1;
 /// The largest payload of a record. Requests are far smaller: etcd limits them to 1.5 MiB by
 /// default, and gRPC has its own limit.
 pub(super) const PAYLOAD_BYTES_MAX: usize = 1 << 30;
@@ -62,24 +65,42 @@ impl SegmentId {
     }
 }
 
-/// Encodes the header of a segment. Returns it with its checksum, from which the checksums of all
-/// records and of the footer start. So bytes from another segment, another generation, or another
-/// member's file of the same name never pass the check.
-pub(super) fn encode_header(id: SegmentId, salt: u32) -> ([u8; HEADER_BYTES as usize], u32) {
-    let mut header = [0; HEADER_BYTES as usize];
-    header[..8].copy_from_slice(&HEADER_MAGIC);
-    header[8..12].copy_from_slice(&VERSION.to_le_bytes());
-    header[12..16].copy_from_slice(&salt.to_le_bytes());
-    header[16..24].copy_from_slice(&id.sequence.to_le_bytes());
-    header[24..28].copy_from_slice(&id.generation.to_le_bytes());
-    let seed = crc32c::crc32c(&header[..28]);
-    header[28..].copy_from_slice(&seed.to_le_bytes());
-    (header, seed)
+/// The content of a file's header.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Header {
+    pub id: SegmentId,
+    pub version: u32,
+    pub salt: u32,
+    /// Its checksum, from which those of all records and of the footer start. So bytes from another
+    /// segment, another generation, or another member's file of the same name never pass the check.
+    pub seed: u32,
 }
 
-/// The salt in a header that was checked.
-pub(super) fn salt_of(header: &[u8]) -> u32 {
-    u32_at(header, 12)
+impl Header {
+    /// The header of a new file.
+    pub(super) fn new(id: SegmentId, salt: u32) -> Header {
+        let header = Header {
+            id,
+            version: VERSION,
+            salt,
+            seed: 0,
+        };
+        Header {
+            seed: crc32c::crc32c(&header.encode()[..28]),
+            ..header
+        }
+    }
+
+    pub(super) fn encode(&self) -> [u8; HEADER_BYTES as usize] {
+        let mut header = [0; HEADER_BYTES as usize];
+        header[..8].copy_from_slice(&HEADER_MAGIC);
+        header[8..12].copy_from_slice(&self.version.to_le_bytes());
+        header[12..16].copy_from_slice(&self.salt.to_le_bytes());
+        header[16..24].copy_from_slice(&self.id.sequence.to_le_bytes());
+        header[24..28].copy_from_slice(&self.id.generation.to_le_bytes());
+        header[28..].copy_from_slice(&self.seed.to_le_bytes());
+        header
+    }
 }
 
 /// Ways in which a header can be wrong.
@@ -93,8 +114,8 @@ pub(super) enum HeaderError {
     Other(SegmentId),
 }
 
-/// Checks a header and returns the seed of the checksums that follow it.
-pub(super) fn decode_header(bytes: &[u8], expected: SegmentId) -> Result<u32, HeaderError> {
+/// Checks a header.
+pub(super) fn decode_header(bytes: &[u8], expected: SegmentId) -> Result<Header, HeaderError> {
     if bytes.len() < HEADER_BYTES as usize {
         return Err(HeaderError::Damaged("the file is shorter than a header"));
     }
@@ -106,7 +127,7 @@ pub(super) fn decode_header(bytes: &[u8], expected: SegmentId) -> Result<u32, He
         return Err(HeaderError::Damaged("header checksum mismatch"));
     }
     let version = u32_at(bytes, 8);
-    if version != VERSION {
+    if !(VERSION_FIRST..=VERSION).contains(&version) {
         return Err(HeaderError::Version(version));
     }
     let id = SegmentId {
@@ -114,7 +135,12 @@ pub(super) fn decode_header(bytes: &[u8], expected: SegmentId) -> Result<u32, He
         generation: u32_at(bytes, 24),
     };
     if id == expected {
-        Ok(seed)
+        Ok(Header {
+            id,
+            version,
+            salt: u32_at(bytes, 12),
+            seed,
+        })
     } else {
         Err(HeaderError::Other(id))
     }
@@ -190,9 +216,15 @@ pub(super) fn decode_record(
 
 /// Bytes of this record according to its length field, without checking the checksum.
 /// [`super::verify()`] uses it to continue after damage.
+pub(super) fn claimed_record_bytes(bytes: &[u8]) -> Option<u64> {
+    let payload = (bytes.len() >= RECORD_HEADER_BYTES).then(|| u32_at(bytes, 4))?;
+    Some(RECORD_HEADER_BYTES as u64 + u64::from(payload))
+}
+
+/// The same, if `bytes` has all of it.
 pub(super) fn peek_record_bytes(bytes: &[u8]) -> Option<usize> {
-    let payload = (bytes.len() >= RECORD_HEADER_BYTES).then(|| u32_at(bytes, 4) as usize)?;
-    (payload <= bytes.len() - RECORD_HEADER_BYTES).then_some(RECORD_HEADER_BYTES + payload)
+    let claimed = claimed_record_bytes(bytes)?;
+    (claimed <= bytes.len() as u64).then_some(claimed as usize)
 }
 
 /// Packs `sub` and the tombstone mark into one word.
@@ -237,8 +269,16 @@ impl KeyMeta {
     }
 }
 
+/// The size of a record's payload, and its CRC-32C. Files of the first version have no sums.
+pub(super) type Payload = (usize, Option<u32>);
+
+pub(super) fn payload_of(kv: &[u8]) -> Payload {
+    (kv.len(), Some(crc32c::crc32c(kv)))
+}
+
 /// Writes the entries of a footer, one for each record, in order.
 pub(super) struct FooterWriter {
+    header: Header,
     body: Vec<u8>,
     key: Vec<u8>,
     main: i64,
@@ -246,8 +286,9 @@ pub(super) struct FooterWriter {
 }
 
 impl FooterWriter {
-    pub(super) fn new() -> FooterWriter {
+    pub(super) fn new(header: Header) -> FooterWriter {
         FooterWriter {
+            header,
             body: vec![0; FOOTER_HEADER_BYTES],
             key: Vec::new(),
             main: 0,
@@ -257,7 +298,7 @@ impl FooterWriter {
 
     /// Adds the next record: flags, difference to the previous revision, payload size, the key
     /// without the prefix it shares with the previous key, and the fields that the index needs.
-    pub(super) fn push(&mut self, meta: &RecordMeta, payload_bytes: usize) {
+    pub(super) fn push(&mut self, meta: &RecordMeta, (payload_bytes, sum): Payload) {
         let Revision { main, sub } = meta.revision;
         assert!(main >= self.main, "revision {main} follows {}", self.main);
         let first = meta.create_revision == main && meta.version == 1;
@@ -289,19 +330,28 @@ impl FooterWriter {
         if meta.lease != 0 {
             encode_varint(meta.lease as u64, &mut self.body);
         }
+        if self.header.version > VERSION_FIRST {
+            let sum = sum.expect("only files of the first version lack sums");
+            self.body.extend_from_slice(&sum.to_le_bytes());
+        }
         self.key.truncate(shared);
         self.key.extend_from_slice(&meta.key[shared..]);
         self.main = main;
         self.records += 1;
     }
 
-    /// The finished footer.
-    pub(super) fn finish(mut self, seed: u32) -> Vec<u8> {
+    /// The finished footer. `frames` has the plain and the stored size of each frame.
+    pub(super) fn finish(mut self, frames: &[(u64, u64)]) -> Vec<u8> {
+        assert!(frames.is_empty() || self.header.version > VERSION_FIRST);
+        for &(plain, stored) in frames {
+            encode_varint(plain, &mut self.body);
+            encode_varint(stored, &mut self.body);
+        }
         let length = (self.body.len() - FOOTER_HEADER_BYTES) as u64;
         self.body[..8].copy_from_slice(&FOOTER_MAGIC);
         self.body[8..12].copy_from_slice(&self.records.to_le_bytes());
         self.body[16..24].copy_from_slice(&length.to_le_bytes());
-        let crc = footer_crc(seed, &self.body);
+        let crc = footer_crc(self.header.seed, &self.body);
         self.body[12..16].copy_from_slice(&crc.to_le_bytes());
         self.body
     }
@@ -314,18 +364,19 @@ pub(super) fn footer_bytes(header: &[u8]) -> Option<u64> {
         .then(|| u64_at(header, 16).saturating_add(FOOTER_HEADER_BYTES as u64))
 }
 
-/// Checks a footer and passes its entries with their payload sizes to `each`. The error says what
-/// is wrong. The checksum is checked before the first entry, so an error after some entries means a
-/// bug in the writer.
+/// Checks a footer and passes its entries to `each`. Returns the frames. The error says what is
+/// wrong. The checksum is checked before the first entry, so an error after some entries means a bug
+/// in the writer.
 pub(super) fn decode_footer(
     bytes: &[u8],
-    seed: u32,
-    mut each: impl FnMut(&RecordMeta, usize),
-) -> Result<u32, &'static str> {
+    header: &Header,
+    mut each: impl FnMut(&RecordMeta, Payload),
+) -> Result<Frames, &'static str> {
+    let is_first = header.version == VERSION_FIRST;
     if footer_bytes(bytes) != Some(bytes.len() as u64) {
         return Err("there is no whole footer where one must be");
     }
-    if footer_crc(seed, bytes) != u32_at(bytes, 12) {
+    if footer_crc(header.seed, bytes) != u32_at(bytes, 12) {
         return Err("footer checksum mismatch");
     }
     let records = u32_at(bytes, 8);
@@ -369,6 +420,10 @@ pub(super) fn decode_footer(
             0
         };
         let tombstone = flags & FLAG_TOMBSTONE != 0;
+        let sum = match is_first {
+            true => None,
+            false => Some(u32_at(at.take(4)?, 0)),
+        };
         each(
             &RecordMeta {
                 revision: Revision { main, sub },
@@ -378,14 +433,17 @@ pub(super) fn decode_footer(
                 version,
                 lease,
             },
-            payload_bytes as usize,
+            (payload_bytes as usize, sum),
         );
     }
-    if at.at == bytes.len() {
-        Ok(records)
-    } else {
-        Err("the footer has bytes behind its last entry")
+    let mut frames = Vec::new();
+    while at.at < bytes.len() {
+        if is_first {
+            return Err("the footer has bytes behind its last entry");
+        }
+        frames.push((at.varint()?, at.varint()?));
     }
+    Frames::new(&frames).ok_or("a frame in the footer is out of range")
 }
 
 fn footer_crc(seed: u32, footer: &[u8]) -> u32 {

@@ -6,10 +6,12 @@
 //! that the key index needs, so a restart reads no values.
 //!
 //! A compaction only marks records as dead. Sealed segments that are mostly dead are rewritten
-//! without those records ([`Segments::rewrite`]), while appends and reads go on.
+//! without those records ([`Segments::rewrite`]), while appends and reads go on. A rewrite also
+//! compresses ([`Segments::pack`]), and replaces a file in which a reader or the scrub has found damage
+//! ([`Donor`]).
 //!
-//! This module starts no thread: jobs are values, and the caller chooses where they run. It takes
-//! no lock. It does not record how far its own files are valid: the catalog does ([`SegmentEnd`] in
+//! This module starts no thread: jobs are values, and the caller chooses where they run. It does
+//! not record how far its own files are valid: the catalog does ([`SegmentEnd`] in
 //! [`crate::catalog::Commit`]). The next open cuts everything beyond those ends, and the raft log
 //! brings it back.
 //!
@@ -18,10 +20,18 @@
 
 mod block;
 mod cache;
+mod files;
 mod flush;
 mod format;
+mod frames;
+mod ledger;
 mod open;
+mod record_set;
+mod repair;
 mod rewrite;
+mod rewrite_job;
+mod scrub;
+mod segment;
 #[cfg(test)]
 mod tests;
 mod verify;
@@ -29,19 +39,28 @@ mod view;
 
 use std::fmt;
 use std::path::PathBuf;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
+use crate::catalog::{Op, Recovered, Table, Tables};
 use crate::disk::Disk;
 use crate::fault::{Fault, FaultKind};
-use block::{BlockBuilder, Segment};
+use block::BlockBuilder;
 use cache::Cache;
-use format::{HEADER_BYTES, RECORD_HEADER_BYTES, SegmentId};
+use files::Files;
+use format::{HEADER_BYTES, Header, RECORD_HEADER_BYTES, SegmentId};
+use frames::Unpackers;
+use ledger::Ledger;
+use segment::Segment;
 use view::OpenBlock;
 
 pub use flush::{FlushJob, Flushed};
-pub use rewrite::{RewriteJob, Rewritten};
+pub use record_set::RecordSet;
+pub use repair::Donor;
+pub use rewrite_job::{RewriteJob, Rewritten};
+pub use scrub::Scrubbed;
 pub use verify::{Verified, verify};
 pub use view::SegmentsView;
 
@@ -71,6 +90,19 @@ pub struct Record {
     pub kv: Bytes,
 }
 
+/// What is known of a record without reading it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Summary {
+    /// As in [`Record`].
+    pub revision: Revision,
+    /// As in [`Record`].
+    pub tombstone: bool,
+    /// Length of [`Record::kv`].
+    pub kv_bytes: usize,
+    /// CRC-32C of [`Record::kv`]. `None` while its file has the first format.
+    pub sum: Option<u32>,
+}
+
 /// The description of a record that the key index needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordMeta<'a> {
@@ -95,7 +127,7 @@ pub struct SegmentEnd {
     pub sequence: u64,
     /// Number of times that the segment was rewritten.
     pub generation: u32,
-    /// Offset of the end of the last valid record.
+    /// Offset in the file of the end of the last valid record.
     pub end: u64,
     /// The number of valid records.
     pub records: u32,
@@ -115,6 +147,10 @@ pub struct SegmentsOptions {
     /// Of the older records, those that clients read often come back into memory, up to this many
     /// bytes.
     pub cache_bytes: u64,
+    /// See [`Segments::spill`].
+    pub spill_bytes: u64,
+    /// Most files that stay open for reads.
+    pub open_files: usize,
     /// Part of the header of new files, and so of every checksum. It can be any number. Use the
     /// member's id, so that a file of another member is never accepted.
     pub salt: u32,
@@ -129,6 +165,8 @@ impl Default for SegmentsOptions {
             segment_bytes: 24 << 20,
             hot_bytes: 2 << 20,
             cache_bytes: 48 << 20,
+            spill_bytes: 4 << 20,
+            open_files: 128,
             salt: 0,
             sequence_first: 1,
         }
@@ -139,15 +177,36 @@ impl Default for SegmentsOptions {
 /// ([`Segments::successor`]). A store can be replaced 2^31 times before the sequences run out.
 const SUCCESSOR_GAP: u64 = 1 << 32;
 
+/// What the segments of a store and of its successors share.
+struct Shared {
+    files: Arc<Files>,
+    cache: Cache,
+    unpackers: Unpackers,
+    donor: OnceLock<Arc<dyn Donor>>,
+    /// Number of files in which damage was found.
+    damaged: AtomicU64,
+}
+
+impl Shared {
+    fn new(disk: Arc<dyn Disk>, options: &SegmentsOptions) -> Arc<Shared> {
+        Arc::new(Shared {
+            files: Files::new(disk, options.open_files),
+            cache: Cache::new(options.cache_bytes),
+            unpackers: Unpackers::default(),
+            donor: OnceLock::new(),
+            damaged: AtomicU64::new(0),
+        })
+    }
+}
+
 /// The writer of segments. One thread owns it (the apply worker); readers hold [`SegmentsView`]s.
 ///
-/// Memory: 4 or 12 bytes for each record, one bit for each record to mark it dead, the newest records
+/// Memory: 8 or 16 bytes for each record, one bit for each record to mark it dead, the newest records
 /// up to the hot budget, and the cache.
 pub struct Segments {
-    disk: Arc<dyn Disk>,
     dir: PathBuf,
     options: SegmentsOptions,
-    cache: Arc<Cache>,
+    shared: Arc<Shared>,
     /// All segments in order. Only the last one is unsealed; it may be empty.
     frozen: Arc<Vec<Arc<Segment>>>,
     /// The writer's data about each segment, in the same order.
@@ -162,55 +221,26 @@ pub struct Segments {
     /// Files that no segment uses any more. They are removed after a commit that no longer names
     /// them.
     obsolete: Vec<PathBuf>,
+    /// Removals of their marks from the catalog.
+    obsolete_rows: Vec<Op>,
     /// Sequence of the next segment. It is above the sequences of all files on disk, used or not,
     /// and generations above `generation_floor` are new in the same way. So a new file never gets
     /// the name of an obsolete one that is about to be removed.
     next_sequence: u64,
     generation_floor: u32,
-    flush_in_flight: bool,
-    rewrite_in_flight: bool,
+    /// The last sequence that the running flush may write.
+    flush_in_flight: Option<u64>,
+    /// The sequences that the running rewrite replaces.
+    rewrite_in_flight: Option<std::ops::RangeInclusive<u64>>,
+    /// See [`Segments::rewrite`]: its last argument and [`Shared::damaged`], if it found no work and
+    /// nothing has changed since.
+    settled: Option<(f64, u64)>,
+    /// All segments with lower sequences have been through [`Segments::pack`].
+    packed_below: u64,
+    /// See [`Segments::spill`].
+    unspilled_bytes: u64,
     /// The first fault of any job or reader. Nothing is written after it.
     poison: Arc<OnceLock<Fault>>,
-}
-
-/// The writer's data about one segment.
-#[derive(Clone, Debug, Default)]
-struct Ledger {
-    /// One bit for each record, by number; set if the record is dead.
-    dead: Vec<u64>,
-    dead_bytes: u64,
-    /// Bytes of dead tombstones, included in `dead_bytes`. See `rewrite.rs` for their special rule.
-    dead_tombstone_bytes: u64,
-    /// Offset up to which the file is synced; 0 if there is no file.
-    flushed: u64,
-    sealed: bool,
-    /// Size of the footer, once it is synced.
-    footer: Option<u64>,
-}
-
-impl Ledger {
-    fn is_dead(&self, ordinal: u32) -> bool {
-        self.dead
-            .get(ordinal as usize / 64)
-            .is_some_and(|word| word >> (ordinal % 64) & 1 == 1)
-    }
-
-    /// Marks a record as dead. Returns `false` if it was marked already.
-    fn mark(&mut self, ordinal: u32, tombstone: bool, record_bytes: u64) -> bool {
-        if self.is_dead(ordinal) {
-            return false;
-        }
-        let word = ordinal as usize / 64;
-        if self.dead.len() <= word {
-            self.dead.resize(word + 1, 0);
-        }
-        self.dead[word] |= 1 << (ordinal % 64);
-        self.dead_bytes += record_bytes;
-        if tombstone {
-            self.dead_tombstone_bytes += record_bytes;
-        }
-        true
-    }
 }
 
 impl Segments {
@@ -224,50 +254,35 @@ impl Segments {
         dir: impl Into<PathBuf>,
         options: SegmentsOptions,
     ) -> Result<Segments, Fault> {
-        Segments::open(disk, dir, &[], options)
+        let shared = Shared::new(disk, &options);
+        open::open(shared, dir.into(), &[], &Tables::default(), options, |_| {})
     }
 
-    /// Opens the store as described by the catalog's last commit. Records and files beyond `ends`
-    /// are cut: no checkpoint covers them, and the raft log still has them.
+    /// Opens the store as described by the catalog's last commit. Records and files beyond its
+    /// ends are cut: no checkpoint covers them, and the raft log still has them.
     ///
     /// For sealed segments, only the footers are read. The unsealed segment is read and checked
-    /// completely.
+    /// completely. `each` gets the description of every record that is not dead, in revision order.
     ///
     /// # Errors
-    /// A [`Fault`] that names the file, and the record if possible, if something that `ends` names
+    /// A [`Fault`] that names the file, and the record if possible, if something that the commit names
     /// is missing or damaged.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: impl Into<PathBuf>,
-        ends: &[SegmentEnd],
-        options: SegmentsOptions,
-    ) -> Result<Segments, Fault> {
-        Segments::open_with(disk, dir, ends, options, |_| {})
-    }
-
-    /// Like [`Segments::open`], and passes the description of every record to `each`, in revision
-    /// order. So a restart parses each footer only once.
-    pub fn open_with(
-        disk: Arc<dyn Disk>,
-        dir: impl Into<PathBuf>,
-        ends: &[SegmentEnd],
+        commit: &Recovered,
         options: SegmentsOptions,
         each: impl FnMut(&RecordMeta),
     ) -> Result<Segments, Fault> {
-        open::open(disk, dir.into(), ends, options, each)
-    }
-
-    /// Passes the description of every record to `each`, in revision order, including dead records.
-    /// For sealed segments, only the footers are read.
-    ///
-    /// If a key's newest version is a tombstone, the tombstone is included as long as any file has
-    /// an older version of the key; [`Segments::rewrite`] ensures that. So replaying the records
-    /// and compacting at the last compacted revision rebuilds the index exactly.
-    ///
-    /// # Errors
-    /// A [`Fault`] if a footer cannot be read or is damaged.
-    pub fn for_each_meta(&self, each: impl FnMut(&RecordMeta)) -> Result<(), Fault> {
-        open::for_each_meta(self, each)
+        let shared = Shared::new(disk, &options);
+        open::open(
+            shared,
+            dir.into(),
+            &commit.segments,
+            &commit.tables,
+            options,
+            each,
+        )
     }
 
     /// Appends a record in memory. This never fails. The record becomes durable with the next
@@ -352,10 +367,10 @@ impl Segments {
     /// when its segment is rewritten. Returns `false` if there is no such record or it was dead
     /// already.
     ///
-    /// Finish marking one key before calling [`Segments::rewrite`]: its older versions must be
-    /// marked before its tombstone, or together with it. Marks are kept in memory only; after a
-    /// restart the index computes them again ([`Segments::keep_only`]).
+    /// Mark the older versions of a key before its tombstone: a checkpoint may store the marks at any
+    /// time.
     pub fn mark_dead(&mut self, revision: Revision) -> bool {
+        self.settled = None;
         if self.open_len > 0 && self.open.get(0).revision <= revision {
             let at = self.open.lower_bound(self.open_len, revision);
             if at == self.open_len || self.open.get(at).revision != revision {
@@ -363,15 +378,12 @@ impl Segments {
             }
             let record = self.open.get(at);
             let ordinal = self.unsealed().records() + at as u32;
-            let (tombstone, bytes) = (
-                record.tombstone,
-                (RECORD_HEADER_BYTES + record.kv.len()) as u64,
-            );
+            let bytes = (RECORD_HEADER_BYTES + record.kv.len()) as u64;
             return self
                 .ledgers
                 .last_mut()
                 .expect("there is always an unsealed segment")
-                .mark(ordinal, tombstone, bytes);
+                .mark(ordinal, bytes);
         }
         let at = self
             .frozen
@@ -384,52 +396,7 @@ impl Segments {
         };
         let block = &self.frozen[at].blocks[block];
         let (start, end) = block.span(record);
-        self.ledgers[at].mark(
-            block.ordinal + record as u32,
-            block.revision(record).1,
-            (end - start) as u64,
-        )
-    }
-
-    /// Marks every record at or before `through` as dead, unless it is in `live`. Used at a
-    /// restart: after the index is rebuilt and compacted, it lists the records it still refers to.
-    /// Returns the number of marked records.
-    ///
-    /// # Panics
-    /// If `live` is not strictly ascending, or names a revision at or before `through` that has no
-    /// record. The index was built from these records, so that is a bug.
-    pub fn keep_only(&mut self, through: Revision, live: &[Revision]) -> u64 {
-        assert!(
-            live.is_sorted_by(|a, b| a < b),
-            "live revisions are strictly ascending"
-        );
-        self.freeze();
-        let mut live = live
-            .iter()
-            .copied()
-            .take_while(|revision| *revision <= through)
-            .peekable();
-        let mut marked = 0;
-        for (segment, ledger) in self.frozen.iter().zip(&mut self.ledgers) {
-            for block in &segment.blocks {
-                for at in 0..block.len() {
-                    let (revision, tombstone) = block.revision(at);
-                    if revision > through {
-                        break;
-                    }
-                    if live.next_if_eq(&revision).is_none() {
-                        let (start, end) = block.span(at);
-                        marked += u64::from(ledger.mark(
-                            block.ordinal + at as u32,
-                            tombstone,
-                            (end - start) as u64,
-                        ));
-                    }
-                }
-            }
-        }
-        assert_eq!(live.peek(), None, "a live revision has no record");
-        marked
+        self.ledgers[at].mark(block.ordinal + record as u32, (end - start) as u64)
     }
 
     /// Creates an empty store in the same directory, to replace this one. Both may grow side by
@@ -442,9 +409,16 @@ impl Segments {
             sequence_first: self.next_sequence + SUCCESSOR_GAP,
             ..self.options
         };
-        let successor = Segments::open(self.disk.clone(), self.dir.clone(), &[], options)?;
+        let successor = open::open(
+            self.shared.clone(),
+            self.dir.clone(),
+            &[],
+            &Tables::default(),
+            options,
+            |_| {},
+        )?;
         assert!(
-            successor.unsealed().id.sequence > self.next_sequence,
+            successor.unsealed().header.id.sequence > self.next_sequence,
             "two stores would write one file"
         );
         Ok(successor)
@@ -460,8 +434,12 @@ impl Segments {
     /// # Errors
     /// A [`Fault`] if an existing file cannot be removed.
     pub fn discard(self) -> Result<(), Fault> {
-        for segment in self.frozen.iter() {
-            match flush::remove_if_there(&*self.disk, &segment.path) {
+        let paths: Vec<_> = (self.frozen.iter())
+            .map(|segment| segment.path().to_owned())
+            .collect();
+        drop(self.frozen);
+        for path in paths {
+            match self.shared.files.remove(&path) {
                 // The first checkpoint after a restart or a snapshot removes the file.
                 Err(fault) if fault.kind() == FaultKind::NoSpace => {}
                 removed => removed?,
@@ -470,7 +448,7 @@ impl Segments {
         Ok(())
     }
 
-    /// Bytes of all segments, with the sizes that the files will have after the next flush.
+    /// Bytes of all segments, as they will be after the next flush, without compression.
     /// Obsolete files that wait for a commit are not counted.
     pub fn total_bytes(&self) -> u64 {
         self.file_bytes + self.open_bytes as u64
@@ -489,8 +467,7 @@ impl Segments {
         let frozen: u64 = self
             .frozen
             .iter()
-            .zip(&self.ledgers)
-            .map(|(s, ledger)| s.end() - ledger.flushed.max(HEADER_BYTES))
+            .map(|segment| segment.end() - segment.flushed.max(HEADER_BYTES))
             .sum();
         frozen + self.open_bytes as u64
     }
@@ -510,12 +487,23 @@ impl Segments {
         self.frozen.len()
     }
 
+    /// Sequence of the unsealed segment. It grows with each segment that is sealed.
+    pub fn sequence(&self) -> u64 {
+        self.unsealed().header.id.sequence
+    }
+
+    /// Lets the next checkpoint remove the file of a segment that has left the store, and its marks.
+    fn retire(&mut self, segment: &Segment) {
+        self.obsolete.push(segment.path().to_owned());
+        let key = ledger::row_key(segment.header.id);
+        self.obsolete_rows.push((Table::Local, key, None));
+    }
+
     /// Bytes of all files as they will be after the next flush, without the open block.
     fn count_files(&self) -> u64 {
         self.frozen
             .iter()
-            .zip(&self.ledgers)
-            .map(|(segment, ledger)| segment.end() + ledger.footer.unwrap_or(0))
+            .map(|segment| segment.end() + segment.footer.unwrap_or(0))
             .sum()
     }
 
@@ -563,9 +551,9 @@ impl Segments {
                 tombstone,
                 kv,
             } = self.open.get(at);
-            let offset = builder.offset() + data.len() as u64;
-            format::encode_record(&mut data, segment.seed, offset, *revision, *tombstone, kv);
-            builder.push(*revision, *tombstone, RECORD_HEADER_BYTES + kv.len());
+            let (seed, offset) = (segment.header.seed, builder.end());
+            format::encode_record(&mut data, seed, offset, *revision, *tombstone, kv);
+            builder.push(*revision, *tombstone, format::payload_of(kv));
         }
         assert_eq!(
             data.len(),
@@ -600,7 +588,7 @@ impl Segments {
         assert!(
             self.frozen
                 .last()
-                .is_none_or(|last| last.id.sequence < self.next_sequence),
+                .is_none_or(|last| last.header.id.sequence < self.next_sequence),
             "sequences grow"
         );
         let id = SegmentId {
@@ -608,16 +596,8 @@ impl Segments {
             generation: 0,
         };
         self.next_sequence += 1;
-        let (_, seed) = format::encode_header(id, self.options.salt);
-        let segment = Segment {
-            id,
-            seed,
-            salt: self.options.salt,
-            path: self.dir.join(id.file_name()),
-            blocks: Vec::new(),
-            file: None,
-            cache: self.cache.clone(),
-        };
+        let file = self.shared.files.handle(self.dir.join(id.file_name()));
+        let segment = Segment::new(Header::new(id, self.options.salt), file, &self.shared);
         Arc::make_mut(&mut self.frozen).push(Arc::new(segment));
         self.ledgers.push(Ledger::default());
         self.file_bytes = self.count_files();
@@ -644,8 +624,8 @@ impl Segments {
         let mut last = None;
         let mut sequence = 0;
         for (at, (segment, ledger)) in self.frozen.iter().zip(&self.ledgers).enumerate() {
-            assert!(segment.id.sequence > sequence, "sequences grow");
-            sequence = segment.id.sequence;
+            assert!(segment.header.id.sequence > sequence, "sequences grow");
+            sequence = segment.header.id.sequence;
             assert_eq!(
                 ledger.sealed,
                 at + 1 < self.frozen.len(),
@@ -667,8 +647,8 @@ impl Segments {
                     }
                 }
                 assert!(
-                    block.data.is_some() || segment.file.is_some(),
-                    "a cold block has a file"
+                    block.data.is_some() || block.end() <= segment.flushed,
+                    "a cold block is in the file"
                 );
                 ordinal += block.len() as u32;
                 offset += u64::from(block.bytes);
@@ -680,7 +660,7 @@ impl Segments {
             };
             assert_eq!(ledger.dead_bytes, dead + open_dead, "dead bytes add up");
             assert!(
-                ledger.flushed <= segment.end(),
+                segment.flushed <= segment.end(),
                 "no more is flushed than there is"
             );
         }

@@ -4,40 +4,45 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use bytes::Bytes;
-
-use super::block::{Block, BlockBuilder, Segment};
-use super::cache::Cache;
+use super::block::{Block, BlockBuilder};
+use super::files::Handle;
 use super::flush::decode_meta;
 use super::format::{
     self, FOOTER_HEADER_BYTES, HEADER_BYTES, HeaderError, RECORD_HEADER_BYTES, SegmentId,
 };
+use super::ledger::{self, Ledger};
+use super::segment::Segment;
 use super::view::OpenBlock;
-use super::{Ledger, Record, RecordMeta, Revision, SegmentEnd, Segments, SegmentsOptions};
+use super::{Record, RecordMeta, Revision, SegmentEnd, Segments, SegmentsOptions, Shared};
+use crate::catalog::{Table, Tables};
 use crate::disk::{self, Disk, File, Open};
 use crate::fault::{Fault, FaultKind};
 
+/// Bytes of an unsealed segment that are read at once, unless a record is larger.
+const WINDOW_BYTES: u64 = 1 << 20;
+
 pub(super) fn open(
-    disk: Arc<dyn Disk>,
+    shared: Arc<Shared>,
     dir: PathBuf,
     ends: &[SegmentEnd],
+    tables: &Tables,
     options: SegmentsOptions,
     mut each: impl FnMut(&RecordMeta),
 ) -> Result<Segments, Fault> {
+    let disk = &*shared.files.disk;
     check_ends(&dir, ends)?;
-    disk::create_dir_durable(&*disk, &dir)
+    disk::create_dir_durable(disk, &dir)
         .map_err(|error| Fault::write_failed(dir.display(), &error))?;
-    let strays = strays(&*disk, &dir, ends)?;
+    let strays = strays(disk, &dir, ends)?;
     let used = ends
         .iter()
         .map(|end| end.sequence)
         .chain(strays.iter().map(|id| id.sequence))
         .max();
     let mut segments = Segments {
-        disk: disk.clone(),
         dir: dir.clone(),
         options,
-        cache: Cache::new(options.cache_bytes),
+        shared: shared.clone(),
         frozen: Arc::default(),
         ledgers: Vec::new(),
         open: OpenBlock::new(),
@@ -51,39 +56,39 @@ pub(super) fn open(
             .max(options.sequence_first)
             .max(1),
         generation_floor: strays.iter().map(|id| id.generation).max().unwrap_or(0),
-        flush_in_flight: false,
-        rewrite_in_flight: false,
+        obsolete_rows: Vec::new(),
+        flush_in_flight: None,
+        rewrite_in_flight: None,
+        settled: None,
+        packed_below: 0,
+        unspilled_bytes: 0,
         poison: Arc::new(OnceLock::new()),
     };
     let mut frozen = Vec::with_capacity(ends.len() + 1);
     for end in ends {
-        let mut reader = Reader::open(
-            &*disk,
-            &segments.dir,
-            end,
-            if end.sealed { Open::Read } else { Open::Write },
-        )?;
-        reader.segment.cache = segments.cache.clone();
+        let mut reader = Reader::open(&shared, &dir, end)?;
         check_salt(&reader.segment, options.salt)?;
-        let (blocks, footer) = if end.sealed {
-            let (blocks, footer) = reader.read_sealed(segments.last, &mut each)?;
-            (blocks, Some(footer))
+        let marks = tables.get(Table::Local, &ledger::row_key(id_of(end)));
+        let (mut ledger, mut ordinal) = (Ledger::new(end.sealed), 0);
+        let mut each = |meta: &RecordMeta, payload_bytes: usize| {
+            if ledger::is_marked(marks.unwrap_or_default(), ordinal) {
+                ledger.mark(ordinal, (RECORD_HEADER_BYTES + payload_bytes) as u64);
+            } else {
+                each(meta);
+            }
+            ordinal += 1;
+        };
+        if end.sealed {
+            reader.read_sealed(segments.last, &mut each)?;
         } else {
-            let blocks = reader.read_unsealed(segments.last, &mut each)?;
+            reader.read_unsealed(segments.last, &mut each)?;
             reader.cut()?;
-            (blocks, None)
-        };
-        let segment = Segment {
-            blocks,
-            ..reader.segment
-        };
+        }
+        let mut segment = reader.segment;
+        segment.flushed = segment.end();
+        (ledger.is_unsaved, ledger.is_packed) = (false, segment.frames.end().is_some());
         segments.last = segment.last().or(segments.last);
-        segments.ledgers.push(Ledger {
-            flushed: end.end,
-            sealed: end.sealed,
-            footer,
-            ..Ledger::default()
-        });
+        segments.ledgers.push(ledger);
         frozen.push(Arc::new(segment));
     }
     segments.frozen = Arc::new(frozen);
@@ -91,7 +96,6 @@ pub(super) fn open(
         segments.begin();
     }
     segments.file_bytes = segments.count_files();
-    segments.cool();
     assert_eq!(
         segments.unflushed_bytes(),
         0,
@@ -101,9 +105,9 @@ pub(super) fn open(
 }
 
 /// Checks that the segment belongs to the member that owns the raft log: each member has its own
-/// salt. Offline tools pass 0, which matches any.
+/// salt. 0 matches any.
 pub(super) fn check_salt(segment: &Segment, salt: u32) -> Result<(), Fault> {
-    if segment.salt == salt || segment.salt == 0 || salt == 0 {
+    if segment.header.salt == salt || segment.header.salt == 0 || salt == 0 {
         return Ok(());
     }
     Err(Fault::new(
@@ -111,58 +115,14 @@ pub(super) fn check_salt(segment: &Segment, salt: u32) -> Result<(), Fault> {
         format!(
             "segment {}: belongs to a member whose id ends in {:08x}, the log to one whose id ends in {salt:08x}; name the data directory \
              and the log directory (--wal-dir) of one member.",
-            segment.path.display(),
-            segment.salt,
+            segment.path().display(),
+            segment.header.salt,
         ),
     ))
 }
 
-pub(super) fn for_each_meta(
-    segments: &Segments,
-    mut each: impl FnMut(&RecordMeta),
-) -> Result<(), Fault> {
-    for (segment, ledger) in segments.frozen.iter().zip(&segments.ledgers) {
-        if ledger.footer.is_some() {
-            let reader = Reader {
-                segment: (**segment).clone(),
-                end: SegmentEnd {
-                    end: segment.end(),
-                    records: segment.records(),
-                    ..NO_END
-                },
-            };
-            let footer = reader.read_footer()?;
-            format::decode_footer(&footer, segment.seed, |meta, _| each(meta))
-                .map_err(|what| reader.damaged_footer(what))?;
-            continue;
-        }
-        for block in &segment.blocks {
-            let piece = segment.whole(block)?;
-            for at in 0..block.len() {
-                let record = segment.record(block, at, &piece)?;
-                let meta = decode_meta(segment, block.offset + block.span(at).0 as u64, &record)?;
-                each(&meta.as_meta(record.revision, record.tombstone));
-            }
-        }
-    }
-    for at in 0..segments.open_len {
-        let record = segments.open.get(at);
-        let meta = decode_meta(segments.unsealed(), segments.unsealed().end(), record)?;
-        each(&meta.as_meta(record.revision, record.tombstone));
-    }
-    Ok(())
-}
-
 /// Counting up from 0 never reaches this sequence.
 const SEQUENCE_MAX: u64 = u64::MAX / 2;
-
-const NO_END: SegmentEnd = SegmentEnd {
-    sequence: 0,
-    generation: 0,
-    end: 0,
-    records: 0,
-    sealed: true,
-};
 
 /// Checks that the ends are consistent. They come from a commit with a checksum, but offsets are
 /// computed from them, so they are checked anyway.
@@ -171,8 +131,8 @@ fn check_ends(dir: &Path, ends: &[SegmentEnd]) -> Result<(), Fault> {
         .windows(2)
         .all(|pair| pair[0].sequence < pair[1].sequence && pair[0].sealed);
     let sane = ends.iter().all(|end| {
-        end.records > 0
-            && end.end >= HEADER_BYTES + u64::from(end.records) * RECORD_HEADER_BYTES as u64
+        let least = u64::from(end.records) * RECORD_HEADER_BYTES as u64;
+        end.records > 0 && end.end > HEADER_BYTES && (end.sealed || end.end >= HEADER_BYTES + least)
     });
     if ordered && sane && ends.last().is_none_or(|last| last.sequence < SEQUENCE_MAX) {
         return Ok(());
@@ -210,19 +170,43 @@ pub(super) fn id_of(end: &SegmentEnd) -> SegmentId {
 pub(super) struct Reader {
     pub segment: Segment,
     pub end: SegmentEnd,
+    file: Arc<dyn File>,
 }
 
 impl Reader {
     /// Opens the file and checks its header and length.
     pub(super) fn open(
-        disk: &dyn Disk,
+        shared: &Arc<Shared>,
         dir: &Path,
         end: &SegmentEnd,
-        how: Open,
     ) -> Result<Reader, Fault> {
-        let id = id_of(end);
-        let path = dir.join(id.file_name());
-        let file = disk.open(&path, how).map_err(|error| match error.kind() {
+        let handle = shared.files.handle(dir.join(id_of(end).file_name()));
+        Reader::of(shared, handle, end)
+    }
+
+    /// Checks what a start would: that the file of a running store is there, with its header, its length
+    /// and its footer.
+    pub(super) fn check(segment: &Segment) -> Result<(), Fault> {
+        let mut end = segment.catalog_end(segment.footer.is_some());
+        end.end = end.end.min(segment.flushed);
+        segment.file.close();
+        if let Ok(file) = segment.file.file() {
+            file.uncache(0, 2 * 4096);
+            file.uncache(end.end, segment.footer.unwrap_or(0));
+        }
+        let mut reader = Reader::of(&segment.shared, segment.file.clone(), &end)?;
+        if reader.segment.header != segment.header {
+            return Err(segment.damaged(0, Revision::default(), "it has another header"));
+        }
+        match end.sealed {
+            true => reader.read_sealed(None, &mut |_, _| {}),
+            false => Ok(()),
+        }
+    }
+
+    fn of(shared: &Arc<Shared>, handle: Arc<Handle>, end: &SegmentEnd) -> Result<Reader, Fault> {
+        let (id, path) = (id_of(end), &handle.path);
+        let file = handle.file().map_err(|error| match error.kind() {
             std::io::ErrorKind::NotFound => Fault::gap(
                 format_args!("segment {}", path.display()),
                 format_args!(
@@ -238,7 +222,7 @@ impl Reader {
         let mut header = [0; HEADER_BYTES as usize];
         let got = disk::read_full_at(&*file, 0, &mut header).map_err(read_failed)?;
         let object = format!("segment {}", path.display());
-        let seed = format::decode_header(&header[..got], id).map_err(|wrong| match wrong {
+        let header = format::decode_header(&header[..got], id).map_err(|wrong| match wrong {
             HeaderError::Version(found) => {
                 Fault::format(&object, u64::from(found), u64::from(format::VERSION))
             }
@@ -261,35 +245,21 @@ impl Reader {
             ));
         }
         Ok(Reader {
-            segment: Segment {
-                id,
-                seed,
-                salt: format::salt_of(&header),
-                path,
-                blocks: Vec::new(),
-                file: Some(file),
-                cache: Cache::new(0),
-            },
+            segment: Segment::new(header, handle, shared),
             end: *end,
+            file,
         })
     }
 
-    fn file(&self) -> &Arc<dyn File> {
-        self.segment
-            .file
-            .as_ref()
-            .expect("a reader has opened its file")
-    }
-
     /// Reads the whole footer without checking it.
-    pub(super) fn read_footer(&self) -> Result<Vec<u8>, Fault> {
+    fn read_footer(&self) -> Result<Vec<u8>, Fault> {
         let read_failed = |error: std::io::Error| {
             Fault::read_failed(
-                format_args!("footer of segment {}", self.segment.path.display()),
+                format_args!("footer of segment {}", self.segment.path().display()),
                 &error,
             )
         };
-        let file = self.file();
+        let file = &self.file;
         let mut header = [0; FOOTER_HEADER_BYTES];
         let got = disk::read_full_at(&**file, self.end.end, &mut header).map_err(read_failed)?;
         let room = file
@@ -305,125 +275,122 @@ impl Reader {
         Ok(footer)
     }
 
-    /// Builds the cold blocks of a sealed segment from its footer. Returns them with the footer's
-    /// size.
+    /// Builds the blocks of a sealed segment from its footer. `each` also gets the size of the payload.
     pub(super) fn read_sealed(
-        &self,
+        &mut self,
         mut last: Option<Revision>,
-        each: &mut impl FnMut(&RecordMeta),
-    ) -> Result<(Vec<Arc<Block>>, u64), Fault> {
+        each: &mut impl FnMut(&RecordMeta, usize),
+    ) -> Result<(), Fault> {
         let footer = self.read_footer()?;
         let mut blocks = Vec::new();
         let mut builder = BlockBuilder::new(0, HEADER_BYTES);
         let mut ordered = true;
-        let records = format::decode_footer(&footer, self.segment.seed, |meta, payload_bytes| {
+        let frames = format::decode_footer(&footer, &self.segment.header, |meta, payload| {
             ordered &= last < Some(meta.revision);
             if !ordered {
                 return;
             }
             last = Some(meta.revision);
-            let record_bytes = RECORD_HEADER_BYTES + payload_bytes;
-            if !builder.takes(meta.revision, record_bytes) {
-                let next = BlockBuilder::new(
-                    builder.next_ordinal(),
-                    builder.offset() + builder.bytes() as u64,
-                );
-                blocks.push(std::mem::replace(&mut builder, next).finish(None));
-            }
-            builder.push(meta.revision, meta.tombstone, record_bytes);
-            each(meta);
+            builder.push_cold((meta.revision, meta.tombstone), payload, &mut blocks);
+            each(meta, payload.0);
         })
         .map_err(|what| self.damaged_footer(what))?;
-        let end = builder.offset() + builder.bytes() as u64;
-        if !builder.is_empty() {
-            blocks.push(builder.finish(None));
-        }
-        if !ordered || records != self.end.records || end != self.end.end {
+        let ends = frames.end().unwrap_or((self.end.end, self.end.end));
+        let records = builder.next_ordinal();
+        if !ordered || records != self.end.records || ends != (builder.end(), self.end.end) {
             return Err(self.damaged_footer("it describes other records than the catalog names"));
         }
-        Ok((blocks, footer.len() as u64))
+        blocks.extend((!builder.is_empty()).then(|| builder.finish(None)));
+        (self.segment.blocks, self.segment.frames) = (blocks, frames);
+        self.segment.footer = Some(footer.len() as u64);
+        Ok(())
     }
 
-    /// Reads and checks every record of an unsealed segment. Returns hot blocks.
+    /// Builds the blocks of an unsealed segment from its records, and checks them.
     fn read_unsealed(
-        &self,
+        &mut self,
         mut last: Option<Revision>,
-        each: &mut impl FnMut(&RecordMeta),
-    ) -> Result<Vec<Arc<Block>>, Fault> {
+        each: &mut impl FnMut(&RecordMeta, usize),
+    ) -> Result<(), Fault> {
         let segment = &self.segment;
-        let length = (self.end.end - HEADER_BYTES) as usize;
-        let all = segment.read_range(HEADER_BYTES, length, last.unwrap_or_default())?;
-        let mut blocks = Vec::new();
+        let mut blocks: Vec<Arc<Block>> = Vec::new();
         let mut builder = BlockBuilder::new(0, HEADER_BYTES);
-        let mut at = 0;
-        let slice = |builder: &BlockBuilder| -> Bytes {
-            let start = (builder.offset() - HEADER_BYTES) as usize;
-            all.slice(start..start + builder.bytes())
-        };
-        while at < length {
-            let offset = HEADER_BYTES + at as u64;
-            let ordinal = builder.next_ordinal();
-            let head = format::decode_record(&all[at..], segment.seed, offset)
+        let mut window = bytes::Bytes::new();
+        while builder.end() < self.end.end {
+            let (offset, ordinal) = (builder.end(), builder.next_ordinal());
+            if format::peek_record_bytes(&window).is_none() {
+                window = self.window(offset, last)?;
+            }
+            let head = format::decode_record(&window, segment.header.seed, offset)
                 .map_err(|what| self.damaged_record(what, offset, ordinal, last))?;
             if last >= Some(head.revision) {
-                return Err(self.damaged_record(
-                    "a revision is out of order",
-                    offset,
-                    ordinal,
-                    last,
-                ));
+                let what = "a revision is out of order";
+                return Err(self.damaged_record(what, offset, ordinal, last));
             }
             last = Some(head.revision);
-            if !builder.takes(head.revision, head.record_bytes()) {
-                let next = BlockBuilder::new(ordinal, offset);
-                let data = slice(&builder);
-                blocks.push(std::mem::replace(&mut builder, next).finish(Some(data)));
-            }
-            builder.push(head.revision, head.tombstone, head.record_bytes());
-            let kv = all.slice(at + RECORD_HEADER_BYTES..at + head.record_bytes());
             let record = Record {
                 revision: head.revision,
                 tombstone: head.tombstone,
-                kv,
+                kv: window
+                    .split_to(head.record_bytes())
+                    .split_off(RECORD_HEADER_BYTES),
             };
-            each(&decode_meta(segment, offset, &record)?.as_meta(head.revision, head.tombstone));
-            at += head.record_bytes();
+            let payload = format::payload_of(&record.kv);
+            builder.push_cold((head.revision, head.tombstone), payload, &mut blocks);
+            let meta = decode_meta(segment, offset, &record)?;
+            each(&meta.as_meta(head.revision, head.tombstone), payload.0);
         }
-        assert_eq!(
-            builder.offset() + builder.bytes() as u64,
-            self.end.end,
-            "the blocks cover the file"
-        );
+        assert_eq!(builder.end(), self.end.end, "the blocks cover the file");
         let records = builder.next_ordinal();
-        if !builder.is_empty() {
-            let data = slice(&builder);
-            blocks.push(builder.finish(Some(data)));
-        }
+        blocks.push(builder.finish(None));
         if records != self.end.records {
             return Err(Fault::corrupted(
-                format_args!("segment {}", segment.path.display()),
+                format_args!("segment {}", segment.path().display()),
                 format_args!(
                     "{records} records in {} bytes where the catalog names {}",
                     self.end.end, self.end.records
                 ),
             ));
         }
-        Ok(blocks)
+        self.segment.blocks = blocks;
+        Ok(())
+    }
+
+    /// Valid bytes of an uncompressed file from `offset` on, with the whole record there if its length
+    /// is possible. `last` is the revision before it.
+    pub(super) fn window(
+        &self,
+        offset: u64,
+        last: Option<Revision>,
+    ) -> Result<bytes::Bytes, Fault> {
+        let left = self.end.end - offset;
+        let read = |bytes: u64| {
+            self.segment
+                .read_range(offset, bytes as usize, last.unwrap_or_default())
+        };
+        let window = read(left.min(WINDOW_BYTES))?;
+        match format::claimed_record_bytes(&window) {
+            Some(bytes) if WINDOW_BYTES < bytes && bytes <= left => read(bytes),
+            _ => Ok(window),
+        }
     }
 
     /// Cuts the file at its valid end, so that new records follow directly.
     fn cut(&self) -> Result<(), Fault> {
-        let path = &self.segment.path;
-        let length = self
-            .file()
-            .len()
-            .map_err(|error| Fault::read_failed(path.display(), &error))?;
+        let path = self.segment.path();
+        let length =
+            (self.file.len()).map_err(|error| Fault::read_failed(path.display(), &error))?;
         if length > self.end.end {
-            self.file()
-                .set_len(self.end.end)
-                .map_err(|error| Fault::write_failed(path.display(), &error))?;
-            self.file()
-                .sync()
+            let failed = |error| Fault::write_failed(path.display(), &error);
+            let file = self
+                .segment
+                .shared
+                .files
+                .disk
+                .open(path, Open::Write)
+                .map_err(failed)?;
+            file.set_len(self.end.end).map_err(failed)?;
+            file.sync()
                 .map_err(|error| Fault::sync_failed(path.display(), &error))?;
         }
         Ok(())
@@ -431,7 +398,7 @@ impl Reader {
 
     pub(super) fn damaged_footer(&self, what: &str) -> Fault {
         Fault::corrupted(
-            format_args!("segment {}", self.segment.path.display()),
+            format_args!("segment {}", self.segment.path().display()),
             format_args!(
                 "{what}: footer at byte {} ({} records)",
                 self.end.end, self.end.records
@@ -450,7 +417,7 @@ impl Reader {
             format!("after revision {last}")
         });
         Fault::corrupted(
-            format_args!("segment {}", self.segment.path.display()),
+            format_args!("segment {}", self.segment.path().display()),
             format_args!(
                 "{what} at byte {offset} (record {ordinal} of {}, {before})",
                 self.end.records

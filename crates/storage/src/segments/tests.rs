@@ -1,5 +1,8 @@
 //! Tests of segments on an in-memory disk that loses unsynced data.
 
+mod repair;
+mod rewrite;
+
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
@@ -7,10 +10,14 @@ use std::sync::Arc;
 use prost::Message;
 
 use super::*;
+use crate::catalog::Catalog;
+use crate::checkpoint::CheckpointJob;
 use crate::disk::MemDisk;
 use crate::fault::FaultKind;
 
 const DIR: &str = "member/segments";
+/// Of the catalog, so that the other directory has only segments.
+const MARKS_DIR: &str = "member/catalog";
 
 fn small() -> SegmentsOptions {
     SegmentsOptions {
@@ -18,7 +25,8 @@ fn small() -> SegmentsOptions {
         hot_bytes: 0,
         cache_bytes: 0,
         salt: 7,
-        sequence_first: 1,
+        open_files: 2,
+        ..SegmentsOptions::default()
     }
 }
 
@@ -59,14 +67,28 @@ fn create(disk: &MemDisk, options: SegmentsOptions) -> Segments {
 
 /// Flushes as a checkpoint does. Returns the ends that the catalog would store.
 fn flush(disk: &MemDisk, segments: &mut Segments) -> Vec<SegmentEnd> {
+    let (mut catalog, _) = Catalog::open(Arc::new(disk.clone()), MARKS_DIR).unwrap();
     let job = segments.flush();
-    let flushed = job.run().unwrap();
-    for path in job.obsolete() {
-        disk.remove(path).unwrap();
-    }
-    segments.flushed(flushed);
+    let ends = job.ends().to_vec();
+    let done = CheckpointJob::new(job, (1, 1), Vec::new(), Box::new(|_| {})).run(&mut catalog);
+    segments.flushed(done.unwrap().flushed);
     segments.check();
-    job.ends().to_vec()
+    ends
+}
+
+fn reopen_with(
+    disk: &MemDisk,
+    ends: &[SegmentEnd],
+    options: SegmentsOptions,
+    each: impl FnMut(&RecordMeta),
+) -> Result<Segments, Fault> {
+    let commit = Recovered {
+        segments: ends.to_vec(),
+        ..Catalog::inspect(disk, Path::new(MARKS_DIR))?.expect("a commit")
+    };
+    let segments = Segments::open(Arc::new(disk.clone()), DIR, &commit, options, each)?;
+    segments.check();
+    Ok(segments)
 }
 
 fn reopen(
@@ -74,9 +96,11 @@ fn reopen(
     ends: &[SegmentEnd],
     options: SegmentsOptions,
 ) -> Result<Segments, Fault> {
-    let segments = Segments::open(Arc::new(disk.clone()), DIR, ends, options)?;
-    segments.check();
-    Ok(segments)
+    reopen_with(disk, ends, options, |_| {})
+}
+
+fn verified(disk: &MemDisk, ends: &[SegmentEnd], salt: u32) -> Verified {
+    verify(Arc::new(disk.clone()), Path::new(DIR), ends, salt, |_| {})
 }
 
 fn mains(view: &SegmentsView, from: i64, to: i64) -> Vec<i64> {
@@ -103,7 +127,7 @@ fn the_segments_of_another_member_are_refused() {
         Some(FaultKind::Identity)
     );
     assert!(open(7).is_ok() && open(0).is_ok());
-    let damage = |salt| verify(&disk, Path::new(DIR), &ends, salt, |_| {}).damage;
+    let damage = |salt| verified(&disk, &ends, salt).damage;
     assert_eq!([8, 7, 0].map(|salt| damage(salt).len()), [1, 0, 0]);
 }
 
@@ -138,7 +162,7 @@ fn what_was_appended_is_read_hot_cold_and_after_a_restart() {
 }
 
 #[test]
-fn the_index_learns_the_same_from_footers_scans_and_memory() {
+fn the_index_learns_from_footers_and_records_what_was_appended() {
     let disk = MemDisk::new();
     let mut segments = create(&disk, small());
     for main in 2..60 {
@@ -163,35 +187,34 @@ fn the_index_learns_the_same_from_footers_scans_and_memory() {
             }
         }
     }
-    let metas = |segments: &Segments| {
-        let mut seen = Vec::new();
-        segments
-            .for_each_meta(|m| {
-                seen.push((
-                    m.revision,
-                    m.tombstone,
-                    m.key.to_vec(),
-                    m.create_revision,
-                    m.version,
-                    m.lease,
-                ))
-            })
-            .unwrap();
-        seen
+    let mut appended = Vec::new();
+    let each = |record: Record| {
+        let kv = proto::mvccpb::KeyValue::decode(record.kv).unwrap();
+        appended.push((
+            record.revision,
+            record.tombstone,
+            kv.key.to_vec(),
+            kv.create_revision,
+            kv.version,
+            kv.lease,
+        ));
+        ControlFlow::Continue(())
     };
-    let in_memory = metas(&segments);
+    segments.view().scan(rev(0), rev(i64::MAX), each).unwrap();
     assert_eq!(
-        in_memory.len(),
+        appended.len(),
         (2..60).map(|main| main % 3 + 1).sum::<i64>() as usize
     );
     assert!(
-        in_memory.iter().any(|meta| meta.5 < 0),
+        appended.iter().any(|meta| meta.5 < 0),
         "leases may be negative"
     );
+    let summaries =
+        |segments: &Segments| segments.view().summaries(rev(i64::MAX)).collect::<Vec<_>>();
+    let in_memory = summaries(&segments);
     let ends = flush(&disk, &mut segments);
-    assert_eq!(metas(&segments), in_memory);
     let mut opening = Vec::new();
-    let reopened = Segments::open_with(Arc::new(disk.clone()), DIR, &ends, small(), |m| {
+    let reopened = reopen_with(&disk, &ends, small(), |m| {
         opening.push((
             m.revision,
             m.tombstone,
@@ -200,10 +223,9 @@ fn the_index_learns_the_same_from_footers_scans_and_memory() {
             m.version,
             m.lease,
         ));
-    })
-    .unwrap();
-    assert_eq!(opening, in_memory);
-    assert_eq!(metas(&reopened), in_memory);
+    });
+    assert_eq!(opening, appended);
+    assert_eq!(summaries(&reopened.unwrap()), in_memory);
 }
 
 #[test]
@@ -399,275 +421,6 @@ fn rewrite_all(segments: &mut Segments, share: f64) -> usize {
 }
 
 #[test]
-fn rewriting_gives_the_space_of_the_dead_back() {
-    let disk = MemDisk::new();
-    let mut segments = create(&disk, small());
-    for main in 2..200 {
-        put(&mut segments, main, "a");
-    }
-    flush(&disk, &mut segments);
-    let before = segments.total_bytes();
-    for main in (2..180).filter(|main| main % 10 != 0) {
-        assert!(segments.mark_dead(rev(main)));
-        assert!(!segments.mark_dead(rev(main)), "it was dead already");
-    }
-    assert!(!segments.mark_dead(rev(1)), "there is no such record");
-    let live = segments.live_bytes();
-    assert!(rewrite_all(&mut segments, 0.99) > 0);
-    let ends = flush(&disk, &mut segments);
-    assert!(segments.total_bytes() < before / 3);
-    assert!(
-        segments.total_bytes() < live + live / 5,
-        "{} bytes hold {live} live ones",
-        segments.total_bytes()
-    );
-    let files = disk.list(Path::new(DIR)).unwrap().len();
-    assert_eq!(files, ends.len(), "replaced files are gone");
-    let expected: Vec<i64> = (2..200)
-        .filter(|main| main % 10 == 0 || *main >= 180)
-        .collect();
-    assert_eq!(mains(&segments.view(), 0, 1000), expected);
-    assert_eq!(
-        mains(&reopen(&disk, &ends, small()).unwrap().view(), 0, 1000),
-        expected
-    );
-    assert!(
-        verify(&disk, Path::new(DIR), &ends, 0, |_| {})
-            .damage
-            .is_empty()
-    );
-}
-
-#[test]
-fn a_wholly_dead_segment_goes_without_being_rewritten() {
-    let disk = MemDisk::new();
-    let mut segments = create(&disk, small());
-    for main in 2..100 {
-        put(&mut segments, main, "a");
-    }
-    flush(&disk, &mut segments);
-    let count = segments.count();
-    (2..60).for_each(|main| assert!(segments.mark_dead(rev(main))));
-    assert!(segments.rewrite(0.0).is_none(), "nothing to write");
-    assert!(segments.count() < count);
-    flush(&disk, &mut segments);
-    assert!(disk.list(Path::new(DIR)).unwrap().len() <= segments.count());
-    assert!(mains(&segments.view(), 0, 100).ends_with(&(60..100).collect::<Vec<_>>()));
-}
-
-#[test]
-fn the_segment_being_written_gives_its_space_back_when_it_is_sealed_early() {
-    let disk = MemDisk::new();
-    let mut segments = create(&disk, SegmentsOptions::default());
-    for main in 2..100 {
-        put(&mut segments, main, "a");
-    }
-    segments.seal_early();
-    assert_eq!(segments.count(), 1, "nothing is dead, so nothing is gained");
-    (2..90).for_each(|main| assert!(segments.mark_dead(rev(main))));
-    segments.seal_early();
-    put(&mut segments, 100, "a");
-    let before = segments.total_bytes();
-    flush(&disk, &mut segments);
-    assert_eq!(rewrite_all(&mut segments, 0.95), 1);
-    segments.check();
-    let ends = flush(&disk, &mut segments);
-    assert!(segments.total_bytes() < before / 2);
-    let kept: Vec<i64> = (90..=100).collect();
-    assert_eq!(mains(&segments.view(), 0, 200), kept);
-    assert!(
-        verify(&disk, Path::new(DIR), &ends, 0, |_| {})
-            .damage
-            .is_empty()
-    );
-    let reopened = reopen(&disk, &ends, SegmentsOptions::default()).unwrap();
-    assert_eq!(mains(&reopened.view(), 0, 200), kept);
-}
-
-#[test]
-fn records_that_die_during_a_rewrite_are_dead_in_its_result() {
-    let disk = MemDisk::new();
-    let mut segments = create(&disk, small());
-    for main in 2..40 {
-        put(&mut segments, main, "a");
-    }
-    flush(&disk, &mut segments);
-    (2..12).for_each(|main| assert!(segments.mark_dead(rev(main))));
-    let job = segments.rewrite(0.6).unwrap();
-    let dying = 14;
-    assert!(segments.mark_dead(rev(dying)));
-    for main in 40..60 {
-        put(&mut segments, main, "a");
-    }
-    let flushing = segments.flush();
-    let rewritten = job.run().unwrap();
-    segments.rewritten(rewritten);
-    let flushed = flushing.run().unwrap();
-    segments.flushed(flushed);
-    segments.check();
-    assert!(
-        flushing.obsolete().is_empty(),
-        "its commit still names the replaced file"
-    );
-    assert!(
-        segments.view().read(rev(dying)).unwrap().is_some(),
-        "it is in the file"
-    );
-    assert!(!segments.mark_dead(rev(dying)), "and known to be dead");
-    assert_eq!(segments.flush().obsolete().len(), 1);
-}
-
-#[test]
-fn a_full_disk_gives_a_rewrite_up_and_changes_nothing() {
-    let disk = MemDisk::new();
-    let mut segments = create(&disk, small());
-    for main in 2..40 {
-        put(&mut segments, main, "a");
-    }
-    let ends = flush(&disk, &mut segments);
-    (2..12).for_each(|main| assert!(segments.mark_dead(rev(main))));
-    let used = disk.list(Path::new(DIR)).unwrap().len();
-    disk.faults(|faults| faults.capacity_bytes = Some(0));
-    let fault = segments.rewrite(0.6).unwrap().run().err().unwrap();
-    assert_eq!(fault.kind(), FaultKind::NoSpace);
-    segments.rewrite_abandoned();
-    disk.faults(|faults| faults.capacity_bytes = None);
-    assert_eq!(
-        disk.list(Path::new(DIR)).unwrap().len(),
-        used,
-        "the unfinished file is removed"
-    );
-    assert_eq!(
-        mains(&reopen(&disk, &ends, small()).unwrap().view(), 0, 100).len(),
-        38
-    );
-    assert!(rewrite_all(&mut segments, 0.6) > 0);
-}
-
-/// Puts `k` in an early segment, deletes it in a later one, and compacts both away. Then rewrites
-/// every segment except those before the deletion's. Returns whether a restart finds the put
-/// without its deletion.
-fn a_deleted_key_comes_back(tombstones_stay: bool) -> bool {
-    let disk = MemDisk::new();
-    let mut segments = create(&disk, small());
-    put(&mut segments, 2, "k");
-    for main in 3..30 {
-        put(&mut segments, main, &format!("other-{main}"));
-    }
-    segments.append(rev(30), true, tombstone("k"));
-    for main in 31..60 {
-        put(&mut segments, main, &format!("other-{main}"));
-    }
-    flush(&disk, &mut segments);
-    assert!(segments.mark_dead(rev(2)) && segments.mark_dead(rev(30)));
-    let with_tombstone = segments
-        .frozen
-        .iter()
-        .position(|segment| segment.find(rev(30)).is_some())
-        .unwrap();
-    let neighbour = segments.frozen[with_tombstone].blocks[0].first();
-    let neighbours = (neighbour.main..30)
-        .filter(|main| segments.frozen[with_tombstone].find(rev(*main)).is_some())
-        .collect::<Vec<_>>();
-    for main in neighbours {
-        segments.mark_dead(rev(main));
-    }
-    let mut job = segments.rewrite(0.9).unwrap();
-    job.tombstones_stay &= tombstones_stay;
-    let rewritten = job.run().unwrap();
-    segments.rewritten(rewritten);
-    let ends = flush(&disk, &mut segments);
-    let (mut put, mut deleted) = (false, false);
-    reopen(&disk, &ends, small())
-        .unwrap()
-        .for_each_meta(|meta| {
-            put |= meta.key == b"k" && !meta.tombstone;
-            deleted |= meta.key == b"k" && meta.tombstone;
-        })
-        .unwrap();
-    put && !deleted
-}
-
-#[test]
-fn a_tombstone_stays_while_what_it_deleted_lies_in_an_older_file() {
-    assert!(!a_deleted_key_comes_back(true));
-    assert!(
-        a_deleted_key_comes_back(false),
-        "the planted defect is seen"
-    );
-}
-
-#[test]
-fn tombstones_do_not_pile_up_behind_an_old_dead_record() {
-    let disk = MemDisk::new();
-    let mut segments = create(&disk, small());
-    for main in 2..30 {
-        put(&mut segments, main, "old");
-    }
-    segments.mark_dead(rev(2));
-    for main in 30..300 {
-        segments.append(rev(main), true, tombstone(&format!("key-{main}")));
-        segments.mark_dead(rev(main));
-    }
-    flush(&disk, &mut segments);
-    rewrite_all(&mut segments, 0.5);
-    let ends = flush(&disk, &mut segments);
-    let left = mains(&reopen(&disk, &ends, small()).unwrap().view(), 30, 300).len();
-    assert!(left < 270 / 3, "{left} tombstones left");
-}
-
-#[test]
-fn small_neighbours_are_merged() {
-    let disk = MemDisk::new();
-    let mut segments = create(&disk, small());
-    for main in 2..400 {
-        put(&mut segments, main, "a");
-    }
-    flush(&disk, &mut segments);
-    (2..400)
-        .filter(|main| main % 15 != 0)
-        .for_each(|main| assert!(segments.mark_dead(rev(main))));
-    rewrite_all(&mut segments, 0.5);
-    assert!(
-        segments.count() <= 4,
-        "{} segments hold 26 records",
-        segments.count()
-    );
-}
-
-#[test]
-fn the_dead_of_a_block_that_is_still_open_do_not_upset_the_choice() {
-    let disk = MemDisk::new();
-    let mut segments = create(&disk, small());
-    (2..24).for_each(|main| put(&mut segments, main, "k"));
-    flush(&disk, &mut segments);
-    assert_eq!(segments.frozen.len(), 2, "one sealed, one unsealed segment");
-    (24..27).for_each(|main| put(&mut segments, main, "k"));
-    (3..27).for_each(|main| assert!(segments.mark_dead(rev(main))));
-    assert_eq!(rewrite_all(&mut segments, 0.5), 1);
-    assert_eq!(mains(&segments.view(), 2, 4), [2]);
-}
-
-#[test]
-fn after_a_restart_the_index_tells_which_records_are_dead() {
-    let disk = MemDisk::new();
-    let mut segments = create(&disk, small());
-    for main in 2..100 {
-        put(&mut segments, main, "a");
-    }
-    let ends = flush(&disk, &mut segments);
-    let mut segments = reopen(&disk, &ends, small()).unwrap();
-    assert_eq!(
-        segments.keep_only(rev(50), &[rev(10), rev(50), rev(70)]),
-        47
-    );
-    assert!(!segments.mark_dead(rev(49)));
-    assert!(segments.mark_dead(rev(50)) && segments.mark_dead(rev(51)));
-    segments.check();
-    assert!(rewrite_all(&mut segments, 0.5) > 0);
-}
-
-#[test]
 fn what_no_commit_named_is_cut_and_its_files_go_with_the_first_checkpoint() {
     let disk = MemDisk::new();
     let mut segments = create(&disk, small());
@@ -696,8 +449,7 @@ fn what_no_commit_named_is_cut_and_its_files_go_with_the_first_checkpoint() {
 
 /// Opens the store and reads everything. Returns all records or the first fault.
 fn read_all(disk: &MemDisk, ends: &[SegmentEnd]) -> Result<Vec<Record>, Fault> {
-    let segments = Segments::open(Arc::new(disk.clone()), DIR, ends, small())?;
-    segments.for_each_meta(|_| {})?;
+    let segments = reopen(disk, ends, small())?;
     let mut records = Vec::new();
     segments.view().scan(rev(0), rev(1000), |record| {
         records.push(record);
@@ -738,7 +490,7 @@ fn a_flipped_bit_anywhere_is_a_fault_that_names_the_file_and_never_wrong_data() 
                     records.len()
                 ),
             }
-            let verified = verify(&disk, Path::new(DIR), &ends, 0, |_| {});
+            let verified = verified(&disk, &ends, 0);
             assert!(
                 verified
                     .damage
@@ -754,7 +506,7 @@ fn a_flipped_bit_anywhere_is_a_fault_that_names_the_file_and_never_wrong_data() 
     }
     assert!(flipped > 4000, "{flipped}");
     assert_eq!(read_all(&disk, &ends).unwrap(), sound);
-    let verified = verify(&disk, Path::new(DIR), &ends, 0, |_| {});
+    let verified = verified(&disk, &ends, 0);
     assert_eq!((verified.records, verified.damage.len()), (32, 0));
 }
 
@@ -787,7 +539,7 @@ fn a_damaged_record_is_named_with_its_revision_and_the_others_are_served() {
         faults[0]
     );
     assert_eq!(faults[0].kind(), FaultKind::Corrupted);
-    let verified = verify(&disk, Path::new(DIR), &ends, 0, |_| {});
+    let verified = verified(&disk, &ends, 0);
     assert_eq!((verified.records, verified.damage.len()), (37, 1));
 }
 
@@ -845,7 +597,17 @@ fn missing_short_and_foreign_files_are_named() {
 
 #[test]
 fn damaged_footers_and_records_never_panic_the_decoders() {
-    let mut footer = format::FooterWriter::new();
+    let header = Header {
+        seed: 9,
+        ..Header::new(
+            SegmentId {
+                sequence: 1,
+                generation: 0,
+            },
+            0,
+        )
+    };
+    let mut footer = format::FooterWriter::new(header);
     for main in 1..20 {
         let meta = RecordMeta {
             revision: rev(main * 300),
@@ -855,9 +617,9 @@ fn damaged_footers_and_records_never_panic_the_decoders() {
             version: 2,
             lease: 7,
         };
-        footer.push(&meta, 50);
+        footer.push(&meta, (50, Some(7)));
     }
-    let footer = footer.finish(9);
+    let footer = footer.finish(&[(900, 300), (430, 430)]);
     let mut rng = crate::disk::enumerate::Rng(11);
     for _ in 0..20_000 {
         let mut bytes = footer.clone();
@@ -872,8 +634,97 @@ fn damaged_footers_and_records_never_panic_the_decoders() {
             let crc = crc32c::crc32c_append(crc32c::crc32c_append(9, &bytes[..12]), &bytes[16..]);
             bytes[12..16].copy_from_slice(&crc.to_le_bytes());
         }
-        let _ = format::decode_footer(&bytes, 9, |_, _| {});
+        let _ = format::decode_footer(&bytes, &header, |_, _| {});
         let _ = format::decode_record(&bytes, 9, 0);
         let _ = format::peek_record_bytes(&bytes);
     }
+}
+
+#[test]
+fn what_one_entry_makes_beyond_its_request_leaves_memory_even_beside_a_flush() {
+    let disk = MemDisk::new();
+    let options = SegmentsOptions {
+        segment_bytes: 1 << 20,
+        spill_bytes: 2_000,
+        ..small()
+    };
+    let mut segments = create(&disk, options);
+    put(&mut segments, 2, "a");
+    let running = segments.flush();
+    for sub in 0..2_000 {
+        let kv = tombstone(&format!("key-{sub}"));
+        segments.append(Revision { main: 3, sub }, true, kv.clone());
+        segments.spill(kv.len());
+        assert!(segments.hot_bytes() < 5_000, "at change {sub}");
+    }
+    segments.flushed(running.run().unwrap());
+    let ends = flush(&disk, &mut segments);
+    let view = reopen(&disk, &ends, options).unwrap().view();
+    assert_eq!(mains(&view, 3, 4).len(), 2_000);
+    let found = |sub| {
+        view.read(Revision { main: 3, sub })
+            .unwrap()
+            .map(|record| record.kv)
+    };
+    assert_eq!(
+        [found(1_234), found(2_000)],
+        [Some(tombstone("key-1234")), None]
+    );
+}
+
+/// Two sealed segments and an open one, with runs of small, of random and of repetitive records.
+fn mixed_store(disk: &MemDisk) -> (Segments, Vec<Record>) {
+    let mut segments = create(
+        disk,
+        SegmentsOptions {
+            segment_bytes: 400_000,
+            ..small()
+        },
+    );
+    let (mut rng, mut records) = (crate::disk::enumerate::Rng(1), Vec::new());
+    for main in 2..1_000 {
+        let value: Vec<u8> = match main % 400 {
+            0..200 => vec![main as u8; 150],
+            200..220 => (0..2_000).map(|_| rng.draw() as u8).collect(),
+            _ => format!("line {main}\n").repeat(200).into(),
+        };
+        let kv = kv(&format!("key-{main}"), main, main, 1, &value);
+        segments.append(rev(main), false, kv.clone());
+        records.push(Record {
+            revision: rev(main),
+            tombstone: false,
+            kv,
+        });
+    }
+    assert_eq!(flush(disk, &mut segments).len(), 3);
+    (segments, records)
+}
+
+/// Returns the number of jobs.
+fn pack_all(segments: &mut Segments) -> usize {
+    let mut jobs = 0;
+    while let Some(job) = segments.pack(u64::MAX) {
+        segments.rewritten(job.run().unwrap());
+        jobs += 1;
+    }
+    jobs
+}
+
+/// The records of a [`mixed_store`], by a scan. Reading them singly and by a list must give the same.
+fn read_in_every_way(view: &SegmentsView) -> Result<Vec<Record>, Fault> {
+    let (mut scanned, mut listed) = (Vec::new(), Vec::new());
+    view.scan(rev(0), rev(i64::MAX), |record| {
+        scanned.push(record);
+        ControlFlow::Continue(())
+    })?;
+    let revisions: Vec<_> = scanned.iter().map(|record| record.revision).collect();
+    view.read_many(&revisions, |_, record| {
+        listed.extend(record);
+        ControlFlow::Continue(())
+    })?;
+    assert_eq!(listed, scanned);
+    for record in &scanned {
+        assert_eq!(view.read(record.revision)?.as_ref(), Some(record));
+    }
+    Ok(scanned)
 }

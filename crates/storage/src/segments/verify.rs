@@ -6,8 +6,8 @@ use std::sync::Arc;
 use super::block::Block;
 use super::format::{self, HEADER_BYTES};
 use super::open::{Reader, check_salt};
-use super::{Revision, SegmentEnd};
-use crate::disk::{Disk, Open};
+use super::{Revision, SegmentEnd, SegmentsOptions, Shared};
+use crate::disk::Disk;
 use crate::fault::Fault;
 
 /// Result of [`verify`].
@@ -30,16 +30,17 @@ pub struct Verified {
 ///
 /// Calls `progress` from time to time with the results so far.
 pub fn verify(
-    disk: &dyn Disk,
+    disk: Arc<dyn Disk>,
     dir: &Path,
     ends: &[SegmentEnd],
     salt: u32,
     mut progress: impl FnMut(&Verified),
 ) -> Verified {
     let mut verified = Verified::default();
+    let shared = Shared::new(disk, &SegmentsOptions::default());
     for end in ends {
         verified.segments += 1;
-        match Reader::open(disk, dir, end, Open::Read) {
+        match Reader::open(&shared, dir, end) {
             Ok(reader) => {
                 (verified.damage).extend(check_salt(&reader.segment, salt).err());
                 verify_segment(reader, &mut verified, &mut progress);
@@ -57,9 +58,8 @@ fn verify_segment(
     progress: &mut impl FnMut(&Verified),
 ) {
     if reader.end.sealed {
-        match reader.read_sealed(None, &mut |_| {}) {
-            Ok((blocks, _)) => {
-                reader.segment.blocks = blocks;
+        match reader.read_sealed(None, &mut |_, _| {}) {
+            Ok(()) => {
                 for block in &reader.segment.blocks {
                     verify_block(&reader, block, verified);
                     progress(verified);
@@ -67,6 +67,10 @@ fn verify_segment(
                 return;
             }
             Err(fault) => verified.damage.push(fault),
+        }
+        // Only the footer says where a rewrite has compressed the records.
+        if reader.end.generation > 0 && reader.segment.header.version > format::VERSION_FIRST {
+            return;
         }
     }
     verify_by_walking(&reader, verified);
@@ -94,33 +98,17 @@ fn verify_block(reader: &Reader, block: &Arc<Block>, verified: &mut Verified) {
 fn verify_by_walking(reader: &Reader, verified: &mut Verified) {
     let (mut offset, mut ordinal, mut last) = (HEADER_BYTES, 0, None::<Revision>);
     while offset < reader.end.end {
-        let left = reader.end.end - offset;
-        let mut window = left.min(1 << 20) as usize;
-        let mut bytes = match reader
-            .segment
-            .read_range(offset, window, last.unwrap_or_default())
-        {
+        let bytes = match reader.window(offset, last) {
             Ok(bytes) => bytes,
             Err(fault) => return verified.damage.push(fault),
         };
-        if format::peek_record_bytes(&bytes).is_none() && left > window as u64 {
-            window =
-                left.min((format::RECORD_HEADER_BYTES + format::PAYLOAD_BYTES_MAX) as u64) as usize;
-            bytes = match reader
-                .segment
-                .read_range(offset, window, last.unwrap_or_default())
-            {
-                Ok(bytes) => bytes,
-                Err(fault) => return verified.damage.push(fault),
-            };
-        }
         let begin = offset;
         while let Some(record_bytes) =
             format::peek_record_bytes(&bytes[(offset - begin) as usize..])
         {
             match format::decode_record(
                 &bytes[(offset - begin) as usize..],
-                reader.segment.seed,
+                reader.segment.header.seed,
                 offset,
             ) {
                 Ok(head) => {

@@ -7,9 +7,11 @@
 use std::ops::ControlFlow;
 use std::sync::{Arc, OnceLock};
 
-use super::block::{Block, Piece, Segment};
-use super::format::RECORD_HEADER_BYTES;
-use super::{Record, Revision};
+use super::block::Block;
+use super::format::{RECORD_HEADER_BYTES, payload_of};
+use super::repair::{Donor, OnDamage};
+use super::segment::{Piece, Segment};
+use super::{Record, Revision, Shared, Summary};
 use crate::fault::Fault;
 
 /// Records of the block being filled. Slots are set once, in order, and never change.
@@ -62,9 +64,24 @@ const RUN_BYTES: u64 = 256 << 10;
 const LOCATED_MAX: usize = 1_024;
 
 impl SegmentsView {
-    /// Number of segments. Each is an open file.
-    pub fn count(&self) -> usize {
-        self.frozen.len()
+    /// Most files that reads keep open.
+    pub fn open_files(&self) -> usize {
+        self.frozen.len().min(self.shared().files.open_max)
+    }
+
+    /// Bytes of all files, with compression.
+    pub fn disk_bytes(&self) -> u64 {
+        let bytes = |segment: &Segment| segment.stored_end() + segment.footer.unwrap_or(0);
+        self.frozen.iter().map(|segment| bytes(segment)).sum()
+    }
+
+    /// Lets this store and its successors take damaged records from `donor`. Only the first call counts.
+    pub fn repair_from(&self, donor: Arc<dyn Donor>) {
+        let _ = self.shared().donor.set(donor);
+    }
+
+    fn shared(&self) -> &Shared {
+        &self.frozen[0].shared
     }
 
     /// The record with this revision, or `None` if there is none (never written, or dropped after a
@@ -73,7 +90,8 @@ impl SegmentsView {
     /// A hot record is returned from memory without copying; a cold one needs one read of the file.
     ///
     /// # Errors
-    /// A [`Fault`] that names file, offset and revision if the record cannot be read or is damaged.
+    /// A [`Fault`] that names file, offset and revision if the record cannot be read or is damaged, and
+    /// no other member has a copy.
     pub fn read(&self, revision: Revision) -> Result<Option<Record>, Fault> {
         match self.locate(revision) {
             Location::Nowhere => Ok(None),
@@ -85,7 +103,7 @@ impl SegmentsView {
                     found.taken(&piece);
                     Ok(Some(record))
                 };
-                self.noted(read())
+                self.noted(read().or_else(|_: Fault| found.repaired().map(Some)))
             }
         }
     }
@@ -157,36 +175,132 @@ impl SegmentsView {
         to: Revision,
         each: impl FnMut(Record) -> ControlFlow<()>,
     ) -> Result<(), Fault> {
-        self.noted(self.try_scan(from, to, each))
+        self.scan_where(from, to, |_| true, each)
+    }
+
+    /// Like [`SegmentsView::scan`], for the records that `is_wanted` chooses. Others are not checked.
+    ///
+    /// # Errors
+    /// As [`SegmentsView::scan`].
+    pub fn scan_where(
+        &self,
+        from: Revision,
+        to: Revision,
+        is_wanted: impl Fn(Revision) -> bool,
+        each: impl FnMut(Record) -> ControlFlow<()>,
+    ) -> Result<(), Fault> {
+        self.noted(self.try_scan(from, to, OnDamage::Wait, is_wanted, each))
+    }
+
+    /// The sound records of `from..=to`, until they have `bytes_max`, for a member that lacks some.
+    /// Damage does not stop this member here.
+    pub fn donate(&self, from: Revision, to: Revision, bytes_max: usize) -> Vec<Record> {
+        let end = Revision {
+            sub: to.sub.saturating_add(1),
+            ..to
+        };
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        let scanned = self.try_scan(
+            from,
+            end,
+            OnDamage::Skip,
+            |_| true,
+            |record| {
+                bytes += RECORD_HEADER_BYTES + record.kv.len();
+                records.push(record);
+                match bytes < bytes_max {
+                    true => ControlFlow::Continue(()),
+                    false => ControlFlow::Break(()),
+                }
+            },
+        );
+        assert!(scanned.is_ok(), "damaged records are left out");
+        records
     }
 
     fn try_scan(
         &self,
         from: Revision,
         to: Revision,
+        on_damage: OnDamage,
+        is_wanted: impl Fn(Revision) -> bool,
         mut each: impl FnMut(Record) -> ControlFlow<()>,
     ) -> Result<(), Fault> {
-        let begin = self
-            .frozen
-            .partition_point(|segment| segment.last().is_some_and(|last| last < from));
-        for segment in &self.frozen[begin..] {
-            let (first_block, _) = segment.locate(from).unwrap_or((0, 0));
-            for block in segment.blocks.get(first_block..).unwrap_or_default() {
-                if block.first() >= to {
-                    return Ok(());
-                }
-                if scan_block(segment, block, from, to, &mut each)?.is_break() {
-                    return Ok(());
-                }
-            }
-        }
-        for at in self.open.lower_bound(self.open_len, from)..self.open_len {
-            let record = self.open.get(at);
-            if record.revision >= to || each(record.clone()).is_break() {
+        let mut places = Vec::new();
+        for (segment, block) in self.blocks(from, to) {
+            let all = block.lower_bound(from)..block.lower_bound(to);
+            places.clear();
+            places.extend(all.filter(|at| is_wanted(block.revision(*at).0)));
+            let flow =
+                segment.read(block, &places, on_damage, &mut |_, record| Ok(each(record)))?;
+            if flow.is_break() {
                 return Ok(());
             }
         }
+        let open = self.open_records(from, to);
+        let _ = open
+            .filter(|record| is_wanted(record.revision))
+            .cloned()
+            .try_for_each(each);
         Ok(())
+    }
+
+    /// Describes the records before `to`, in order, without reading a file.
+    pub fn summaries(&self, to: Revision) -> impl Iterator<Item = Summary> {
+        let summary = |(revision, tombstone), (kv_bytes, sum)| Summary {
+            revision,
+            tombstone,
+            kv_bytes,
+            sum,
+        };
+        let from = Revision::default();
+        let closed = self.blocks(from, to).flat_map(move |(_, block)| {
+            (0..block.lower_bound(to)).map(move |at| summary(block.revision(at), block.payload(at)))
+        });
+        let open = self.open_records(from, to);
+        closed.chain(open.map(move |record| {
+            summary((record.revision, record.tombstone), payload_of(&record.kv))
+        }))
+    }
+
+    /// The closed blocks that may have records of `from..to`.
+    fn blocks(&self, from: Revision, to: Revision) -> impl Iterator<Item = (&Segment, &Block)> {
+        let begin = self
+            .frozen
+            .partition_point(|segment| segment.last().is_some_and(|last| last < from));
+        let blocks = self.frozen[begin..].iter().flat_map(move |segment| {
+            let (first, _) = segment.locate(from).unwrap_or((0, 0));
+            segment.blocks[first..]
+                .iter()
+                .map(|block| (&**segment, &**block))
+        });
+        blocks.take_while(move |(_, block)| block.first() < to)
+    }
+
+    fn open_records(&self, from: Revision, to: Revision) -> impl Iterator<Item = &Record> {
+        let bound = |revision| self.open.lower_bound(self.open_len, revision);
+        (bound(from)..bound(to)).map(|at| self.open.get(at))
+    }
+
+    /// Index of a record's segment, and its number there. The open block follows the last segment.
+    pub(super) fn position(&self, revision: Revision) -> Option<(usize, usize)> {
+        if self.open_len > 0 && self.open.get(0).revision <= revision {
+            let at = self.open.lower_bound(self.open_len, revision);
+            let is_there = at < self.open_len && self.open.get(at).revision == revision;
+            return is_there.then_some((self.frozen.len(), at));
+        }
+        let index = self.segment_of(revision)?;
+        let (block, at) = self.frozen[index].find(revision)?;
+        Some((
+            index,
+            self.frozen[index].blocks[block].ordinal as usize + at,
+        ))
+    }
+
+    fn segment_of(&self, revision: Revision) -> Option<usize> {
+        let begins =
+            |segment: &Arc<Segment>| segment.first().is_some_and(|first| first <= revision);
+        self.frozen.partition_point(begins).checked_sub(1)
     }
 
     /// The newest revision in this view.
@@ -205,10 +319,7 @@ impl SegmentsView {
                 _ => Location::Nowhere,
             };
         }
-        let behind = self
-            .frozen
-            .partition_point(|segment| segment.first().is_some_and(|first| first <= revision));
-        let Some(segment) = behind.checked_sub(1).map(|at| &self.frozen[at]) else {
+        let Some(segment) = self.segment_of(revision).map(|at| &self.frozen[at]) else {
             return Location::Nowhere;
         };
         let Some((block, at)) = segment.find(revision) else {
@@ -334,6 +445,18 @@ impl<'a> Found<'a> {
         self.block.offset + self.span.1 as u64
     }
 
+    /// The record after a failed read of it, or of its neighbours.
+    fn repaired(&self) -> Result<Record, Fault> {
+        let mut copy = None;
+        let _ = self
+            .segment
+            .read(self.block, &[self.at], OnDamage::Wait, &mut |_, record| {
+                copy = Some(record);
+                Ok(ControlFlow::Continue(()))
+            })?;
+        Ok(copy.expect("a reader that waits gets the record or a fault"))
+    }
+
     /// Notes a read of this record, if it was from the file.
     fn taken(&self, piece: &Piece) {
         if !piece.is_checked() {
@@ -358,38 +481,17 @@ fn read_run(
     );
     let bytes = first
         .segment
-        .read_range(start, length, first.block.revision(first.at).0)?;
+        .read_range(start, length, first.block.revision(first.at).0);
     for (step, found) in run.iter().enumerate() {
-        let bytes = bytes.slice((found.start() - start) as usize..(found.end() - start) as usize);
-        let piece = Piece::read(bytes, found.span.0);
-        let record = found.segment.record(found.block, found.at, &piece)?;
-        found.taken(&piece);
+        let own = bytes.as_ref().ok().and_then(|bytes| {
+            let place = (found.start() - start) as usize..(found.end() - start) as usize;
+            let piece = Piece::read(bytes.slice(place), found.span.0);
+            let record = found.segment.record(found.block, found.at, &piece).ok()?;
+            found.taken(&piece);
+            Some(record)
+        });
+        let record = own.map_or_else(|| found.repaired(), Ok)?;
         if each(at + step, Some(record)).is_break() {
-            return Ok(ControlFlow::Break(()));
-        }
-    }
-    Ok(ControlFlow::Continue(()))
-}
-
-/// Scans one block, with a single read if it is cold.
-fn scan_block(
-    segment: &Segment,
-    block: &Block,
-    from: Revision,
-    to: Revision,
-    each: &mut impl FnMut(Record) -> ControlFlow<()>,
-) -> Result<ControlFlow<()>, Fault> {
-    let (begin, end) = (block.lower_bound(from), block.lower_bound(to));
-    if begin >= end {
-        return Ok(ControlFlow::Continue(()));
-    }
-    assert!(
-        from <= block.revision(begin).0 && block.revision(end - 1).0 < to,
-        "a scan leaves {from}..{to}"
-    );
-    let piece = segment.piece(block, begin..end)?;
-    for at in begin..end {
-        if each(segment.record(block, at, &piece)?).is_break() {
             return Ok(ControlFlow::Break(()));
         }
     }

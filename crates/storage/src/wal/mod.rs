@@ -8,7 +8,7 @@
 //!
 //! It never retries a failed write or sync: from then on every call returns the same fault. It
 //! never guesses about damage: it cuts a torn tail, and for anything else it refuses to open and
-//! says where the damage is. It never reads a clock and never starts a thread: the caller runs the
+//! says where the damage is ([`salvage`] and [`replace`] repair it). It never reads a clock and never starts a thread: the caller runs the
 //! preparation of a spare segment ([`SpareJob`]) elsewhere.
 //!
 //! # How it hangs together
@@ -40,6 +40,7 @@
 
 mod record;
 mod recover;
+mod replace;
 mod segment;
 mod writer;
 
@@ -53,7 +54,9 @@ use proto::raftpb::{ConfState, Entry, HardState};
 use crate::disk::Disk;
 use crate::fault::Fault;
 
+pub use recover::salvage::{Salvaged, salvage};
 pub use recover::{Tail, Verified};
+pub use replace::replace;
 pub(crate) use segment::{Name, segment_name};
 pub use segment::{Spare, SpareJob};
 pub use writer::{Space, Wal};

@@ -25,6 +25,8 @@
 //! damaged exactly as if it were torn (a whole sector lost; in a recycled segment less is enough).
 //! As soon as the next commit index is written after the record, rule 1 covers it.
 
+pub(super) mod salvage;
+
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -125,14 +127,22 @@ pub(super) fn verify(disk: &dyn Disk, dir: &Path) -> Result<Verified, Fault> {
 }
 
 pub(super) fn identity(disk: &dyn Disk, dir: &Path) -> Result<Identity, Fault> {
-    let files = list(disk, dir)?;
-    let Some((_, name)) = files.segments.last() else {
-        return Err(Fault::gap(dir.display(), "the log has no segment"));
-    };
-    let file = disk
-        .open(&dir.join(name), Open::Read)
-        .map_err(|e| Fault::read_failed(display(name), &e))?;
-    Ok(Scanner::new(name, file)?.opening()?.identity)
+    let names = disk
+        .list(dir)
+        .map_err(|error| Fault::read_failed(dir.display(), &error))?;
+    let is_segment = |name: &&String| matches!(Name::parse(name), Name::Segment { .. });
+    let mut openings = names.iter().rev().filter(is_segment).map(|name| {
+        let file = disk
+            .open(&dir.join(name), Open::Read)
+            .map_err(|e| Fault::read_failed(display(name), &e))?;
+        Ok(Scanner::new(name, file)?.opening()?.identity)
+    });
+    match openings.next() {
+        None => Err(Fault::gap(dir.display(), "the log has no segment")),
+        // A repair needs the identity of a damaged log.
+        Some(Err(fault)) if Fault::is_damage(&fault) => openings.find_map(Result::ok).ok_or(fault),
+        Some(newest) => newest,
+    }
 }
 
 /// Reads all segments in order.

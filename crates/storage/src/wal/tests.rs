@@ -11,6 +11,7 @@ use crate::disk::{Disk, MemDisk, Open};
 use crate::fault::{Fault, FaultKind};
 
 mod crash;
+mod repair;
 
 const DIR: &str = "member/wal";
 const ID: Identity = Identity {

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame, SizeHint};
 
 use super::stream_out::StreamBody;
+use crate::backend_file::Blob;
 
 /// A body that this member sends.
 pub(crate) enum Body {
@@ -15,6 +16,8 @@ pub(crate) enum Body {
     Full(Option<Bytes>),
     /// Messages for as long as the connection lives.
     Stream(Box<StreamBody>),
+    /// Pieces that another thread makes.
+    Pieces(tokio::sync::mpsc::Receiver<Blob>),
 }
 
 impl Body {
@@ -42,6 +45,9 @@ impl HttpBody for Body {
             Body::Stream(stream) => stream
                 .poll(cx)
                 .map(|piece| piece.map(|p| Ok(Frame::data(p)))),
+            Body::Pieces(pieces) => {
+                (pieces.poll_recv(cx)).map(|piece| piece.map(|piece| Ok(Frame::data(piece?.0))))
+            }
         }
     }
 
@@ -52,7 +58,7 @@ impl HttpBody for Body {
     fn size_hint(&self) -> SizeHint {
         match self {
             Body::Full(whole) => SizeHint::with_exact(whole.as_ref().map_or(0, Bytes::len) as u64),
-            Body::Stream(_) => SizeHint::default(),
+            Body::Stream(_) | Body::Pieces(_) => SizeHint::default(),
         }
     }
 }

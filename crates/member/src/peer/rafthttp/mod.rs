@@ -23,7 +23,7 @@ mod membership;
 mod pipeline;
 mod probe;
 mod report;
-mod rows;
+pub(super) mod rows;
 mod running;
 mod snapshot_in;
 mod snapshot_out;
@@ -47,6 +47,7 @@ pub(crate) use connection::Timeouts;
 pub(crate) use handlers::Handlers;
 use headers::Own;
 use running::{Context, Running};
+pub(super) use snapshot_out::rows_of;
 
 /// The tasks of all peers. Dropping it stops them.
 pub(crate) struct RaftHttp {

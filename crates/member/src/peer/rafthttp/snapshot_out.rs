@@ -89,7 +89,7 @@ async fn send(peer: &Peer, message: Message) -> Result<(), PeerError> {
         with_document(view.clone(), message).await?
     };
     let (form, pieces) = if takes_rows {
-        (rows::ROWS, rows_of(view))
+        (rows::ROWS, rows_of(view, ()))
     } else {
         (FILE, file_of(view, ()))
     };
@@ -127,10 +127,15 @@ async fn with_document(view: Arc<ReadView>, message: Message) -> Result<Message,
     complete.map_err(|_| PeerError::Content("the document of the snapshot was not written".into()))
 }
 
-/// The rows of a view in pieces. The number beside each piece is 0 only for the last.
-fn rows_of(view: Arc<ReadView>) -> Result<mpsc::Receiver<Blob>, crate::Error> {
+/// The rows of a view in pieces. The number beside each piece is 0 only for the last. `place` is dropped
+/// at the end.
+pub(crate) fn rows_of(
+    view: Arc<ReadView>,
+    place: impl Send + 'static,
+) -> Result<mpsc::Receiver<Blob>, crate::Error> {
     let (pieces, inbox) = mpsc::channel(PIECES_AHEAD);
     let body = move || {
+        let _place = place;
         let written = rows::write(&view, |piece, is_last| {
             let sent = pieces.blocking_send(Ok((piece, u64::from(!is_last))));
             match sent {
@@ -155,8 +160,8 @@ async fn post(
     form: &'static str,
     mut pieces: mpsc::Receiver<Blob>,
 ) -> Result<(), PeerError> {
-    // Wait for the first piece before connecting. To compute the size of a file, all rows are read
-    // first, and the peer would time out.
+    // Wait for the first piece before connecting. To compute the size of a file, all keys are
+    // walked first, and the peer could time out.
     let mut next = pieces.recv().await;
     let mut connection = peer.connect().await?;
     let url = connection.url.clone();

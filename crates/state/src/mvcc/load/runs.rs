@@ -32,6 +32,7 @@ pub(super) struct Item {
 #[derive(Clone, Default)]
 pub(super) struct Runs {
     packed: Vec<VecDeque<Bytes>>,
+    packed_bytes: u64,
     /// The run that is not sorted yet: its keys, and each item with the place of its key.
     keys: Vec<u8>,
     items: Vec<(usize, usize, Item)>,
@@ -45,6 +46,15 @@ impl Runs {
         if self.keys.len() + size_of_val(&self.items[..]) >= RUN_BYTES {
             self.pack();
         }
+    }
+
+    /// Bytes of all runs that were packed.
+    pub(super) fn packed_bytes(&self) -> u64 {
+        self.packed_bytes
+    }
+
+    pub(super) fn forget_packed(&mut self) {
+        self.packed.clear();
     }
 
     /// Returns all items twice, sorted by key and then by ordinal. Memory is freed as the second merge
@@ -89,6 +99,7 @@ impl Runs {
             before = key;
         }
         run.extend((!chunk.is_empty()).then(|| Bytes::from(chunk)));
+        self.packed_bytes += run.iter().map(|chunk| chunk.len() as u64).sum::<u64>();
         self.packed.push(run);
         self.keys.clear();
         self.items.clear();

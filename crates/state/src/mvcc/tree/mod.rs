@@ -258,6 +258,17 @@ impl<V: Clone + Weight> Tree<V> {
         to - before
     }
 
+    /// The first entry of weight 0 at or after `from` at which `stops` returns true. Subtrees without
+    /// such entries cost nothing. No weight may exceed 1.
+    pub fn find_weightless(
+        &self,
+        from: &[u8],
+        mut stops: impl FnMut(&V) -> bool,
+    ) -> Option<(Vec<u8>, &V)> {
+        assert!(self.root.weight <= self.root.len, "a weight exceeds 1");
+        self.root.node.find_weightless(from, self.seen, &mut stops)
+    }
+
     /// Replaces a root that has a single child by that child.
     fn lower_root(&mut self) {
         while let Node::Inner(inner) = &self.root.node

@@ -154,6 +154,29 @@ impl<V: Clone + Weight> Node<V> {
         }
     }
 
+    /// See [`super::Tree::find_weightless`].
+    pub fn find_weightless(
+        &self,
+        from: &[u8],
+        seen: Seen,
+        stops: &mut impl FnMut(&V) -> bool,
+    ) -> Option<(Vec<u8>, &V)> {
+        match self {
+            Node::Leaf(leaf) => {
+                let keys = leaf.keys.view();
+                let values =
+                    (keys.lower_bound(from)..keys.len()).map(|at| (at, leaf.value(at, seen)));
+                let mut weightless = values.filter(|(_, value)| value.weight() == 0);
+                let (at, value) = weightless.find(|(_, value)| stops(value))?;
+                Some((keys.part(at).to_vec(), value))
+            }
+            Node::Inner(inner) => inner.children[inner.child_for(from)..]
+                .iter()
+                .filter(|child| child.weight < child.len)
+                .find_map(|child| child.node.find_weightless(from, seen, stops)),
+        }
+    }
+
     pub fn edit(&mut self, key: &[u8], edit: Edit<V>, seen: Seen) -> Effect<V> {
         match (self, edit) {
             (Node::Inner(inner), edit) => Arc::make_mut(inner).edit(key, edit, seen),

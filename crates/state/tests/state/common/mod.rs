@@ -28,6 +28,8 @@ const OPTIONS: SegmentsOptions = SegmentsOptions {
     hot_bytes: 24 << 10,
     cache_bytes: 24 << 10,
     salt: 7,
+    spill_bytes: 300,
+    open_files: 2,
     sequence_first: 1,
 };
 

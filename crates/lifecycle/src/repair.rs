@@ -1,0 +1,125 @@
+//! Opens a member's data, and repairs it first if it is damaged.
+
+use std::sync::Arc;
+
+use config::Config;
+use member::peer::client::PeerClient;
+use member::peer::recovery;
+use member::threads::NO_SPACE_RETRY;
+use replica::boot::{self, Booted};
+use replica::repair::{self, Repair};
+use storage::disk::Disk;
+use storage::fault::{Fault, FaultKind};
+use storage::outdated;
+use tokio::runtime::Runtime;
+
+use super::{Control, StartError};
+
+/// What it takes to open the data.
+pub(super) struct Opener<'a> {
+    pub config: &'a Config,
+    pub params: boot::Params,
+    pub disk: Arc<dyn Disk>,
+    pub peer_client: &'a PeerClient,
+    pub runtime: &'a Runtime,
+    pub control: &'a Control,
+}
+
+impl Opener<'_> {
+    /// Also returns the damage that was repaired.
+    pub(super) fn open(&self) -> Result<(Booted, Vec<Fault>), StartError> {
+        let layout = &self.params.layout;
+        let had_member = layout.has_member(&*self.disk).unwrap_or(false);
+        let mut repaired = Vec::new();
+        let mut booted = self.boot_when_there_is_room(had_member)?;
+        if booted.is_ok() && outdated::take(&*self.disk, &layout.store_dir()) {
+            drop(booted);
+            let text = "the store lacks a record that the other members have compacted away";
+            let damage = Fault::new(FaultKind::Gap, text);
+            if self.copy_store(&damage)? {
+                repaired.push(damage);
+            }
+            booted = self.boot_when_there_is_room(had_member)?;
+        }
+        let damage_of = |booted: &Result<Booted, Fault>| {
+            booted
+                .as_ref()
+                .err()
+                .filter(|fault| had_member && fault.is_damage())
+                .cloned()
+        };
+        if let Some(damage) = damage_of(&booted)
+            && repair::mend_log(&self.disk, &self.params).unwrap_or(false)
+        {
+            repaired.push(damage);
+            booted = self.boot_when_there_is_room(had_member)?;
+        }
+        if let Some(damage) = damage_of(&booted)
+            && self.copy_store(&damage)?
+        {
+            repaired.push(damage);
+            booted = self.boot_when_there_is_room(had_member)?;
+        }
+        Ok((booted?, repaired))
+    }
+
+    /// A start writes the ends of its files again, and a file system that copies on write needs room for
+    /// that.
+    fn boot_when_there_is_room(&self, has_data: bool) -> Result<Result<Booted, Fault>, StartError> {
+        let mut is_reported = false;
+        loop {
+            match boot::start(self.disk.clone(), self.params.clone()) {
+                Err(fault) if has_data && fault.kind() == FaultKind::NoSpace => {
+                    if !std::mem::replace(&mut is_reported, true) {
+                        tracing::error!(error = %fault, "the disk is full: the start waits until there is room");
+                    }
+                    std::thread::sleep(NO_SPACE_RETRY);
+                    self.control.check()?;
+                }
+                booted => return Ok(booted),
+            }
+        }
+    }
+
+    /// Returns whether another member has given a copy of its store.
+    fn copy_store(&self, damage: &Fault) -> Result<bool, StartError> {
+        let urls = self.other_urls();
+        if urls.is_empty() || self.config.force_new_cluster {
+            return Ok(false);
+        }
+        tracing::error!(
+            damage = damage.finding(),
+            "found damage in a file; asking the other members for a copy of the store"
+        );
+        let begin = || Repair::begin(self.disk.clone(), self.params.clone());
+        let copy = recovery::copy_store(self.peer_client, self.params.identity, &urls, begin);
+        let copied = self.control.unless_stopped(self.runtime, copy)?;
+        match &copied {
+            Ok(url) => tracing::info!(from = url, "copied the store"),
+            Err(why) => tracing::error!(
+                error = why,
+                "no member has given a copy; the next start asks again"
+            ),
+        }
+        Ok(copied.is_ok())
+    }
+
+    /// The peer URLs of the other members, by the catalog or else by the configuration.
+    fn other_urls(&self) -> Vec<String> {
+        let known = repair::known_members(&*self.disk, &self.params);
+        if known.is_empty() {
+            let others = self.config.bootstrap.initial_cluster.iter();
+            let others = others.filter(|(name, _)| **name != self.config.name);
+            return others
+                .flat_map(|(_, urls)| urls)
+                .map(ToString::to_string)
+                .collect();
+        }
+        let others = known
+            .iter()
+            .filter(|other| other.id != self.params.identity.member_id);
+        others
+            .flat_map(|other| other.peer_urls().to_vec())
+            .collect()
+    }
+}

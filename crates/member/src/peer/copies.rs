@@ -1,0 +1,154 @@
+//! The requests with which a member asks another one for copies of what it has lost.
+//!
+//! ```text
+//!   POST /members/records/<main>.<sub>/<main>.<sub>    the sound records of these revisions
+//!   POST /members/copy/<index>                         all rows, of this entry or a later one
+//!   POST /members/copy/barrier                         all rows, behind a new entry
+//!
+//!   records:  compacted revision i64 · { main i64 · sub i64 · tombstone u8 · length u32 · payload }
+//! ```
+//! Numbers are little-endian. Like raft's requests, they name the cluster and the member that asks.
+
+use bytes::{Buf as _, BufMut as _, Bytes};
+use http::{HeaderName, Request};
+use replica::repair::Need;
+use state::membership::id_to_hex;
+use storage::segments::{Record, Revision};
+use storage::wal::Identity;
+
+/// Header with the id of the sender's cluster.
+pub const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
+/// Header with the id of the sender.
+pub(crate) const SERVER_FROM: HeaderName = HeaderName::from_static("x-server-from");
+
+/// What a member asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Wanted {
+    /// Both ends are included.
+    Records(Revision, Revision),
+    Copy(Need),
+}
+
+impl Wanted {
+    pub(crate) fn request(self, me: Identity) -> Request<Bytes> {
+        let path = match self {
+            Wanted::Records(from, to) => format!("/members/records/{from}/{to}"),
+            Wanted::Copy(Need::From(index)) => format!("/members/copy/{index}"),
+            Wanted::Copy(Need::Barrier) => "/members/copy/barrier".to_owned(),
+        };
+        let head = Request::post(path)
+            .header(CLUSTER_ID, id_to_hex(me.cluster_id))
+            .header(SERVER_FROM, id_to_hex(me.member_id));
+        head.body(Bytes::new()).expect("a valid path and headers")
+    }
+
+    /// `None` if the path is that of another request.
+    pub(crate) fn parse(path: &str) -> Option<Wanted> {
+        let revision = |text: &str| {
+            let (main, sub) = text.split_once('.')?;
+            let (main, sub): (i64, u32) = (main.parse().ok()?, sub.parse().ok()?);
+            (main >= 0).then_some(Revision {
+                main,
+                sub: sub.into(),
+            })
+        };
+        match path.strip_prefix("/members/")?.split_once('/')? {
+            ("records", range) => {
+                let (from, to) = range.split_once('/')?;
+                Some(Wanted::Records(revision(from)?, revision(to)?))
+            }
+            ("copy", "barrier") => Some(Wanted::Copy(Need::Barrier)),
+            ("copy", index) => Some(Wanted::Copy(Need::From(index.parse().ok()?))),
+            _ => None,
+        }
+    }
+}
+
+/// The answer to [`Wanted::Records`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Records {
+    /// The sender may have dropped records up to this revision.
+    pub compacted: i64,
+    pub records: Vec<Record>,
+}
+
+impl Records {
+    pub(crate) fn encode(&self) -> Bytes {
+        let mut out = Vec::new();
+        out.put_i64_le(self.compacted);
+        for record in &self.records {
+            out.put_i64_le(record.revision.main);
+            out.put_i64_le(record.revision.sub);
+            out.put_u8(record.tombstone.into());
+            out.put_u32_le(u32::try_from(record.kv.len()).expect("a record has at most 1 GiB"));
+            out.put_slice(&record.kv);
+        }
+        out.into()
+    }
+
+    pub(crate) fn decode(mut bytes: Bytes) -> Option<Records> {
+        let (compacted, mut records) = (bytes.try_get_i64_le().ok()?, Vec::new());
+        while !bytes.is_empty() {
+            let (main, sub) = (bytes.try_get_i64_le().ok()?, bytes.try_get_i64_le().ok()?);
+            let (tombstone, length) = (bytes.try_get_u8().ok()?, bytes.try_get_u32_le().ok()?);
+            if length as usize > bytes.len() || main < 0 || sub < 0 {
+                return None;
+            }
+            records.push(Record {
+                revision: Revision { main, sub },
+                tombstone: tombstone != 0,
+                kv: bytes.split_to(length as usize),
+            });
+        }
+        Some(Records { compacted, records })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_and_records_come_back_and_cut_ones_are_refused() {
+        let (from, to) = (
+            Revision { main: 7, sub: 0 },
+            Revision {
+                main: i64::MAX,
+                sub: 9,
+            },
+        );
+        let me = Identity {
+            cluster_id: 1,
+            member_id: 2,
+        };
+        for wanted in [
+            Wanted::Records(from, to),
+            Wanted::Copy(Need::From(5)),
+            Wanted::Copy(Need::Barrier),
+        ] {
+            assert_eq!(Wanted::parse(wanted.request(me).uri().path()), Some(wanted));
+        }
+        for path in [
+            "/members/records/-1.0/2.0",
+            "/members/records/1.0",
+            "/members/copy/",
+            "/members/promote/1",
+        ] {
+            assert_eq!(Wanted::parse(path), None, "{path}");
+        }
+        let record = Record {
+            revision: from,
+            tombstone: true,
+            kv: Bytes::from_static(b"abc"),
+        };
+        let answer = Records {
+            compacted: -1,
+            records: vec![record],
+        };
+        let bytes = answer.encode();
+        assert_eq!(Records::decode(bytes.clone()), Some(answer));
+        let whole =
+            (0..bytes.len()).filter(|length| Records::decode(bytes.slice(..*length)).is_some());
+        assert_eq!(whole.collect::<Vec<_>>(), [8]);
+    }
+}

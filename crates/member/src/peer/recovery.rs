@@ -1,0 +1,131 @@
+//! Replaces the damaged store of a starting member by the copy of another one ([`replica::repair`]).
+
+use std::ops::ControlFlow;
+use std::time::{Duration, Instant};
+
+use http_body_util::BodyExt as _;
+use replica::repair::Repair;
+use storage::fault::Fault;
+use storage::human;
+use storage::wal::Identity;
+use tokio::time::timeout;
+
+use super::client::PeerClient;
+use super::rafthttp::rows::Rows;
+
+/// Time for which members that can't answer yet are asked again. They may be starting, too.
+const PATIENCE: Duration = Duration::from_secs(20);
+const PAUSE: Duration = Duration::from_millis(500);
+/// Time limit for the answer to begin, and for each further piece. The other member may have to wait
+/// for a repair of its own.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const PIECE_TIMEOUT: Duration = Duration::from_secs(60);
+const PROGRESS_EVERY: Duration = Duration::from_secs(5);
+
+/// Why a member has given no copy.
+struct Failure {
+    why: String,
+    may_pass: bool,
+}
+
+impl From<Fault> for Failure {
+    fn from(fault: Fault) -> Self {
+        Failure {
+            why: fault.to_string(),
+            may_pass: false,
+        }
+    }
+}
+
+fn passing(why: impl ToString) -> Failure {
+    Failure {
+        why: why.to_string(),
+        may_pass: true,
+    }
+}
+
+/// Takes the copy of the first of `urls` that gives one, and returns that URL. `begin` starts an attempt.
+///
+/// # Errors
+/// The reason of each member.
+pub async fn copy_store(
+    peer_client: &PeerClient,
+    me: Identity,
+    urls: &[String],
+    begin: impl Fn() -> Result<Repair, Fault>,
+) -> Result<String, String> {
+    let (begun, mut repair) = (Instant::now(), None);
+    loop {
+        let (mut reasons, mut may_pass) = (Vec::new(), false);
+        for url in urls {
+            if repair.is_none() {
+                repair = Some(begin().map_err(|fault| fault.to_string())?);
+            }
+            let Err(failure) = copy_from(peer_client, me, url, &mut repair).await else {
+                return Ok(url.clone());
+            };
+            reasons.push(format!("{url}: {}", failure.why));
+            may_pass |= failure.may_pass;
+        }
+        if !may_pass || begun.elapsed() > PATIENCE {
+            return Err(reasons.join("; "));
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// Takes the repair once rows arrive.
+async fn copy_from(
+    peer_client: &PeerClient,
+    me: Identity,
+    url: &str,
+    repair: &mut Option<Repair>,
+) -> Result<(), Failure> {
+    let need = repair.as_ref().expect("an attempt has begun").need();
+    let answer = timeout(ANSWER_TIMEOUT, peer_client.copy(url, me, need)).await;
+    let (_connection, mut body) =
+        answer
+            .map_err(|_| passing("no answer"))?
+            .map_err(|why| Failure {
+                may_pass: why.may_pass(),
+                why: why.to_string(),
+            })?;
+    let mut repair = repair.take().expect("an attempt has begun");
+    let received = async {
+        let (mut rows, mut bytes, mut told) = (Rows::default(), 0, Instant::now());
+        while let Some(frame) = timeout(PIECE_TIMEOUT, body.frame())
+            .await
+            .map_err(|_| passing("the copy stalls"))?
+        {
+            let piece = frame.map_err(passing)?.into_data().unwrap_or_default();
+            bytes += piece.len() as u64;
+            let mut stored = Ok(());
+            let fed = rows.feed(piece, |bucket, key, value| {
+                stored = repair.row(bucket, key, value);
+                if stored.is_ok() {
+                    ControlFlow::Continue(())
+                } else {
+                    ControlFlow::Break(())
+                }
+            });
+            stored?;
+            fed.map_err(passing)?;
+            if told.elapsed() > PROGRESS_EVERY {
+                told = Instant::now();
+                tracing::info!(
+                    from = url,
+                    received = human::size(bytes),
+                    "copying the store"
+                );
+            }
+        }
+        rows.finish().map_err(passing)
+    };
+    match received.await {
+        Ok(()) => Ok(repair.finish().map(drop)?),
+        Err(failure) => {
+            repair.abandon()?;
+            Err(failure)
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! Looks after the store: scrubs its files, fetches records that they have lost, and tells the apply
+//! thread that time passes.
+//!
+//! Any thread may meet a damaged record, and then waits for this one. So this one never reads a record
+//! for its content, and has an event loop of its own.
+
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
+use replica::housekeeping::{self, TEND_EVERY_US};
+use state::membership::id_to_hex;
+use storage::disk::Disk;
+use storage::fault::Fault;
+use storage::segments::{Donor, Record, Revision};
+use storage::wal::Identity;
+use tokio::runtime::Runtime;
+
+use super::apply::{ApplyHandle, ApplyInput};
+use crate::Member;
+use crate::peer::client::RequestError;
+use crate::peer::copies::Records;
+
+/// Time limit for one member's answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time for which a reader waits for members that do not answer.
+const PATIENCE: Duration = Duration::from_secs(20);
+const PAUSE: Duration = Duration::from_millis(200);
+/// The scrub rests at least this many times as long as a step took. So it takes little of a disk or
+/// a processor that clients keep busy.
+const REST_FACTOR: u32 = 9;
+
+/// Input of the thread. Each reader waits for its answer, so there is at most one for each thread.
+pub(super) enum CareInput {
+    Fetch(
+        String,
+        (Revision, Revision),
+        Sender<Result<Records, RequestError>>,
+    ),
+    /// A file was marked as damaged.
+    Damaged,
+    Stop,
+}
+
+/// The other members, for the readers of the store.
+pub(super) struct Peers {
+    /// The member's view has the store, and the store has this.
+    pub member: Weak<Member>,
+    pub care: Sender<CareInput>,
+    pub disk: Arc<dyn Disk>,
+}
+
+impl Donor for Peers {
+    fn damaged(&self, damage: &Fault) {
+        if let Some(member) = self.member.upgrade() {
+            log_damage(&member, damage);
+        }
+        // Fails only if the member stops.
+        let _ = self.care.send(CareInput::Damaged);
+    }
+
+    fn fetch(
+        &self,
+        from: Revision,
+        to: Revision,
+        waits: bool,
+        take: &mut dyn FnMut(Vec<Record>) -> bool,
+    ) {
+        let Some(member) = self.member.upgrade() else {
+            return;
+        };
+        let view = member.view.load_full();
+        let others = view
+            .members()
+            .members
+            .values()
+            .filter(|other| other.id != member.member_id);
+        let mut asked: Vec<_> = others
+            .flat_map(|other| other.peer_urls().iter().map(|url| (other.id, url)))
+            .collect();
+        let (begun, mut is_outdated) = (Instant::now(), false);
+        loop {
+            for (id, url) in std::mem::take(&mut asked) {
+                let (reply, answer) = bounded(1);
+                let _ = self
+                    .care
+                    .send(CareInput::Fetch(url.clone(), (from, to), reply));
+                let Ok(answer) = answer.recv() else {
+                    return;
+                };
+                match answer {
+                    Ok(Records { compacted, records }) => {
+                        if take(records) {
+                            return;
+                        }
+                        is_outdated |=
+                            compacted >= from.main && compacted > view.compact_revision();
+                    }
+                    Err(why) if why.may_pass() => asked.push((id, url)),
+                    Err(why) => {
+                        tracing::debug!("remote-peer-id" = id_to_hex(id), error = %why, "no copy of a record")
+                    }
+                }
+            }
+            if !waits || asked.is_empty() || begun.elapsed() > PATIENCE {
+                break;
+            }
+            std::thread::sleep(PAUSE);
+        }
+        if waits && is_outdated {
+            storage::outdated::note(&*self.disk, &member.settings().member_dir.join("store"));
+        }
+    }
+}
+
+/// Counts and logs the first damage of a file.
+pub(super) fn log_damage(member: &Member, damage: &Fault) {
+    member.metrics.damaged_files.inc();
+    tracing::error!(
+        damage = damage.finding(),
+        "found damage in a file; repairing it"
+    );
+}
+
+/// Counts and logs a file that was replaced.
+pub fn log_repair(member: &Member, damage: &Fault) {
+    member.metrics.repaired_files.inc();
+    tracing::warn!(
+        damage = damage.finding(),
+        "repaired a damaged file; nothing is lost, but check the disk, and replace it if this happens again"
+    );
+}
+
+/// Runs the thread. `scrub` is the time for one pass.
+pub(super) fn run(
+    member: &Member,
+    apply: &ApplyHandle,
+    inbox: &Receiver<CareInput>,
+    runtime: &Runtime,
+    scrub: Option<Duration>,
+) {
+    let me = Identity {
+        cluster_id: member.cluster_id,
+        member_id: member.member_id,
+    };
+    let tend_every = Duration::from_micros(TEND_EVERY_US);
+    let mut tend_at = Instant::now() + tend_every;
+    let mut scrub = scrub.map(|interval| Scrub::new(member, interval));
+    loop {
+        let due = scrub
+            .as_ref()
+            .map_or(tend_at, |scrub| scrub.due.min(tend_at));
+        match inbox.recv_deadline(due) {
+            Ok(CareInput::Fetch(url, revisions, reply)) => {
+                let asked = member
+                    .peer_client
+                    .records(&url, me, revisions, ANSWER_TIMEOUT);
+                let _ = reply.send(runtime.block_on(asked));
+            }
+            Ok(CareInput::Damaged) => apply.send(ApplyInput::Wake),
+            Ok(CareInput::Stop) | Err(RecvTimeoutError::Disconnected) => return,
+            Err(RecvTimeoutError::Timeout) => {}
+        }
+        if Instant::now() >= tend_at {
+            tend_at = Instant::now() + tend_every;
+            apply.send(ApplyInput::Work(housekeeping::Input::Tend));
+        }
+        if let Some(scrub) = &mut scrub
+            && Instant::now() >= scrub.due
+            && scrub.step(member)
+        {
+            apply.send(ApplyInput::Work(housekeeping::Input::Scrub));
+        }
+    }
+}
+
+/// Spreads the reading of all files evenly over an interval.
+struct Scrub {
+    interval: Duration,
+    next: Revision,
+    due: Instant,
+}
+
+impl Scrub {
+    /// Begins at a place that the time of day gives, so that restarts do not keep it from the end.
+    fn new(member: &Member, interval: Duration) -> Scrub {
+        let interval = interval.min(Duration::from_secs(10 * 365 * 86_400));
+        let since_1970 = member
+            .started
+            .duration_since(std::time::UNIX_EPOCH)
+            .unwrap_or_default();
+        let part = since_1970.div_duration_f64(interval).fract();
+        Scrub {
+            interval,
+            next: member.view.load().segments().revision_at(part),
+            due: Instant::now() + interval.min(Duration::from_secs(60)),
+        }
+    }
+
+    /// Checks one block. Returns whether that has ended a pass.
+    fn step(&mut self, member: &Member) -> bool {
+        let (view, begun) = (member.view.load_full(), Instant::now());
+        let scrubbed = view.segments().scrub(self.next);
+        member.metrics.scrubbed_bytes.add(scrubbed.bytes);
+        let share = match scrubbed.next {
+            Some(_) => scrubbed.bytes as f64 / view.file_bytes().max(scrubbed.bytes) as f64,
+            // An empty store has only its catalog.
+            None if self.next == Revision::default() => 1.0,
+            None => 0.0,
+        };
+        self.due = begun
+            + self
+                .interval
+                .mul_f64(share)
+                .max(begun.elapsed() * (1 + REST_FACTOR));
+        self.next = scrubbed.next.unwrap_or_default();
+        if scrubbed.next.is_none() {
+            member.metrics.scrubs.inc();
+        }
+        scrubbed.next.is_none()
+    }
+}

@@ -1,0 +1,201 @@
+//! Repairs a member that cannot start because its files are damaged.
+//!
+//! ```text
+//! the log is damaged where the store covers it --> mend_log: its sound end becomes a new log
+//! the store is damaged                         --> Repair: a copy of another member's state
+//! the log has lost what it promised            --> Repair: a copy from behind a barrier, and an empty log
+//! ```
+//!
+//! The member takes no part in raft meanwhile, and its old files stay until the new ones are complete.
+//! Decision 0017 says why it may vote again afterwards.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use proto::raftpb::HardState;
+use state::Importer;
+use state::membership::Member;
+use storage::catalog::{Catalog, Recovered, Table};
+use storage::datadir::DataDir;
+use storage::disk::Disk;
+use storage::fault::{Fault, FaultKind};
+use storage::planted;
+use storage::wal::{self, Marker};
+
+use crate::boot::Params;
+
+fn checkpoint(disk: &dyn Disk, params: &Params) -> Result<Option<Recovered>, Fault> {
+    Catalog::inspect(disk, &params.layout.store_dir())
+}
+
+/// Replaces a damaged log by its sound end, if that and the store together have everything. Returns
+/// whether it did.
+///
+/// # Errors
+/// The directory can't be locked or written.
+pub fn mend_log(disk: &Arc<dyn Disk>, params: &Params) -> Result<bool, Fault> {
+    let _held = DataDir::acquire(disk.clone(), params.layout.clone(), params.permissions)?;
+    let dir = params.layout.wal_dir();
+    if !wal::read(&**disk, &dir).is_err_and(|fault| fault.is_damage()) {
+        return Ok(false);
+    }
+    // Behind a snapshot the log may be of another history than the store.
+    let Ok(Some(store)) =
+        checkpoint(&**disk, params).map(|store| store.filter(|store| !store.replaces_log()))
+    else {
+        return Ok(false);
+    };
+    let (index, term) = store.applied;
+    let salvaged = wal::salvage(&**disk, &dir, index).filter(|log| log.hard_state.term() >= term);
+    let (Some(log), Ok(members)) = (salvaged, state::members_in(&store.tables)) else {
+        return Ok(false);
+    };
+    let marker = Marker {
+        index,
+        term,
+        conf_state: members.conf_state(),
+        restart: false,
+    };
+    wal::replace(
+        &**disk,
+        &dir,
+        (params.identity, &params.wal),
+        (&log.hard_state, &marker, &log.entries),
+    )?;
+    Ok(true)
+}
+
+/// The members as of the last checkpoint. Empty if the catalog is damaged.
+#[must_use]
+pub fn known_members(disk: &dyn Disk, params: &Params) -> Vec<Member> {
+    let store = checkpoint(disk, params).ok().flatten();
+    let rows = store
+        .iter()
+        .flat_map(|store| store.tables.iter(Table::Members));
+    rows.filter_map(|(_, row)| Member::from_json(row).ok())
+        .collect()
+}
+
+/// The state that a repair needs of another member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Need {
+    /// One that has applied at least this entry. The log continues from there.
+    From(u64),
+    /// One that has applied an entry which was proposed after the request. That takes a quorum without
+    /// this member.
+    Barrier,
+}
+
+/// A store that is being replaced by the rows of another member. It holds the directory's lock.
+pub struct Repair {
+    disk: Arc<dyn Disk>,
+    params: Params,
+    need: Need,
+    catalog: Catalog,
+    importer: Importer,
+    _held: DataDir,
+}
+
+impl Repair {
+    /// Looks at the log, and begins an empty store beside the old one.
+    ///
+    /// # Errors
+    /// The directory can't be locked or written, or its log is not this member's.
+    pub fn begin(disk: Arc<dyn Disk>, params: Params) -> Result<Repair, Fault> {
+        let held = DataDir::acquire(disk.clone(), params.layout.clone(), params.permissions)?;
+        let found = wal::Wal::identity_of(&*disk, &params.layout.wal_dir())?;
+        storage::datadir::check_identity(&params.layout, found, params.identity)?;
+        let store = checkpoint(&*disk, &params).ok().flatten();
+        let applied = store
+            .filter(|store| !store.replaces_log())
+            .map_or(0, |store| store.applied.0);
+        let need = match wal::read(&*disk, &params.layout.wal_dir()) {
+            Ok(log) if log.last_index >= applied => Need::From(
+                log.marker
+                    .map_or(0, |marker| marker.index)
+                    .max(applied)
+                    .max(1),
+            ),
+            Err(fault) if !fault.is_damage() => return Err(fault),
+            _ => Need::Barrier,
+        };
+        let dir = params.layout.store_dir();
+        let catalog = Catalog::replacing(disk.clone(), &dir)?;
+        let importer = Importer::new(params.state.clone(), disk.clone(), dir, params.segments)?;
+        Ok(Repair {
+            disk,
+            params,
+            need,
+            catalog,
+            importer,
+            _held: held,
+        })
+    }
+
+    /// What to ask of the other member.
+    #[must_use]
+    pub fn need(&self) -> Need {
+        planted!(RepairWithoutBarrier => return Need::From(1));
+        self.need
+    }
+
+    /// Adds the next of [`state::ReadView::all_rows`].
+    ///
+    /// # Errors
+    /// The row is invalid, or the disk fails. Only [`Repair::abandon`] may follow.
+    pub fn row(&mut self, bucket: &str, key: &[u8], value: Bytes) -> Result<(), Fault> {
+        self.importer.row(bucket, key, value)
+    }
+
+    /// Removes the files written so far.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn abandon(self) -> Result<(), Fault> {
+        self.importer.abandon()
+    }
+
+    /// Replaces the store, and the log if that is damaged. Returns the entry that the store has applied.
+    ///
+    /// # Errors
+    /// The rows are too old or contradict each other, or the disk fails.
+    pub fn finish(mut self) -> Result<u64, Fault> {
+        let (index, term) = self.importer.applied();
+        if matches!(self.need, Need::From(least) if index < least) || index == 0 {
+            self.importer.abandon()?;
+            let text = format!(
+                "the other member's state of entry {index} is older than this member's log"
+            );
+            return Err(Fault::new(FaultKind::Gap, text));
+        }
+        let (state, job) = self.importer.finish()?;
+        job.replacing_log().run(&mut self.catalog)?;
+        if self.need == Need::Barrier {
+            let conf_state = state.view().members().conf_state();
+            let marker = Marker {
+                index,
+                term,
+                conf_state,
+                restart: false,
+            };
+            let hard_state = HardState {
+                term: Some(term),
+                vote: Some(0),
+                commit: Some(index),
+            };
+            let Params {
+                layout,
+                identity,
+                wal: options,
+                ..
+            } = &self.params;
+            wal::replace(
+                &*self.disk,
+                &layout.wal_dir(),
+                (*identity, options),
+                (&hard_state, &marker, &[]),
+            )?;
+        }
+        Ok(index)
+    }
+}

@@ -1,0 +1,111 @@
+//! The tombstones that a compaction has yet to remove.
+//!
+//! They are kept as runs of revisions, without their keys, so a deletion of a million keys is one
+//! entry here. The index finds its deleted keys by itself ([`Tree::find_weightless`]).
+
+use std::collections::VecDeque;
+
+use storage::segments::Revision;
+
+use super::history::History;
+use super::tree::Tree;
+
+/// Tombstones that are looked at and left in the index, for the price of one that is removed.
+const LOOKS: usize = 16;
+
+/// Tombstones go in two steps: their records die in the order of revisions, then their keys leave the
+/// index in the order of keys.
+#[derive(Default)]
+pub(crate) struct Deletions {
+    /// Consecutive changes of one revision: the first, and their number. Oldest first.
+    runs: VecDeque<(Revision, u32)>,
+    /// Number of tombstones in `runs`.
+    count: u64,
+    /// The oldest and the newest revision of dead tombstones that no pass has taken on yet.
+    dead: Option<(i64, i64)>,
+    pass: Option<Pass>,
+}
+
+/// A walk over the deleted keys of the index.
+struct Pass {
+    /// It removes keys whose deletion is in this range of revisions.
+    revisions: (i64, i64),
+    next: Vec<u8>,
+}
+
+impl Deletions {
+    pub(crate) fn push(&mut self, revision: Revision) {
+        self.count += 1;
+        if let Some((first, count)) = self.runs.back_mut() {
+            let next = Revision {
+                sub: first.sub + i64::from(*count),
+                ..*first
+            };
+            assert!(next <= revision, "deletions are in order");
+            if next == revision {
+                *count += 1;
+                return;
+            }
+        }
+        self.runs.push_back((revision, 1));
+    }
+
+    /// Takes the oldest tombstone, if it is below this revision.
+    pub(crate) fn pop_below(&mut self, below: i64) -> Option<Revision> {
+        let (first, count) = self
+            .runs
+            .front_mut()
+            .filter(|(first, _)| first.main < below)?;
+        let oldest = *first;
+        (first.sub, *count) = (first.sub + 1, *count - 1);
+        if *count == 0 {
+            self.runs.pop_front();
+        }
+        self.count -= 1;
+        self.dead = Some((self.dead.map_or(oldest.main, |(from, _)| from), oldest.main));
+        Some(oldest)
+    }
+
+    /// Whether nothing is left of the tombstones below this revision.
+    pub(crate) fn are_gone_below(&self, below: i64) -> bool {
+        let oldest = [
+            self.runs.front().map(|(first, _)| first.main),
+            self.dead.map(|(from, _)| from),
+            self.pass.as_ref().map(|pass| pass.revisions.0),
+        ];
+        oldest.into_iter().flatten().all(|main| main >= below)
+    }
+
+    /// Removes up to `left` keys whose tombstones were taken. A key that was put again stays.
+    pub(crate) fn forget(&mut self, index: &mut Tree<History>, left: &mut usize) {
+        while *left > 0 {
+            let begun = || {
+                self.dead.take().map(|revisions| Pass {
+                    revisions,
+                    next: Vec::new(),
+                })
+            };
+            let Some(mut pass) = self.pass.take().or_else(begun) else {
+                let deleted = index.len() - index.weight();
+                return assert!(
+                    deleted <= self.count,
+                    "a deleted key would stay in the index for ever"
+                );
+            };
+            let is_dead = |history: &History| history.newest().main() <= pass.revisions.1;
+            let mut looks = 0;
+            let found = index.find_weightless(&pass.next, |history| {
+                looks += 1;
+                is_dead(history) || looks > LOOKS
+            });
+            if let Some((key, history)) = found {
+                *left -= 1;
+                if is_dead(history) {
+                    index.remove(&key);
+                }
+                pass.next = key;
+                self.pass = Some(pass);
+            }
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! Opens the files of segments when they are read, and keeps a bounded number of them open.
+//!
+//! A reader may hold a view for a long time, and open its files again. So a file that no commit names
+//! any more keeps its name until the last view of it is gone.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, Weak};
+
+use crate::disk::{Disk, File, Open};
+use crate::fault::Fault;
+
+/// The files of a store and of its successor.
+pub(super) struct Files {
+    pub disk: Arc<dyn Disk>,
+    pub open_max: usize,
+    handles: Mutex<Handles>,
+}
+
+#[derive(Default)]
+struct Handles {
+    by_path: BTreeMap<PathBuf, Weak<Handle>>,
+    /// Those that were opened last. When there are too many, the first is closed.
+    opened: VecDeque<Weak<Handle>>,
+}
+
+/// One file. It need not exist yet.
+pub(super) struct Handle {
+    files: Arc<Files>,
+    pub path: PathBuf,
+    open: RwLock<Option<Arc<dyn File>>>,
+    is_obsolete: AtomicBool,
+    /// The first damage that was found in it.
+    pub damage: OnceLock<Fault>,
+}
+
+impl Files {
+    pub(super) fn new(disk: Arc<dyn Disk>, open_max: usize) -> Arc<Files> {
+        assert!(open_max > 0, "a reader needs a file");
+        Arc::new(Files {
+            disk,
+            open_max,
+            handles: Mutex::default(),
+        })
+    }
+
+    pub(super) fn handle(self: &Arc<Self>, path: PathBuf) -> Arc<Handle> {
+        let handle = Arc::new(Handle {
+            files: self.clone(),
+            path: path.clone(),
+            open: RwLock::default(),
+            is_obsolete: AtomicBool::new(false),
+            damage: OnceLock::new(),
+        });
+        let before = self.lock().by_path.insert(path, Arc::downgrade(&handle));
+        assert!(
+            before.is_none_or(|before| before.strong_count() == 0),
+            "two segments have the file {}",
+            handle.path.display()
+        );
+        handle
+    }
+
+    /// Removes a file now, or when the last view of it is gone.
+    pub(super) fn remove(&self, path: &Path) -> Result<(), Fault> {
+        let handle = self.lock().by_path.get(path).and_then(Weak::upgrade);
+        if let Some(handle) = handle {
+            handle.is_obsolete.store(true, Ordering::Release);
+            return Ok(());
+        }
+        match self.disk.remove(path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                Err(Fault::write_failed(path.display(), &error))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Closes files until at most `kept` are open, besides those that are being read.
+    fn close_beyond(&self, kept: usize) {
+        let closed: Vec<_> = {
+            let opened = &mut self.lock().opened;
+            opened.drain(..opened.len().saturating_sub(kept)).collect()
+        };
+        // Without the lock: the drop of a handle takes it.
+        for handle in closed.iter().filter_map(Weak::upgrade) {
+            handle.close();
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Handles> {
+        // A panic while the lock is held can't leave half a change.
+        self.handles.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Handle {
+    /// The file, open for reading.
+    pub(super) fn file(self: &Arc<Self>) -> io::Result<Arc<dyn File>> {
+        if let Some(file) = &*self.open.read().unwrap_or_else(PoisonError::into_inner) {
+            return Ok(file.clone());
+        }
+        let files = &self.files;
+        let open = || files.disk.open(&self.path, Open::Read);
+        let file = open().or_else(|error| {
+            if error.kind() == io::ErrorKind::NotFound {
+                return Err(error);
+            }
+            // The process may have no file to spare.
+            files.close_beyond(0);
+            open()
+        })?;
+        *self.open.write().unwrap_or_else(PoisonError::into_inner) = Some(file.clone());
+        files.lock().opened.push_back(Arc::downgrade(self));
+        files.close_beyond(files.open_max);
+        Ok(file)
+    }
+
+    /// The next read finds the file by its name again.
+    pub(super) fn close(&self) {
+        *self.open.write().unwrap_or_else(PoisonError::into_inner) = None;
+    }
+}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        let mut handles = self.files.lock();
+        if (handles.by_path.get(&self.path)).is_some_and(|known| known.strong_count() == 0) {
+            handles.by_path.remove(&self.path);
+        }
+        drop(handles);
+        if self.is_obsolete.load(Ordering::Acquire) {
+            // If this fails, the first checkpoint after the next start removes the file.
+            let _ = self.files.disk.remove(&self.path);
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! Reads records despite damage: what the file lacks comes from other members.
+//!
+//! ```text
+//! a reader or the scrub finds damage --> the file is marked --> a rewrite replaces it
+//!                 `--> a reader waits for the Donor's copy          `--> so does the rewrite
+//! ```
+//!
+//! Members store the same payload under a revision, however their files are cut. A copy counts only if
+//! it has the size and the sum that this member has kept for the record.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::sync::atomic::Ordering;
+
+use super::block::Block;
+use super::format::payload_of;
+use super::segment::Segment;
+use super::{Record, Revision};
+use crate::fault::Fault;
+use crate::planted;
+
+/// The other members, as a source of records.
+pub trait Donor: Send + Sync {
+    /// Reports the first damage in a file. The owner of the store should ask for a rewrite now.
+    fn damaged(&self, damage: &Fault);
+
+    /// Passes the records `from..=to` that each other member has to `take`, until that returns true.
+    /// With `waits`, members that do not answer are asked again for some time.
+    fn fetch(
+        &self,
+        from: Revision,
+        to: Revision,
+        waits: bool,
+        take: &mut dyn FnMut(Vec<Record>) -> bool,
+    );
+}
+
+/// What a reader does about a damaged record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum OnDamage {
+    /// It can't go on without the record.
+    Wait,
+    /// It can try again later.
+    Ask,
+    /// It leaves the record out.
+    Skip,
+}
+
+impl Segment {
+    /// Passes the records at `places` of a block to `each`. The places ascend.
+    pub(super) fn read(
+        &self,
+        block: &Block,
+        places: &[usize],
+        on_damage: OnDamage,
+        each: &mut impl FnMut(usize, Record) -> Result<ControlFlow<()>, Fault>,
+    ) -> Result<ControlFlow<()>, Fault> {
+        let (Some(&first), Some(&last)) = (places.first(), places.last()) else {
+            return Ok(ControlFlow::Continue(()));
+        };
+        assert!(first <= last && last < block.len());
+        let piece = self.piece(block, first..last + 1);
+        let mut copies = BTreeMap::new();
+        for &at in places {
+            let own = || match &piece {
+                Ok(piece) => self.record(block, at, piece),
+                // The place that can't be read may be that of another record.
+                Err(_) => self.record(block, at, &self.piece(block, at..at + 1)?),
+            };
+            let record = match copies.remove(&at).map_or_else(own, Ok) {
+                Ok(record) => record,
+                Err(damage) if on_damage == OnDamage::Skip => {
+                    self.note_damage(&damage);
+                    continue;
+                }
+                Err(damage) => {
+                    self.note_damage(&damage);
+                    copies = self.copies(block, at, last, on_damage == OnDamage::Wait);
+                    copies.remove(&at).ok_or(damage)?
+                }
+            };
+            if each(at, record)?.is_break() {
+                return Ok(ControlFlow::Break(()));
+            }
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+
+    /// Marks the file for a rewrite.
+    pub(super) fn note_damage(&self, damage: &Fault) {
+        planted!(DamageIsForgotten => return);
+        if self.file.damage.set(damage.clone()).is_ok() {
+            self.shared.damaged.fetch_add(1, Ordering::Release);
+            if let Some(donor) = self.shared.donor.get() {
+                donor.damaged(damage);
+            }
+        }
+    }
+
+    /// Copies of the records `first..=last` of a block, from members until one has the first.
+    fn copies(
+        &self,
+        block: &Block,
+        first: usize,
+        last: usize,
+        waits: bool,
+    ) -> BTreeMap<usize, Record> {
+        let mut copies = BTreeMap::new();
+        let Some(donor) = self.shared.donor.get() else {
+            return copies;
+        };
+        let (from, to) = (block.revision(first).0, block.revision(last).0);
+        donor.fetch(from, to, waits, &mut |records| {
+            for record in records {
+                let at = block.lower_bound(record.revision);
+                let is_same = at < block.len() && is_copy(block, at, &record);
+                planted!(AnyCopyIsTaken: at = first);
+                planted!(AnyCopyIsTaken: is_same = true);
+                if is_same {
+                    copies.insert(at, record);
+                }
+            }
+            copies.contains_key(&first)
+        });
+        copies
+    }
+}
+
+fn is_copy(block: &Block, at: usize, record: &Record) -> bool {
+    let (bytes, sum) = block.payload(at);
+    block.revision(at) == (record.revision, record.tombstone)
+        && bytes == record.kv.len()
+        && (sum.is_none() || sum == payload_of(&record.kv).1)
+}

@@ -1,0 +1,171 @@
+//! Copies the live records of segments to a new, compressed file.
+
+use std::ops::ControlFlow;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+
+use super::block::{Block, BlockBuilder};
+use super::flush::{create, decode_meta, poisoned};
+use super::format::{self, FooterWriter, HEADER_BYTES, Header};
+use super::frames::{FRAME_BYTES, FrameWriter, Packer, RECORD_BYTES_MIN};
+use super::repair::OnDamage;
+use super::segment::Segment;
+use super::{Ledger, Segments};
+use crate::fault::{Fault, FaultKind};
+use crate::paced::PacedFile;
+
+/// Places of a segment at which compression is tried, before all of it is read.
+const SAMPLES: usize = 4;
+
+/// One rewrite, ready to run. Immutable; [`RewriteJob::run`] may be called on any thread while
+/// appends, reads and flushes go on.
+pub struct RewriteJob {
+    pub(super) dir: PathBuf,
+    pub(super) sources: Vec<Source>,
+    pub(super) header: Header,
+    /// Whether nothing is written unless compression gains enough.
+    pub(super) is_optional: bool,
+    pub(super) poison: Arc<OnceLock<Fault>>,
+}
+
+/// A segment to be replaced, with its dead marks as of the creation of the job.
+/// [`Segments::rewritten`] adds later marks.
+pub(super) struct Source {
+    pub segment: Arc<Segment>,
+    pub ledger: Ledger,
+}
+
+/// A rewrite that is on disk. Pass it to [`Segments::rewritten`].
+pub struct Rewritten {
+    pub(super) job: RewriteJob,
+    /// `None` if it was not worth it.
+    pub(super) segment: Option<Segment>,
+}
+
+impl Rewritten {
+    /// The damage in the files that this rewrite replaces.
+    pub fn repaired(&self) -> impl Iterator<Item = &Fault> {
+        let sources = self.job.sources.iter().filter(|_| self.segment.is_some());
+        sources.filter_map(|source| source.segment.file.damage.get())
+    }
+}
+
+impl Source {
+    /// The places of the records to keep.
+    pub(super) fn kept(&self, block: &Block) -> impl Iterator<Item = usize> {
+        (0..block.len()).filter(|at| !self.ledger.is_dead(block.ordinal + *at as u32))
+    }
+
+    /// Whether compression would save at least a quarter, by some samples.
+    fn gains(&self) -> bool {
+        let segment = &self.segment;
+        let sizes = |block: &Block| {
+            (0..block.len())
+                .map(|at| block.payload(at).0)
+                .filter(|bytes| *bytes >= RECORD_BYTES_MIN)
+                .sum::<usize>()
+        };
+        let large = segment
+            .blocks
+            .iter()
+            .map(|block| sizes(block) as u64)
+            .sum::<u64>();
+        if large < segment.record_bytes() / 2 {
+            return false;
+        }
+        let (mut packer, mut plain, mut stored) = (Packer::default(), 0, 0);
+        for block in segment
+            .blocks
+            .iter()
+            .step_by(segment.blocks.len().div_ceil(SAMPLES))
+        {
+            let length = FRAME_BYTES.min(block.bytes as usize);
+            // The scrub looks for damage.
+            if let Ok(sample) = segment.read_range(block.offset, length, block.first()) {
+                plain += length;
+                stored += packer.pack(&sample).map_or(length, |packed| packed.len());
+            }
+        }
+        stored < plain - plain / 4
+    }
+}
+
+impl RewriteJob {
+    /// Bytes of the segments that this job reads.
+    pub fn bytes(&self) -> u64 {
+        let sources = self.sources.iter();
+        sources.map(|source| source.segment.record_bytes()).sum()
+    }
+
+    /// Writes the new file, syncs it and its directory. Checks every record that it copies.
+    ///
+    /// # Errors
+    /// If the disk is full, or no member has a copy of a damaged record ([`Fault::is_damage`]), the
+    /// unfinished file is removed, and the caller must call [`Segments::rewrite_abandoned`]. Any other
+    /// [`Fault`] is final.
+    pub fn run(self) -> Result<Rewritten, Fault> {
+        Segments::check_poison(&self.poison)?;
+        if self.is_optional && !self.sources.iter().any(Source::gains) {
+            return Ok(Rewritten {
+                job: self,
+                segment: None,
+            });
+        }
+        let shared = &self.sources[0].segment.shared;
+        let path = self.dir.join(self.header.id.file_name());
+        let mut segment = Segment::new(self.header, shared.files.handle(path), shared);
+        match self.write(&mut segment) {
+            Ok(()) => Ok(Rewritten {
+                job: self,
+                segment: Some(segment),
+            }),
+            Err(fault) if fault.kind() == FaultKind::NoSpace || fault.is_damage() => {
+                // If the removal fails, the first checkpoint after a start removes the file.
+                let _ = shared.files.disk.remove(segment.path());
+                Err(fault)
+            }
+            Err(fault) => Err(poisoned(&self.poison, fault)),
+        }
+    }
+
+    fn write(&self, new: &mut Segment) -> Result<(), Fault> {
+        let (disk, path) = (&*new.shared.files.disk, &new.file.path);
+        assert!(
+            self.sources
+                .iter()
+                .all(|source| source.segment.path() != path),
+            "a rewrite would empty its source"
+        );
+        let file = PacedFile::new(create(disk, path)?, path);
+        let mut out = FrameWriter::new(file, &self.header.encode());
+        let mut footer = FooterWriter::new(self.header);
+        let mut builder = BlockBuilder::new(0, HEADER_BYTES);
+        for source in &self.sources {
+            let segment = &source.segment;
+            for block in &segment.blocks {
+                let kept: Vec<usize> = source.kept(block).collect();
+                let _ = segment.read(block, &kept, OnDamage::Ask, &mut |at, record| {
+                    let meta =
+                        decode_meta(segment, block.offset + block.span(at).0 as u64, &record);
+                    let meta = meta.inspect_err(|damage| segment.note_damage(damage))?;
+                    let (revision, tombstone, kv) = (record.revision, record.tombstone, record.kv);
+                    let (seed, offset) = (self.header.seed, builder.end());
+                    let payload = format::payload_of(&kv);
+                    out.push(|out| {
+                        format::encode_record(out, seed, offset, revision, tombstone, &kv)
+                    })?;
+                    builder.push_cold((revision, tombstone), payload, &mut new.blocks);
+                    footer.push(&meta.as_meta(revision, tombstone), payload);
+                    Ok(ControlFlow::Continue(()))
+                })?;
+            }
+        }
+        new.flushed = builder.end();
+        new.blocks.push(builder.finish(None));
+        let (frames, footer) = out.finish(|frames| footer.finish(frames))?;
+        assert_eq!(frames.end().map(|(plain, _)| plain), Some(new.flushed));
+        (new.frames, new.footer) = (frames, Some(footer));
+        disk.sync_dir(&self.dir)
+            .map_err(|error| Fault::sync_failed(self.dir.display(), &error))
+    }
+}

@@ -1,0 +1,152 @@
+//! The scrub, and repairs with the records of other members.
+
+use super::*;
+use crate::disk::Open;
+
+/// Members that answer in this order.
+struct Others(Vec<SegmentsView>);
+
+impl Donor for Others {
+    fn damaged(&self, _: &Fault) {}
+
+    fn fetch(
+        &self,
+        from: Revision,
+        to: Revision,
+        _: bool,
+        take: &mut dyn FnMut(Vec<Record>) -> bool,
+    ) {
+        let _ = self
+            .0
+            .iter()
+            .any(|view| take(view.donate(from, to, 1 << 20)));
+    }
+}
+
+fn scrub(view: &SegmentsView) {
+    let mut next = Some(Revision::default());
+    while let Some(from) = next {
+        next = view.scrub(from).next;
+    }
+}
+
+/// Does what the owner of a store does about marked files. Returns the number of repairs.
+fn repair(disk: &MemDisk, segments: &mut Segments) -> Result<usize, Fault> {
+    if segments.seal_damaged() {
+        flush(disk, segments);
+    }
+    let mut repairs = 0;
+    while let Some(job) = segments.rewrite(0.0) {
+        let done = job
+            .run()
+            .inspect_err(|fault| segments.rewrite_abandoned(fault))?;
+        repairs += done.repaired().count();
+        segments.rewritten(done);
+    }
+    Ok(repairs)
+}
+
+/// A compressed file, a plain one and the open one.
+fn store(disk: &MemDisk) -> (Segments, Vec<Record>, Vec<PathBuf>) {
+    let (mut segments, records) = mixed_store(disk);
+    let job = segments.pack(u64::MAX).unwrap();
+    segments.rewritten(job.run().unwrap());
+    flush(disk, &mut segments);
+    let paths = segments
+        .frozen
+        .iter()
+        .map(|segment| segment.path().to_owned())
+        .collect();
+    (segments, records, paths)
+}
+
+#[test]
+fn any_damage_of_any_file_is_found_read_around_and_repaired() {
+    let (sound, ..) = store(&MemDisk::new());
+    let damages: [fn(&MemDisk, &Path, u64); 6] = [
+        |disk, path, _| assert!(disk.flip_bit(path, 13, 0)),
+        |disk, path, _| assert!(disk.flip_bit(path, 100, 0)),
+        |disk, path, length| assert!(disk.flip_bit(path, length * 2 / 3, 3)),
+        |disk, path, length| assert!(disk.flip_bit(path, length - 1, 0)),
+        |disk, path, length| {
+            disk.open(path, Open::Write)
+                .unwrap()
+                .set_len(length / 2)
+                .unwrap()
+        },
+        |disk, path, _| disk.remove(path).unwrap(),
+    ];
+    for (kind, damage) in damages.iter().enumerate() {
+        for file in 0..3 {
+            let disk = MemDisk::new();
+            let (mut segments, records, paths) = store(&disk);
+            segments
+                .view()
+                .repair_from(Arc::new(Others(vec![sound.view()])));
+            scrub(&segments.view());
+            assert_eq!(repair(&disk, &mut segments), Ok(0));
+            let length = disk.open(&paths[file], Open::Read).unwrap().len().unwrap();
+            damage(&disk, &paths[file], length);
+            scrub(&segments.view());
+            assert_eq!(read_in_every_way(&segments.view()).unwrap(), records);
+            assert_eq!(
+                repair(&disk, &mut segments),
+                Ok(1),
+                "damage {kind} of file {file}"
+            );
+            let ends = flush(&disk, &mut segments);
+            assert_eq!(verified(&disk, &ends, 0).damage, []);
+            let alone = reopen(&disk, &ends, small()).unwrap();
+            assert_eq!(read_in_every_way(&alone.view()).unwrap(), records);
+        }
+    }
+}
+
+#[test]
+fn members_that_are_all_damaged_repair_each_other() {
+    let disks = [MemDisk::new(), MemDisk::new()];
+    let mut stores = disks.each_ref().map(store);
+    for (at, offset) in [(0, 100), (1, 400)] {
+        assert!(disks[at].flip_bit(&stores[at].2[1], offset * 100, 0));
+        let other = stores[1 - at].0.view();
+        stores[at]
+            .0
+            .view()
+            .repair_from(Arc::new(Others(vec![other])));
+    }
+    for (disk, (segments, records, _)) in disks.iter().zip(&mut stores) {
+        assert_eq!(&read_in_every_way(&segments.view()).unwrap(), records);
+        assert_eq!(repair(disk, segments), Ok(1));
+    }
+}
+
+#[test]
+fn another_value_is_no_copy_and_only_a_reader_stops_the_member_for_lack_of_one() {
+    let stores = ["own", "odd"].map(|key| {
+        let disk = MemDisk::new();
+        let mut segments = create(&disk, small());
+        (2..40).for_each(|main| put(&mut segments, main, key));
+        flush(&disk, &mut segments);
+        (disk, segments)
+    });
+    let [(disk, mut own), (_, odd)] = stores;
+    own.view().repair_from(Arc::new(Others(vec![odd.view()])));
+    assert!(disk.flip_bit(own.frozen[0].path(), 100, 0));
+    scrub(&own.view());
+    assert!(repair(&disk, &mut own).unwrap_err().is_damage());
+    assert_eq!(repair(&disk, &mut own), Ok(0), "it rests");
+    assert_eq!(own.view().fault(), None);
+    assert!(own.view().read(rev(2)).is_err() && own.view().fault().is_some());
+}
+
+#[test]
+fn a_damaged_record_that_is_dead_needs_no_copy() {
+    let disk = MemDisk::new();
+    let (mut segments, _, paths) = store(&disk);
+    let first = segments.unsealed().first().unwrap();
+    assert!(segments.mark_dead(first) && disk.flip_bit(&paths[2], 60, 0));
+    scrub(&segments.view());
+    assert_eq!(repair(&disk, &mut segments), Ok(1));
+    let ends = flush(&disk, &mut segments);
+    assert_eq!(verified(&disk, &ends, 0).damage, []);
+}

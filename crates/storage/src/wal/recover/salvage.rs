@@ -1,0 +1,144 @@
+//! Reads the sound end of a damaged log.
+//!
+//! A hard state replaces all earlier ones, and a record of entries everything from its first index on.
+//! So whatever a lost record held does not matter if later records have a hard state, and all entries
+//! that the store has not applied.
+
+use std::path::Path;
+
+use proto::raftpb::{Entry, HardState};
+
+use super::{Scanner, Segment};
+use crate::disk::{Disk, Open};
+use crate::planted;
+use crate::wal::record::{self, Chain, HEADER_BYTES, Kind, Opening};
+use crate::wal::segment::Name;
+
+/// All of a log that matters beside a store.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Salvaged {
+    /// The last one that was written.
+    pub hard_state: HardState,
+    /// All entries behind the applied one.
+    pub entries: Vec<Entry>,
+}
+
+/// What the records since the last damage say.
+#[derive(Default)]
+struct Known {
+    hard_state: Option<HardState>,
+    /// The first index from which on all entries are known, and the index behind the last one.
+    indexes: Option<(u64, u64)>,
+    /// Those behind the applied one.
+    entries: Vec<Entry>,
+}
+
+/// The end of the log in `dir`, for a store that has applied the entry `applied`. `None` if the damage
+/// may have taken something that this member has promised.
+pub fn salvage(disk: &dyn Disk, dir: &Path, applied: u64) -> Option<Salvaged> {
+    let mut names = disk.list(dir).ok()?;
+    names.retain(|name| matches!(Name::parse(name), Name::Segment { .. }));
+    let (mut known, mut before) = (Known::default(), None::<Segment>);
+    for (position, name) in names.iter().enumerate() {
+        let file = disk.open(&dir.join(name), Open::Read).ok();
+        let mut scanner = file.and_then(|file| Scanner::new(name, file).ok());
+        let opening = scanner.as_mut().and_then(|scanner| scanner.opening().ok());
+        let (Some(mut scanner), Some(opening)) = (scanner, opening) else {
+            (known, before) = (Known::default(), None);
+            continue;
+        };
+        let follows = |before: &Segment| {
+            (
+                before.opening.sequence.checked_add(1),
+                before.end,
+                before.chain.previous,
+            ) == (
+                Some(opening.sequence),
+                opening.previous_end,
+                opening.previous_checksum,
+            )
+        };
+        if !before.as_ref().is_some_and(follows) {
+            known = Known::default();
+            known.indexes = Some((opening.first_index, opening.first_index));
+        }
+        let segment = scanner.sound_end(&opening, &mut known, applied)?;
+        if position + 1 == names.len() {
+            let tail = scanner.judge_tail(&segment, 0).ok().map(drop);
+            planted!(DamagedLogIsCut: tail = Some(()));
+            tail?;
+        }
+        before = Some(segment);
+    }
+    let (first, end) = known.indexes?;
+    (first <= applied + 1 && applied < end).then_some(Salvaged {
+        hard_state: known.hard_state?,
+        entries: known.entries,
+    })
+}
+
+impl Scanner<'_> {
+    /// Reads all records. Behind damage it forgets what it knew, and goes on.
+    fn sound_end(&mut self, opening: &Opening, known: &mut Known, applied: u64) -> Option<Segment> {
+        let mut segment = Segment {
+            name: self.name.to_owned(),
+            opening: *opening,
+            opening_end: 0,
+            end: 0,
+            chain: Chain {
+                tag: opening.tag(),
+                previous: opening.previous_checksum,
+            },
+            synced_end: 0,
+            file_bytes: self.window.file_bytes,
+            records: 0,
+        };
+        loop {
+            while let Some((header, payload)) = self.record(segment.end, segment.chain).ok()? {
+                known.add(Kind::from_byte(header.kind)?, payload, applied)?;
+                segment.chain.previous = header.checksum;
+                segment.end += header.record_bytes();
+            }
+            let super::Found::Proof(at) = self.search(&segment, segment.chain.tag).ok()? else {
+                return Some(segment);
+            };
+            planted!(DamagedLogIsCut => return Some(segment));
+            assert!(at >= segment.end && at + HEADER_BYTES as u64 <= segment.file_bytes);
+            let previous = self.header(at).ok()??.previous;
+            if (at, previous) == (segment.end, segment.chain.previous) {
+                return None;
+            }
+            (*known, segment.end, segment.chain.previous) = (Known::default(), at, previous);
+        }
+    }
+}
+
+impl Known {
+    fn add(&mut self, kind: Kind, payload: &[u8], applied: u64) -> Option<()> {
+        match kind {
+            Kind::Opening => {}
+            Kind::HardState => self.hard_state = Some(record::decode_hard_state(payload)?),
+            Kind::Marker => {
+                let marker = record::decode_marker(payload)?;
+                if marker.restart {
+                    let next = marker.index.checked_add(1)?;
+                    (self.indexes, self.entries) = (Some((next, next)), Vec::new());
+                }
+            }
+            Kind::Entries => {
+                let new = record::decode_entries(payload)?;
+                let (from, end) = (new.first()?.index(), new.last()?.index().checked_add(1)?);
+                let (first, end_before) = self.indexes.unwrap_or((from, from));
+                if from > end_before {
+                    return None;
+                }
+                self.indexes = Some((first.min(from), end));
+                let kept = self.entries.partition_point(|entry| entry.index() < from);
+                self.entries.truncate(kept);
+                self.entries
+                    .extend(new.into_iter().filter(|entry| entry.index() > applied));
+            }
+        }
+        Some(())
+    }
+}
