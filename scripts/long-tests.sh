@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # The long forms of the suites that .ci/run keeps short, for an idle machine and about two hours:
 #
-#   scripts/long-tests.sh [v2] [v3] [lost] [overload] [decoders] [simulator] [packages]      (default: all)
+#   scripts/long-tests.sh [v2] [v3] [lost] [overload] [large] [decoders] [simulator] [packages]      (default: all)
 #
 # They test the release binary, with new seeds; `packages` builds the packages and runs all suites on their binary.
 # Each failure prints the seed that repeats it.
@@ -18,7 +18,7 @@ suite() {
     cargo test --locked --workspace --test "$1" "$2" -- --nocapture ${3:+"$3"}
 }
 
-for part in ${*:-v2 v3 lost overload decoders simulator packages}; do
+for part in ${*:-v2 v3 lost overload large decoders simulator packages}; do
     case $part in
         v2)
             for reference in etcd-3.4 etcd-3.5.1; do
@@ -35,6 +35,7 @@ for part in ${*:-v2 v3 lost overload decoders simulator packages}; do
             for _ in {1..20}; do QUORATE_SEED=$RANDOM QUORATE_ROUNDS=10 suite serial overload::random_mixes; done
             suite serial overload::a_member_starts_again --ignored
             ;;
+        large) suite serial large_store:: --ignored ;;
         decoders)
             QUORATE_MUTATIONS=1000000 cargo test --locked -p go -p discovery -p http2 -p transport -p api -p config -p member -p proxy -p state changed_
             scripts/fuzz.sh

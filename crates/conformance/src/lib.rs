@@ -48,4 +48,5 @@ pub mod several;
 pub mod snapshots;
 pub mod suite;
 pub mod tls;
+pub mod values;
 pub mod wait;

@@ -228,9 +228,7 @@ impl Server {
 
     /// A line of `/proc/PID/status`, in KiB.
     pub fn memory_kib(&self, name: &str) -> Option<u64> {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid()?)).ok()?;
-        let line = status.lines().find(|line| line.starts_with(name))?;
-        line.split_whitespace().nth(1)?.parse().ok()
+        memory_kib(self.pid()?, name)
     }
 
     /// Waits until a new server changes nothing by itself, and brings its v2 store to index 10.
@@ -447,6 +445,23 @@ impl HttpReply {
             key.eq_ignore_ascii_case(name).then(|| value.trim())
         })
     }
+}
+
+/// A line of `/proc/PID/status`, in KiB.
+pub(crate) fn memory_kib(pid: u32, name: &str) -> Option<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let line = status.lines().find(|line| line.starts_with(name))?;
+    line.split_whitespace().nth(1)?.parse().ok()
+}
+
+/// The value of a metric that is a whole number. `name` has the labels.
+#[must_use]
+pub fn metric(server: SocketAddr, name: &str) -> u64 {
+    let page = http_get(server, "/metrics").expect("metrics").body;
+    let value = page
+        .lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    value.and_then(|value| value.parse().ok()).expect(name)
 }
 
 /// `GET path`.

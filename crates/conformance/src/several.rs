@@ -195,6 +195,13 @@ impl Several {
         kill_process(Pid::from_child(child), signal).expect("it is ours");
     }
 
+    /// The most resident memory that a running member has had, in KiB.
+    #[must_use]
+    pub fn peak_kib(&self, member: usize) -> u64 {
+        let child = self.members[member].child.as_ref().expect("it runs");
+        crate::server::memory_kib(child.id(), "VmHWM:").expect("it runs")
+    }
+
     pub fn kill(&mut self, member: usize) {
         self.signal(member, Signal::KILL);
         self.wait_end(member);

@@ -52,6 +52,25 @@ pub fn revision(address: SocketAddr) -> Result<i64, Failure> {
     Ok(answer.header.map_or(0, |header| header.revision))
 }
 
+/// Puts a key.
+pub fn put(address: SocketAddr, key: &str, value: Vec<u8>) -> Result<(), Failure> {
+    let request = pb::PutRequest {
+        key: key.to_owned().into(),
+        value: value.into(),
+        ..Default::default()
+    };
+    call(address, grpc::PUT, &request)
+}
+
+/// Compacts the history up to the newest revision, and waits for the index.
+pub fn compact_all(address: SocketAddr) -> Result<(), Failure> {
+    let request = pb::CompactionRequest {
+        revision: revision(address)?,
+        physical: true,
+    };
+    call(address, grpc::COMPACT, &request)
+}
+
 /// All keys at a revision, from the member's own state.
 pub fn keys_at(address: SocketAddr, revision: i64) -> Result<Vec<KeyValue>, Failure> {
     let request = pb::RangeRequest {

@@ -7,6 +7,7 @@ mod hostile;
 mod insight;
 mod large_answers;
 mod large_events;
+mod large_store;
 mod memory;
 mod metrics;
 mod operator;

@@ -5,6 +5,7 @@
 //! `--memory-limit`. In both cases its peak is checked.
 
 mod capped;
+mod large_effects;
 mod loads;
 
 use std::net::TcpStream;
@@ -14,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use conformance::cluster::admin;
 use conformance::grpc::{self, Grpc};
-use conformance::server::{Launch, http_get};
+use conformance::server::{Launch, http_get, metric};
 use conformance::suite::{self, Dice};
 use conformance::{need, programs, wait};
 use proto::etcdserverpb as pb;
@@ -30,14 +31,6 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 fn status(member: std::net::SocketAddr) -> pb::StatusResponse {
     let path = "/etcdserverpb.Maintenance/Status";
     admin::call(member, path, &pb::StatusRequest::default()).expect("a status")
-}
-
-fn metric(member: std::net::SocketAddr, name: &str) -> u64 {
-    let page = http_get(member, "/metrics").expect("metrics").body;
-    let value = page
-        .lines()
-        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    value.and_then(|value| value.parse().ok()).expect(name)
 }
 
 #[test]
@@ -198,7 +191,8 @@ fn watchers_that_arrive_one_by_one_and_never_read_keep_no_reader_from_its_events
 #[test]
 fn a_limit_that_changes_counts_and_a_member_that_is_short_says_so() {
     let program = need!(SUITE, programs::quorate());
-    let (server, high) = need!(SUITE, capped::with_memory_high(&program, 32 << 20));
+    let (launch, high) = need!(SUITE, capped::memory_high(&program, 32 << 20));
+    let server = launch.start();
     let member = server.socket();
     let long_key = |number: usize| format!("{number:06}{}", "k".repeat(100_000));
     let refused = (0..1_000).find_map(|number| put(member, &long_key(number), 0).err());

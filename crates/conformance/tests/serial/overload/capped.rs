@@ -117,9 +117,9 @@ impl MemoryHigh {
     }
 }
 
-/// Starts a member that sees a folder of the test as its control groups. So the limit can be set far
+/// A member that sees a folder of the test as its control groups. So the limit can be set far
 /// below its use, and on a machine with the older version too.
-pub fn with_memory_high(program: &Program, bytes: u64) -> Result<(Server, MemoryHigh), String> {
+pub fn memory_high(program: &Program, bytes: u64) -> Result<(Launch, MemoryHigh), String> {
     let probe = Command::new("unshare").args(["--mount", "true"]).status();
     if !probe.is_ok_and(|status| status.success()) {
         return Err("this user may not make a mount namespace".to_owned());
@@ -127,6 +127,6 @@ pub fn with_memory_high(program: &Program, bytes: u64) -> Result<(Server, Memory
     let high = MemoryHigh(tempfile::tempdir().expect("a folder"));
     high.set(bytes);
     let mount = format!("mount --bind {} /sys/fs/cgroup", high.0.path().display());
-    let server = behind(&["unshare", "--mount", "/bin/sh"], &mount, program).start();
-    Ok((server, high))
+    let launch = behind(&["unshare", "--mount", "/bin/sh"], &mount, program);
+    Ok((launch, high))
 }

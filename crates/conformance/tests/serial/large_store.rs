@@ -1,0 +1,133 @@
+//! A store far larger than the memory and the file descriptors of its member.
+
+use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt as _;
+use std::time::{Duration, Instant};
+
+use conformance::cluster::admin;
+use conformance::grpc::{self, Grpc};
+use conformance::programs::{self, Program};
+use conformance::server::metric;
+use conformance::several::{Several, joining};
+use conformance::suite::{self, Dice};
+use conformance::values::pod;
+use conformance::{need, wait};
+use proto::etcdserverpb as pb;
+use rustix::process::Signal;
+
+const SUITE: &str = "large store";
+const BYTES: usize = 7_500;
+const CALLERS: u64 = 64;
+const LONG: Duration = Duration::from_secs(3_600);
+const FLAGS: [&str; 2] = [
+    "--memory-limit=1073741824",
+    "--quota-backend-bytes=200000000000",
+];
+
+fn key(number: u64) -> String {
+    format!("/registry/pods/{number:08}")
+}
+
+/// Puts every `step`th of the values.
+fn put(member: SocketAddr, count: u64, step: u64) {
+    grpc::block_on(async {
+        let connection = Grpc::connect(member).await.expect("a connection");
+        let mut callers = tokio::task::JoinSet::new();
+        for caller in 0..CALLERS {
+            let connection = connection.clone();
+            callers.spawn(async move {
+                for number in (caller * step..count).step_by((CALLERS * step) as usize) {
+                    let request = pb::PutRequest {
+                        key: key(number).into(),
+                        value: pod(number, BYTES).into(),
+                        ..Default::default()
+                    };
+                    let answer = connection.call::<_, ()>(grpc::PUT, &request).await;
+                    answer.expect("a put");
+                }
+            });
+        }
+        callers.join_all().await;
+    });
+}
+
+fn serves(member: SocketAddr, count: u64) {
+    let mut dice = Dice(count);
+    for number in (0..5_000).map(|_| dice.below(count)) {
+        let request = pb::RangeRequest {
+            key: key(number).into(),
+            serializable: true,
+            ..Default::default()
+        };
+        let answer: pb::RangeResponse = admin::call(member, grpc::RANGE, &request).expect("a read");
+        assert!(answer.kvs[0].value == pod(number, BYTES), "value {number}");
+    }
+}
+
+/// `QUORATE_GB` is the size. The disk needs a third more than that.
+#[test]
+#[ignore = "long: scripts/long-tests.sh"]
+fn it_serves_compacts_restarts_and_gains_a_member() {
+    let ours = need!(SUITE, programs::quorate());
+    let folder = tempfile::tempdir().expect("a scratch folder");
+    let path = folder.path().join("quorate");
+    let script = format!(
+        "#!/bin/sh\nulimit -n 1024 && exec '{}' \"$@\"\n",
+        ours.path.display()
+    );
+    std::fs::write(&path, script).expect("written");
+    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).expect("its mode");
+    let mut several = Several::new(&Program { path, ..ours }, 1);
+    several.found(&FLAGS);
+    let plain = suite::number("QUORATE_GB", 40) * 1_000_000_000;
+    let (count, first) = (plain / BYTES as u64, several.members[0].socket());
+    let mut since = Instant::now();
+    let mut done = |step: &str, several: &Several, member: usize| {
+        let (peak, socket) = (
+            several.peak_kib(member) >> 10,
+            several.members[member].socket(),
+        );
+        let disk = metric(socket, "quorate_store_disk_bytes") / 1_000_000;
+        let took = std::mem::replace(&mut since, Instant::now()).elapsed();
+        suite::note(&format!(
+            "{SUITE}: {step} in {took:.0?}; peak {peak} MiB, {disk} MB on disk"
+        ));
+        assert!(peak < 1024);
+    };
+
+    put(first, count, 1);
+    done("filled", &several, 0);
+    wait::until(LONG, "compression", || {
+        metric(first, "quorate_store_disk_bytes") < plain * 3 / 10
+    });
+    serves(first, count);
+    done("compressed and read", &several, 0);
+    put(first, count, 100);
+    admin::compact_all(first).expect("a compaction");
+    done("compacted", &several, 0);
+
+    several.signal(0, Signal::TERM);
+    several.wait_end(0);
+    several.start(0, &FLAGS);
+    wait::until(LONG, "the start", || several.is_healthy(0));
+    done("restarted", &several, 0);
+    serves(first, count);
+
+    several.add();
+    let (second, url) = (several.members[1].socket(), several.members[1].peer_url());
+    admin::member_add(first, &url, true).expect("a learner");
+    let cluster = several.initial_cluster();
+    several.start(1, &[&joining(&cluster)[..], &FLAGS].concat());
+    let revision = admin::revision(first).expect("a revision");
+    let header = wait::for_answer(LONG, "the snapshot", || {
+        assert!(several.members[1].is_running(), "{}", several.tail(1));
+        let header = admin::status(second).ok()?.header;
+        header.filter(|header| header.revision == revision)
+    });
+    admin::persist(LONG, || admin::member_promote(first, header.member_id)).expect("a voter");
+    serves(second, count);
+    done("gained a member", &several, 1);
+    let [theirs, ours] = [first, second].map(|member| admin::hash_kv(member, 0).expect("a hash"));
+    assert_eq!(theirs, ours);
+    done("compared", &several, 0);
+}

@@ -1,0 +1,119 @@
+//! One entry that changes all keys is applied in the memory that was enough to put them.
+
+use std::net::SocketAddr;
+
+use conformance::cluster::admin;
+use conformance::grpc;
+use conformance::server::{Launch, metric};
+use conformance::{need, programs, wait};
+use proto::etcdserverpb as pb;
+use proto::etcdserverpb::request_op::Request;
+use rustix::process::Signal;
+
+use super::capped::{self, Capped};
+use super::{SUITE, TIMEOUT, TOO_MANY};
+
+const KEYS: &str = "etcd_debugging_mvcc_keys_total";
+
+/// Puts keys of 64 bytes until there are `count`, or the member refuses them. Returns their number.
+fn fill(member: SocketAddr, count: u64, lease: i64) -> u64 {
+    for first in (0..count).step_by(125) {
+        let put = |number| pb::RequestOp {
+            request: Some(Request::RequestPut(pb::PutRequest {
+                key: format!("{:.<64}", format!("/small/{number:07}")).into(),
+                value: "sixteen letters.".into(),
+                lease,
+                ..Default::default()
+            })),
+        };
+        let request = pb::TxnRequest {
+            success: (first..first + 125).map(put).collect(),
+            ..Default::default()
+        };
+        if let Err(why) = admin::call::<_, ()>(member, grpc::TXN, &request) {
+            assert_eq!(why.message(), TOO_MANY);
+            return first;
+        }
+    }
+    count
+}
+
+/// The removal is one revision, which a start applies again from the log, and a compaction frees.
+fn check_removal(capped: &mut Capped, keys: u64, remove: impl FnOnce(SocketAddr)) {
+    let member = capped.server.socket();
+    let before = admin::revision(member).expect("a revision");
+    remove(member);
+    for signal in [Signal::KILL, Signal::TERM] {
+        capped.restart(signal);
+        assert_eq!(admin::revision(member).expect("a revision"), before + 1);
+        for (revision, count) in [(before, keys), (before + 1, 0)] {
+            let request = pb::RangeRequest {
+                key: "/small/".into(),
+                range_end: "/small0".into(),
+                count_only: true,
+                revision,
+                ..Default::default()
+            };
+            let answer: pb::RangeResponse =
+                admin::call(member, grpc::RANGE, &request).expect("a count");
+            assert_eq!(answer.count as u64, count);
+        }
+    }
+    admin::compact_all(member).expect("a compaction");
+    wait::until(TIMEOUT, "room for puts", || fill(member, 125, 0) > 0);
+    capped.check();
+}
+
+#[test]
+fn as_many_keys_as_fit_are_deleted_at_once() {
+    let mut capped = Capped::start(&need!(SUITE, programs::quorate()));
+    let keys = fill(capped.server.socket(), 3_000_000, 0);
+    assert!((1_200_000..3_000_000).contains(&keys), "{keys} keys");
+    check_removal(&mut capped, keys, |member| {
+        let request = pb::DeleteRangeRequest {
+            key: "/small/".into(),
+            range_end: "/small0".into(),
+            ..Default::default()
+        };
+        let answer: pb::DeleteRangeResponse =
+            admin::call(member, grpc::DELETE_RANGE, &request).expect("a deletion");
+        assert_eq!(answer.deleted as u64, keys);
+    });
+}
+
+#[test]
+fn a_lease_with_as_many_keys_as_fit_is_revoked() {
+    let mut capped = Capped::start(&need!(SUITE, programs::quorate()));
+    let member = capped.server.socket();
+    let grant = pb::LeaseGrantRequest { id: 7, ttl: 3_600 };
+    admin::call::<_, ()>(member, grpc::LEASE_GRANT, &grant).expect("a lease");
+    let keys = fill(member, 3_000_000, 7);
+    assert!((300_000..3_000_000).contains(&keys), "{keys} keys");
+    check_removal(&mut capped, keys, |member| {
+        let revoke = pb::LeaseRevokeRequest { id: 7 };
+        admin::call::<_, ()>(member, grpc::LEASE_REVOKE, &revoke).expect("a revocation");
+    });
+}
+
+#[test]
+fn a_start_that_cannot_fit_says_how_much_it_needs() {
+    let program = need!(SUITE, programs::quorate());
+    let mut server = Launch::new(&program).start();
+    let keys = fill(server.socket(), 300_000, 0);
+    server.stop_with_checkpoint();
+    let under = |mib: u64| {
+        let (launch, high) = capped::memory_high(&program, mib << 20)?;
+        Ok::<_, String>((launch.data_dir(server.data_dir()), high))
+    };
+    let (launch, _high) = need!(SUITE, under(40));
+    let ended = launch.run_to_end();
+    assert_eq!(ended.shell_status(), 1, "{}", ended.output);
+    let advice = ended.output.split_once("Give it ").expect(&ended.output).1;
+    let mib = advice.split(' ').next().and_then(|mib| mib.parse().ok());
+    let mib = mib.expect(advice);
+    let (launch, _high) = need!(SUITE, under(mib));
+    let started = launch.start();
+    assert_eq!(metric(started.socket(), KEYS), keys);
+    let of_files = started.memory_kib("RssFile:").expect("it runs");
+    assert!(started.peak_kib() - of_files < mib << 10);
+}

@@ -1,0 +1,225 @@
+//! Members whose files are damaged repair them from each other, without a step of the operator.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use conformance::cluster::admin;
+use conformance::programs::{self, Program};
+use conformance::server::metric;
+use conformance::several::{Several, TIMEOUT};
+use conformance::values::noise;
+use conformance::{need, wait};
+use rustix::process::Signal;
+
+const SUITE: &str = "repair";
+/// So many values of this size fill one segment, and begin the next.
+const LARGE: (u64, usize) = (30, 900_000);
+const SMALL: (u64, usize) = (200, 1_000);
+
+struct Scene {
+    program: Program,
+    several: Several,
+    /// The number of values, and the size of each.
+    values: (u64, usize),
+    flags: &'static [&'static str],
+}
+
+impl Scene {
+    fn new(program: &Program, values: (u64, usize), flags: &'static [&'static str]) -> Scene {
+        let mut several = Several::new(program, 3);
+        several.found(flags);
+        let scene = Scene {
+            program: program.clone(),
+            several,
+            values,
+            flags,
+        };
+        (0..values.0).for_each(|number| scene.put(number));
+        (0..3).for_each(|member| scene.has_all(member));
+        scene
+    }
+
+    fn put(&self, number: u64) {
+        let (key, member) = (format!("{number:04}"), self.several.members[0].socket());
+        let put = || admin::put(member, &key, noise(number, self.values.1));
+        admin::persist(TIMEOUT, put).expect("a put");
+    }
+
+    fn has_all(&self, member: usize) {
+        let socket = self.several.members[member].socket();
+        let read = || admin::keys_at(socket, admin::revision(socket)?);
+        let keys = admin::persist(TIMEOUT, read)
+            .unwrap_or_else(|why| panic!("{why}\n{}", self.several.tail(member)));
+        assert_eq!(keys.len() as u64, self.values.0);
+        for (number, kv) in (0..).zip(keys) {
+            assert!(kv.value == noise(number, self.values.1), "value {number}");
+        }
+    }
+
+    fn stop(&mut self, member: usize) {
+        self.several.signal(member, Signal::TERM);
+        self.several.wait_end(member);
+    }
+
+    fn start(&mut self, member: usize) {
+        let cluster = format!("--initial-cluster={}", self.several.initial_cluster());
+        let flags = [&[cluster.as_str()], self.flags].concat();
+        self.several.start(member, &flags);
+    }
+
+    /// The first file of a member whose path has this part.
+    fn file(&self, member: usize, part: &str) -> Option<PathBuf> {
+        let folder = self.several.members[member].data_dir().join("member");
+        let files = ["store", "wal"]
+            .into_iter()
+            .flat_map(|name| std::fs::read_dir(folder.join(name)).expect("a folder"));
+        let paths = files.map(|entry| entry.expect("an entry").path());
+        paths
+            .filter(|path| path.to_string_lossy().contains(part))
+            .min()
+    }
+
+    /// Flips a bit of a value, in the first file whose path has this part.
+    fn damage_value(&self, member: usize, part: &str, number: u64) {
+        let head = noise(number, 16);
+        let (path, at) = wait::for_answer(TIMEOUT, "the value is in the file", || {
+            let path = self.file(member, part)?;
+            let bytes = std::fs::read(&path).ok()?;
+            Some((path, bytes.windows(16).position(|found| found == head)?))
+        });
+        flip(&path, at as u64 + 100);
+    }
+
+    fn wait_repaired(&self, member: usize, files: u64) {
+        let socket = self.several.members[member].socket();
+        wait::until(TIMEOUT, "the repair", || {
+            metric(socket, "quorate_repaired_files_total") == files
+        });
+        assert_eq!(metric(socket, "quorate_damaged_files_total"), files);
+        self.several.wait_log(member, "repaired a damaged file");
+    }
+
+    /// The exit code of `quorate verify`.
+    fn verify(&self, member: usize) -> Option<i32> {
+        let mut command = Command::new(&self.program.path);
+        command
+            .arg("verify")
+            .arg(self.several.members[member].data_dir());
+        command.output().expect("it starts").status.code()
+    }
+}
+
+fn flip(path: &Path, at: u64) {
+    let file = File::options().read(true).write(true).open(path);
+    let (file, mut byte) = (file.expect("the file"), [0]);
+    file.read_exact_at(&mut byte, at).expect("a byte");
+    file.write_all_at(&[byte[0] ^ 0x10], at).expect("written");
+}
+
+#[test]
+fn a_flipped_byte_on_every_member_stops_none() {
+    let mut scene = Scene::new(&need!(SUITE, programs::quorate()), LARGE, &[]);
+    for member in 0..3 {
+        scene.stop(member);
+        scene.damage_value(member, "/seg-", 3 + 7 * member as u64);
+        assert_eq!(scene.verify(member), Some(1));
+    }
+    (0..3).for_each(|member| scene.start(member));
+    for member in 0..3 {
+        scene.several.wait_ready(member);
+        scene.has_all(member);
+        scene.wait_repaired(member, 1);
+    }
+    for member in 0..3 {
+        scene.stop(member);
+        assert_eq!(scene.verify(member), Some(0));
+    }
+}
+
+#[test]
+fn a_record_without_a_sound_copy_stops_the_member_that_needs_it() {
+    let mut scene = Scene::new(&need!(SUITE, programs::quorate()), LARGE, &[]);
+    for member in 0..3 {
+        scene.stop(member);
+        scene.damage_value(member, "/seg-", 5);
+    }
+    (0..3).for_each(|member| scene.start(member));
+    (0..3).for_each(|member| scene.several.wait_ready(member));
+    assert!(admin::keys_at(scene.several.members[2].socket(), 0).is_err());
+    assert_eq!(scene.several.wait_end(2), 1);
+    let last_words = scene.several.tail(2);
+    assert!(last_words.contains("checksum mismatch"), "{last_words}");
+    scene.put(5);
+    scene.has_all(0);
+}
+
+#[test]
+fn the_scrub_finds_damage_that_no_client_reads() {
+    let flags = &["--scrub-interval=1s"];
+    let mut scene = Scene::new(&need!(SUITE, programs::quorate()), SMALL, flags);
+    // The stop puts everything into the store.
+    scene.stop(2);
+    scene.start(2);
+    scene.several.wait_ready(2);
+    scene.damage_value(2, "/seg-", 17);
+    scene.wait_repaired(2, 1);
+    flip(&scene.file(2, "/catalog-").expect("a catalog"), 60);
+    scene.wait_repaired(2, 2);
+    let socket = scene.several.members[2].socket();
+    assert!(metric(socket, "quorate_scrub_passes_total") > 0);
+    assert!(metric(socket, "quorate_scrub_bytes_total") > 200_000);
+    scene.stop(2);
+    assert_eq!(scene.verify(2), Some(0));
+}
+
+#[test]
+fn a_start_repairs_what_it_would_have_to_reject() {
+    let mut scene = Scene::new(&need!(SUITE, programs::quorate()), SMALL, &[]);
+    let file = |scene: &Scene, part| scene.file(2, part).expect("a file");
+    let remove = |path| std::fs::remove_file(path).expect("removed");
+    let damages: [(&str, &dyn Fn(&Scene)); 6] = [
+        ("old entry", &|scene| scene.damage_value(2, ".wal", 20)),
+        ("record", &|scene| scene.damage_value(2, "/seg-", 20)),
+        ("header", &|scene| flip(&file(scene, "/seg-"), 13)),
+        ("no segment", &|scene| remove(file(scene, "/seg-"))),
+        ("catalog", &|scene| flip(&file(scene, "/catalog-"), 17)),
+        ("no catalog", &|scene| remove(file(scene, "/catalog-"))),
+    ];
+    for (name, damage) in damages {
+        scene.stop(2);
+        assert_eq!(scene.verify(2), Some(0), "before {name}");
+        damage(&scene);
+        assert_eq!(scene.verify(2), Some(1), "{name}");
+        scene.put(0);
+        scene.start(2);
+        scene.several.wait_ready(2);
+        scene.wait_repaired(2, 1);
+        scene.has_all(2);
+    }
+}
+
+#[test]
+fn a_member_that_has_lost_entries_waits_for_a_quorum_of_the_others() {
+    let mut scene = Scene::new(&need!(SUITE, programs::quorate()), SMALL, &[]);
+    scene.stop(1);
+    // Only the logs of the members 0 and 2 have these.
+    scene.values.0 += 10;
+    (SMALL.0..scene.values.0).for_each(|number| scene.put(number));
+    scene.several.kill(0);
+    scene.several.kill(2);
+    scene.damage_value(2, ".wal", SMALL.0 + 4);
+    std::fs::remove_file(scene.file(2, "/catalog-").expect("a catalog")).expect("removed");
+    // These two would be a quorum that has forgotten acknowledged puts.
+    scene.start(1);
+    scene.start(2);
+    scene.several.wait_log(2, "asking the other members");
+    assert!(admin::revision(scene.several.members[1].socket()).is_err());
+    scene.start(0);
+    for member in 0..3 {
+        scene.several.wait_ready(member);
+        scene.has_all(member);
+    }
+    scene.wait_repaired(2, 1);
+}
