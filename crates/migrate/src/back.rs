@@ -10,17 +10,16 @@ use proto::raftpb::{Entry, EntryType, HardState, Snapshot, SnapshotMetadata};
 use proto::walpb;
 use state::membership::{self, id_to_hex};
 use state::version::Version;
-use state::{BUCKETS, Params, ReadView, RowWalk, State, alarm, v2};
+use state::{BUCKETS, ReadView, RowWalk, alarm, v2};
 use storage::bolt::{Planner, Row};
-use storage::catalog::{Catalog, Recovered};
 use storage::datadir::switch::{Owner, Staging, Switch};
 use storage::datadir::{Layout, need_log};
 use storage::disk::Disk;
 use storage::etcd;
 use storage::fault::Fault;
-use storage::segments::SegmentsOptions;
-use storage::wal::{self, Identity};
+use storage::wal::Identity;
 
+use crate::opened::{Opened, open};
 use crate::{Progress, need_space, refusal};
 
 /// Bytes of rows that are read at once.
@@ -94,30 +93,9 @@ pub fn back(
 impl Member {
     pub(crate) fn read(disk: &Arc<dyn Disk>, layout: &Layout) -> Result<Member, Fault> {
         need_log(&**disk, layout)?;
-        let (mut log, dir) = (wal::read(&**disk, &layout.wal_dir())?, layout.store_dir());
-        let (_, recovered) = Catalog::open(disk.clone(), &dir)?;
-        let replaces_log = recovered.as_ref().is_some_and(Recovered::replaces_log);
-        let params = Params::default();
-        // The store refuses the log of another member.
-        let options = SegmentsOptions {
-            salt: log.identity.member_id as u32,
-            ..SegmentsOptions::default()
-        };
-        let mut state = match recovered {
-            Some(recovered) => State::open(params, recovered, disk.clone(), dir, options)?,
-            None => State::create(params, disk.clone(), dir, options)?,
-        };
-        let applied = state.applied();
-        if replaces_log && !log.holds(applied) {
-            (log.entries, log.last_index) = (Vec::new(), applied.0);
-        }
-        if log.last_index < applied.0 {
-            let (dir, last) = (layout.wal_dir(), log.last_index);
-            let why = format!("it ends at entry {last}, the store at {}", applied.0);
-            return Err(Fault::gap(dir.display(), why));
-        }
+        let Opened { mut state, log, .. } = open(disk, &layout.store_dir(), &layout.wal_dir())?;
         let mut uncommitted = Vec::new();
-        for entry in log.entries.into_iter().filter(|e| e.index() > applied.0) {
+        for entry in log.entries {
             // Nobody can contradict a sole voter.
             let is_alone =
                 || state.view().members().conf_state().voters == [log.identity.member_id];

@@ -4,14 +4,13 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use state::{Params, State};
 use storage::catalog::Catalog;
-use storage::datadir::{DataDir, Layout, Permissions};
+use storage::datadir::{DataDir, Layout, Permissions, need_log};
 use storage::disk::{self, Disk, Open};
 use storage::fault::{Fault, FaultKind};
-use storage::segments::SegmentsOptions;
 use storage::wal::{self, Batch, Identity, Marker, Wal};
 
+use crate::opened::{Opened, open};
 use crate::refusal;
 
 /// A running member removes and rewrites files, so a copy may miss some.
@@ -22,7 +21,8 @@ const PIECE_BYTES: usize = 1 << 20;
 /// `drawn` tells its ids from those of other backups.
 ///
 /// # Errors
-/// `to` has a member; `from` has none of ours, or is damaged; those of the disk.
+/// `to` has a member; `from` has none of ours, is damaged, or names another member's
+/// log; those of the disk.
 pub fn backup(disk: &Arc<dyn Disk>, from: &Layout, to: &Layout, drawn: u32) -> Result<(), Fault> {
     let dir = from.data_dir().display();
     if from.is_etcds(&**disk).unwrap_or(false) {
@@ -37,6 +37,7 @@ pub fn backup(disk: &Arc<dyn Disk>, from: &Layout, to: &Layout, drawn: u32) -> R
         let dir = to.member_dir();
         return Err(refusal(format!("expected {:?} to be empty", dir.display())));
     }
+    need_log(&**disk, from)?;
     // The segments are tied to the lower half of the member's id.
     let old = Wal::identity_of(&**disk, &from.wal_dir())?.member_id;
     let member_id = old ^ u64::from(drawn | 1) << 32;
@@ -54,7 +55,10 @@ pub fn backup(disk: &Arc<dyn Disk>, from: &Layout, to: &Layout, drawn: u32) -> R
             return Ok(());
         };
         data_dir.abandon()?;
-        let is_final = matches!(fault.kind(), FaultKind::NoSpace | FaultKind::Permission);
+        let is_final = matches!(
+            fault.kind(),
+            FaultKind::NoSpace | FaultKind::Permission | FaultKind::Identity
+        );
         if is_final || attempts == ATTEMPTS {
             return Err(fault);
         }
@@ -73,16 +77,13 @@ fn copy(disk: &Arc<dyn Disk>, from: &Layout, wal: &mut Wal, store: &Path) -> Res
             }
         }
     }
-    let log = wal::read(&**disk, &from.wal_dir())?;
-    let (mut catalog, recovered) = Catalog::open(disk.clone(), store)?;
-    let (params, options) = (Params::default(), SegmentsOptions::default());
-    let mut state = match recovered {
-        Some(recovered) => State::open(params, recovered, disk.clone(), store, options)?,
-        None => State::create(params, disk.clone(), store, options)?,
-    };
+    let Opened {
+        mut catalog,
+        mut state,
+        log,
+    } = open(disk, store, &from.wal_dir())?;
     // As with --force-new-cluster: the commit index on disk may be behind what was acknowledged.
-    let applied = state.applied().0;
-    for entry in log.entries.iter().filter(|entry| entry.index() > applied) {
+    for entry in &log.entries {
         state.apply(entry)?;
     }
     state.checkpoint().run(&mut catalog)?;

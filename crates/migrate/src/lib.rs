@@ -11,6 +11,7 @@
 
 mod back;
 mod backup;
+mod opened;
 mod source;
 mod takeover;
 #[cfg(test)]

@@ -213,7 +213,7 @@ fn what_a_failed_first_start_of_etcd_has_left_is_no_obstacle() {
 }
 
 #[test]
-fn the_way_back_needs_the_log_of_this_member() {
+fn the_way_back_and_a_backup_need_the_log_of_this_member() {
     let ours = need!("the way back with a wrong log", programs::quorate());
     let programs = Programs {
         ours: ours.clone(),
@@ -239,6 +239,21 @@ fn the_way_back_needs_the_log_of_this_member() {
     refuses("back", &["--to=3.5", &flag("b")], other);
     refuses("back", &["--to=3.5", &flag("mistyped")], &flag("a"));
     refuses("back", &["--to=3.5"], &flag("a"));
+    let elsewhere = tempfile::tempdir().expect("a folder");
+    let to = elsewhere.path().join("backup");
+    let backup = |log| {
+        let mut command = std::process::Command::new(&programs.ours.path);
+        command.env("ETCDCTL_API", "2").args(["etcdctl", "backup"]);
+        command.arg("--data-dir").arg(dir).arg(flag(log));
+        let output = command.arg("--backup-dir").arg(&to).output();
+        conformance::ctl::Answer::from(output.expect("it starts"))
+    };
+    for (log, text) in [("b", other), ("mistyped", &flag("a"))] {
+        let answer = backup(log);
+        assert!(answer.code != 0 && answer.err.contains(text), "{answer:?}");
+        assert!(!to.exists(), "{log}");
+    }
+    done(&backup("a"), "");
     let went = programs.migrate("back", dir, &["--to=3.5", &flag("a")]);
     done(&went, "etcd 3.5");
     refuses("clean", &[], &flag("a"));
