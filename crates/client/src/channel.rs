@@ -259,6 +259,21 @@ impl Channel {
         }
     }
 
+    /// A channel to other servers of the cluster, with the present token of this one. For learners,
+    /// which log no user in.
+    ///
+    /// # Errors
+    /// As [`Channel::new`].
+    pub async fn with_token_to(&self, endpoints: Vec<Endpoint>) -> Result<Self, String> {
+        let mut channel = Channel::new(Options {
+            endpoints,
+            credentials: Credentials::None,
+            ..self.options.clone()
+        })?;
+        channel.state.get_mut().token = self.state.lock().await.token.clone();
+        Ok(channel)
+    }
+
     /// Sends one request and waits for its answer, until `deadline` if there is one.
     ///
     /// # Errors

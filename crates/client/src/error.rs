@@ -23,6 +23,11 @@ impl Error {
         matches!(self, Error::Status(status) if status.message == error.text)
     }
 
+    /// A call that was not made, because the options can't be used.
+    pub fn of_options(why: String) -> Error {
+        Status::new(Code::InvalidArgument, why).into()
+    }
+
     /// The server ended a stream that clients end.
     pub(crate) fn closed() -> Error {
         Status::new(Code::Unavailable, "error reading from server: EOF").into()

@@ -45,7 +45,7 @@ const V3: Flags = &[
         "prefix rev:int max-txn-ops:uint dest-prefix no-dest-prefix:bool dest-cert dest-key \
          dest-cacert dest-insecure-transport:bool dest-user dest-password",
     ),
-    ("member add", "peer-urls learner:bool"),
+    ("member add", "peer-urls learner:bool auto-promote:bool"),
     ("member list", "consistency"),
     ("member update", "peer-urls"),
     (

@@ -6,11 +6,13 @@ use prost::Message;
 use proto::etcdserverpb::{
     MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
-    MemberUpdateRequest, MemberUpdateResponse,
+    MemberUpdateRequest, MemberUpdateResponse, ResponseHeader,
 };
 use proto::methods::Method;
 
 use super::get::is_serializable;
+use super::promotion::Promotion;
+use super::quorum::Quorum;
 use super::session::Session;
 use super::{chosen, in_group, member_id, only};
 use crate::CommandError;
@@ -28,6 +30,10 @@ pub(super) fn command() -> Command {
                 "add <memberName> [options]",
             )
             .args([
+                switch(
+                    "auto-promote",
+                    "with --learner: wait until the new member has caught up, and promote it",
+                ),
                 switch("learner", "indicates if the new member is raft learner"),
                 text("peer-urls", "comma separated peer URLs for the new member."),
             ]),
@@ -87,6 +93,10 @@ async fn add(given: &ArgMatches) -> Result<(), CommandError> {
         }
     };
     let urls = peer_urls(given)?;
+    let promotes = given.is_on("auto-promote");
+    if promotes && !given.is_on("learner") {
+        return Err(CommandError::bad_args("--auto-promote needs --learner"));
+    }
     let session = Session::new(given)?;
     urls.iter().try_for_each(|url| Url::parse(url).map(drop))?;
     let request = MemberAddRequest {
@@ -129,7 +139,40 @@ async fn add(given: &ArgMatches) -> Result<(), CommandError> {
         );
         say!("ETCD_INITIAL_CLUSTER_STATE=\"existing\"");
     }
+    if promotes {
+        promote_when_caught_up(session, changed.id).await?;
+    }
     Ok(())
+}
+
+async fn promote_when_caught_up(session: Session, id: u64) -> Result<(), CommandError> {
+    eprintln!("\nStart the member now. It is promoted when it has caught up.");
+    let (printer, deadline) = (session.printer, session.long_deadline());
+    let mut quorum = Quorum::new(session);
+    let promotion = Promotion::new(&mut quorum, id, None).run(&|_| true);
+    let listing = match deadline {
+        None => promotion.await?,
+        Some(deadline) => tokio::time::timeout_at(deadline, promotion)
+            .await
+            .map_err(|_| {
+                format!("context deadline exceeded; when the learner has caught up, run `etcdctl member promote {id:x}`")
+            })??,
+    };
+    let answer = MemberPromoteResponse {
+        header: Some(ResponseHeader {
+            cluster_id: listing.cluster_id,
+            ..ResponseHeader::default()
+        }),
+        members: listing.members,
+    };
+    printer.print(&MemberChanged {
+        change: "promoted in",
+        id,
+        encoded: answer.encode_to_vec(),
+        header: answer.header,
+        added: None,
+        members: answer.members,
+    })
 }
 
 /// `promote`, `remove` and `update`, whose answers have the same fields.

@@ -98,10 +98,10 @@ pub(crate) fn flags() -> Vec<Arg> {
 }
 
 /// The settings of one run.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Session {
     pub(super) printer: Printer,
-    options: Options,
+    pub(super) options: Options,
     command_timeout: Duration,
     /// Whether the user asked for a time limit.
     is_limited: bool,
@@ -192,6 +192,15 @@ impl Session {
         let logged_in = channel.log_in().await;
         logged_in.map_err(|why| CommandError::from(why).with_code(EXIT_BAD_CONNECTION))?;
         Ok(channel)
+    }
+
+    /// A channel to one endpoint, for a user who has not logged in yet.
+    pub(super) fn channel_of(&self, endpoint: &Endpoint) -> Result<Channel, Error> {
+        let channel = Channel::new(Options {
+            endpoints: vec![endpoint.clone()],
+            ..self.options.clone()
+        });
+        channel.map_err(Error::of_options)
     }
 
     /// A channel to one server of another cluster. The flags for its certificates and its user begin

@@ -1,0 +1,139 @@
+//! Calls through a voter that has just shown that its cluster has a quorum.
+//!
+//! Commands that change the members in several steps decide each step from a [`Listing`], and so
+//! need not know whether a call without an answer was carried out.
+
+use client::{Channel, Endpoint, Error};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use prost::Message;
+use proto::error::{self, Code};
+use proto::etcdserverpb as pb;
+use proto::methods::Method;
+
+use super::session::Session;
+
+/// The cluster, no older than the call that asked for it.
+#[derive(Debug)]
+pub struct Listing {
+    pub cluster_id: u64,
+    pub members: Vec<pb::Member>,
+    /// Index of the last committed entry.
+    pub committed: u64,
+    /// Size of a voter's data.
+    pub bytes: u64,
+}
+
+impl Listing {
+    pub fn member(&self, id: u64) -> Option<&pb::Member> {
+        self.members.iter().find(|member| member.id == id)
+    }
+}
+
+pub(super) struct Quorum {
+    pub(super) session: Session,
+    /// To the voter that answered last.
+    pub(super) voter: Option<Channel>,
+}
+
+impl Quorum {
+    pub(super) fn new(session: Session) -> Quorum {
+        Quorum {
+            session,
+            voter: None,
+        }
+    }
+
+    /// Asks the last voter, or else all endpoints at once: some may be down or cut off.
+    ///
+    /// # Errors
+    /// Of the endpoints' errors, the one that says most.
+    pub(super) async fn list(&mut self) -> Result<Listing, Error> {
+        let session = &self.session;
+        if let Some(voter) = self.voter.take()
+            && let Ok(listing) = listing(session, &voter).await
+        {
+            self.voter = Some(voter);
+            return Ok(listing);
+        }
+        let ask = async |endpoint: &Endpoint| {
+            let voter = session.channel_of(endpoint)?;
+            voter.log_in().await?;
+            Ok::<_, Error>((listing(session, &voter).await?, voter))
+        };
+        let mut asked: FuturesUnordered<_> = session.endpoints().iter().map(ask).collect();
+        let mut errors = Vec::new();
+        while let Some(answer) = asked.next().await {
+            match answer {
+                Ok((listing, voter)) => {
+                    self.voter = Some(voter);
+                    return Ok(listing);
+                }
+                Err(why) => errors.push(why),
+            }
+        }
+        let weight = |why: &Error| (!may_pass(why), unreachable(why).is_none());
+        let weightiest = errors.into_iter().max_by_key(weight);
+        Err(weightiest.expect("a session has an endpoint"))
+    }
+
+    /// One call to the voter of the last listing.
+    ///
+    /// # Panics
+    /// If the last [`Quorum::list`] failed.
+    pub(super) async fn call<Q: Message, R: Message + Default>(
+        &self,
+        method: Method,
+        request: &Q,
+    ) -> Result<R, Error> {
+        let voter = self.voter.as_ref().expect("a listing comes before a call");
+        voter.unary(method, request, self.session.deadline()).await
+    }
+}
+
+async fn listing(session: &Session, voter: &Channel) -> Result<Listing, Error> {
+    // etcd 3.4 has no linearizable list of members. After a linearizable read, any list is one.
+    let read = pb::RangeRequest {
+        key: "\0".into(),
+        count_only: true,
+        ..Default::default()
+    };
+    let _: pb::RangeResponse = (voter.unary(Method::Range, &read, session.deadline())).await?;
+    let request = pb::MemberListRequest::default();
+    let list: pb::MemberListResponse =
+        (voter.unary(Method::MemberList, &request, session.deadline())).await?;
+    let status: pb::StatusResponse =
+        (voter.unary(Method::Status, &pb::StatusRequest {}, session.deadline())).await?;
+    Ok(Listing {
+        cluster_id: list.header.map_or(0, |header| header.cluster_id),
+        members: list.members,
+        committed: status.raft_index,
+        bytes: status.db_size.unsigned_abs(),
+    })
+}
+
+/// Whether the same call may succeed later, or at another member.
+pub(super) fn may_pass(why: &Error) -> bool {
+    match why {
+        Error::DeadlineExceeded { .. } => true,
+        Error::Status(status) => {
+            matches!(status.code, Code::Unavailable | Code::DeadlineExceeded)
+                // etcd sends this text with the code Unknown, too.
+                || why.is(&error::CONTEXT_DEADLINE_EXCEEDED)
+                || why.is(&error::NOT_SUPPORTED_FOR_LEARNER)
+        }
+    }
+}
+
+/// Why no connection was made, if that is the error.
+pub(super) fn unreachable(why: &Error) -> Option<&str> {
+    match why {
+        Error::DeadlineExceeded { unreachable } => unreachable.as_deref(),
+        Error::Status(_) => None,
+    }
+}
+
+/// The text that helps most.
+pub(super) fn cause(why: &Error) -> String {
+    unreachable(why).map_or_else(|| why.to_string(), str::to_owned)
+}
