@@ -2,13 +2,14 @@
 //! starting one.
 //!
 //! It reads the file with the code of a start. The caller adds the checks that need the machine.
+//! [`read_for_tool`] finds and reads the file in the same way for `quorate rejoin`.
 
 use std::fmt::Write as _;
 
 use super::env_file::{EnvFile, PATH, PLACES};
 use super::finding::Report;
 use super::given::{self, Flags, Given};
-use super::{Config, Env, Exit, Level, load, yaml};
+use super::{Config, Env, Exit, Level, Outcome, load, read, table, yaml};
 
 /// The settings of `etcd.service` that bear on a member's options. Without the service it is empty.
 #[derive(Debug, Default)]
@@ -32,24 +33,79 @@ pub fn check(
     unit: &Service,
     rehearse: &dyn Fn(&str, &Config, &mut Report),
 ) -> Exit {
-    let is_read = |path: &str| unit.files.iter().any(|file| file == path);
-    let of_unit = PLACES.into_iter().find(|place| is_read(place));
-    let usual = process.variable(PATH).or(of_unit).unwrap_or(PLACES[0]);
+    let usual = usual_file(process, unit);
     let path = match args {
         [] => usual,
         [path] if !path.starts_with('-') => path.as_str(),
         _ => return usage(args, usual),
     };
-    let bytes = match (process.read_file)(path) {
-        Ok(bytes) => bytes,
-        Err(why) => {
-            return Exit {
-                code: 1,
-                stderr: format!("{path}: {why}\n"),
-                ..Exit::default()
+    let mut report = Report::default();
+    match read_file(path, process, unit, &mut report) {
+        Ok(Some(config)) => rehearse(path, &config, &mut report),
+        Ok(None) => {}
+        Err(exit) => return exit,
+    }
+    verdict(path, &report)
+}
+
+/// Reads the configuration of a member for a command that acts in its place: from flags and
+/// variables as a start does, or without any from a file as [`check`] does. Returns that file, too.
+///
+/// # Errors
+/// The file can't be read, or no member would start with the configuration.
+pub fn read_for_tool(
+    args: &[String],
+    process: &Env<'_>,
+    unit: &Service,
+) -> Result<(Config, Option<String>), Exit> {
+    let is_option = |(name, value): &(String, String)| {
+        let flag = name.strip_prefix("ETCD_").filter(|_| !value.is_empty());
+        flag.is_some_and(|flag| table::find(&flag.to_lowercase().replace('_', "-")).is_some())
+    };
+    let path = match args {
+        [] if !process.env.iter().any(is_option) => usual_file(process, unit),
+        [path] if !path.starts_with('-') => path.as_str(),
+        _ => {
+            return match read(args, process) {
+                Outcome::Run(config, _) => Ok((*config, None)),
+                Outcome::Exit(exit) => Err(exit),
             };
         }
     };
+    let mut report = Report::default();
+    let config = read_file(path, process, unit, &mut report)?;
+    let config = config.ok_or_else(|| verdict(path, &report))?;
+    Ok((config, Some(path.to_owned())))
+}
+
+impl Service {
+    fn reads(&self, path: &str) -> bool {
+        self.files.iter().any(|file| file == path)
+    }
+
+    fn usual_file(&self) -> Option<&'static str> {
+        PLACES.into_iter().find(|place| self.reads(place))
+    }
+}
+
+fn usual_file<'a>(process: &'a Env<'_>, unit: &Service) -> &'a str {
+    let named = process.variable(PATH);
+    named.or(unit.usual_file()).unwrap_or(PLACES[0])
+}
+
+/// The configuration that the service would get from a file. `None`: `report` has the mistakes.
+fn read_file(
+    path: &str,
+    process: &Env<'_>,
+    unit: &Service,
+    report: &mut Report,
+) -> Result<Option<Config>, Exit> {
+    let is_read = unit.reads(path);
+    let bytes = (process.read_file)(path).map_err(|why| Exit {
+        code: 1,
+        stderr: format!("{path}: {why}\n"),
+        ..Exit::default()
+    })?;
     let (file, env) = if is_yaml(path, &bytes) {
         let env = vec![("ETCD_CONFIG_FILE".to_owned(), path.to_owned())];
         (EnvFile::default(), env)
@@ -57,7 +113,7 @@ pub fn check(
         let file = EnvFile::new(path, &bytes);
         let mut env = file.environment();
         let is_kept = |(name, _): &&(String, String)| env.iter().all(|(set, _)| set != name);
-        let of_unit = unit.variables.iter().filter(|_| is_read(path));
+        let of_unit = unit.variables.iter().filter(|_| is_read);
         let of_unit: Vec<_> = of_unit.filter(is_kept).cloned().collect();
         env.extend(of_unit);
         // An empty variable is no value, and common in these files.
@@ -75,21 +131,20 @@ pub fn check(
         read_file: &read_file,
         default_host: process.default_host,
     };
-    let mut report = Report::default();
-    if let Some(other) = of_unit.filter(|_| PLACES.contains(&path) && !is_read(path)) {
+    if let Some(other) = unit
+        .usual_file()
+        .filter(|_| PLACES.contains(&path) && !is_read)
+    {
         report.warn(format!("etcd.service does not read this file, but {other}"));
     }
     let flags = service.variable(FLAGS);
-    let flags = flags.filter(|_| unit.takes_flags && is_read(path));
-    let flags = read_flags(flags.unwrap_or_default(), &mut report);
-    if let Some(config) = load(flags, &service, &file, &mut report) {
-        config
-            .not_yet()
-            .into_iter()
-            .for_each(|line| report.warn(line));
-        rehearse(path, &config, &mut report);
+    let flags = flags.filter(|_| unit.takes_flags && is_read);
+    let flags = read_flags(flags.unwrap_or_default(), report);
+    let config = load(flags, &service, &file, report);
+    for line in config.iter().flat_map(Config::not_yet) {
+        report.warn(line);
     }
-    verdict(path, &report)
+    Ok(config)
 }
 
 fn read_flags(text: &str, report: &mut Report) -> Given {

@@ -128,6 +128,11 @@ pub struct Report {
 }
 
 impl Report {
+    /// The reasons why no member starts.
+    pub fn into_mistakes(self) -> Vec<String> {
+        self.mistakes
+    }
+
     /// Adds a reason why no member starts.
     pub fn stop(&mut self, text: String) {
         self.mistakes.push(text);

@@ -31,6 +31,9 @@ pub(super) const USAGE: &str = "Usage:
   quorate check-config [FILE]
     Check a file of variables, such as /etc/etcd/etcd.conf, or a YAML file, without starting a member.
 
+  quorate rejoin [flags]
+    Bring back a member whose data is lost. See quorate rejoin --help.
+
   quorate --config-file FILE
     Start a member with the options of a YAML file. With it, every other flag and variable is ignored.
 

@@ -36,7 +36,7 @@ mod yaml;
 #[cfg(test)]
 mod tests;
 
-pub use check::{Service, check};
+pub use check::{Service, check, read_for_tool};
 pub use cluster::same_urls;
 pub use discovery::{Discovery, Proxy, ProxyMode, V3};
 pub use effective::{

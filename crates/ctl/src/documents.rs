@@ -66,6 +66,8 @@ pub(crate) fn manual(args: &[String], server: &[ServerOption]) -> Result<(), Com
     for program in ["quorate", "etcdctl", "etcdutl"] {
         let table = if program == "quorate" {
             server_table(program, server)
+                .subcommand(online::rejoin::command())
+                .disable_help_subcommand(true)
         } else {
             table(program, server)?.disable_help_subcommand(true)
         };
@@ -81,6 +83,7 @@ fn table(program: &str, server: &[ServerOption]) -> Result<Command, CommandError
         "etcdutl" => offline::etcdutl::table(),
         "etcd" => server_table("etcd", server),
         "quorate" => server_table("quorate", server)
+            .subcommand(online::rejoin::command())
             .subcommand(online::whole_table())
             .subcommand(offline::etcdutl::table()),
         other => return Err(format!("no program {other:?}").into()),
@@ -128,6 +131,7 @@ mod tests {
         manual(&[path], SERVER).expect("written");
         for (page, part) in [
             ("quorate.1", "data\\-dir"),
+            ("quorate-rejoin.1", "set\\-aside"),
             ("etcdctl-member-list.1", "Lists all members"),
             ("etcdctl-cluster-health.1", "check the health"),
             ("etcdutl-snapshot-restore.1", "bump\\-revision"),

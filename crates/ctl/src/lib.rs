@@ -24,6 +24,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 pub use documents::ServerOption;
+pub use online::rejoin;
 
 /// The tool to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -19,6 +19,7 @@ mod listeners;
 mod neighbours;
 mod presence;
 mod rehearsal;
+pub mod rejoin;
 mod repair;
 mod running;
 mod settings;

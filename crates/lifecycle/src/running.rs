@@ -59,6 +59,12 @@ impl Running {
         &self.config
     }
 
+    /// Lets another thread read the index of the last applied entry. It is 0 after the member's end.
+    pub fn applied_index(&self) -> impl Fn() -> u64 + Send + use<> {
+        let member = Arc::downgrade(self.data.member());
+        move || (member.upgrade()).map_or(0, |member| member.view.load().applied().0)
+    }
+
     /// Serves until a request to stop, a removal or a fault. Calls `ready` before it accepts the first
     /// client. `local` has connections of clients in this process.
     pub fn serve(&self, local: Option<mpsc::Receiver<UnixStream>>, ready: impl FnOnce()) -> End {

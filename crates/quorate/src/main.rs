@@ -12,8 +12,10 @@ mod daemon;
 #[cfg(any(bundled_aws_lc, test))]
 mod entropy;
 mod image_user;
+mod rejoin;
 mod signals;
 mod unit;
+mod user;
 mod v2_proxy;
 
 use config::{Env, Outcome};
@@ -53,6 +55,10 @@ fn main() -> ExitCode {
         return check_config(&args[1..]);
     }
     use_small_pages();
+    if args.first().is_some_and(|word| word == "rejoin") {
+        return_memory_at_rest();
+        return rejoin::run(&args[1..]);
+    }
     match config::read(&args, &Env::of_this_process()) {
         Outcome::Exit(exit) => exit.act(),
         Outcome::Run(config, notes) => serve(*config, &notes),

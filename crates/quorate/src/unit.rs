@@ -1,13 +1,11 @@
-//! Puts `check-config` in the place of `etcd.service`: its user and its working directory.
+//! Puts `check-config` and `rejoin` in the place of `etcd.service`: its user and its working directory.
 //!
 //! Root may read every key and write everywhere, and the service may not. A check as root would
 //! pass files with which the service does not start.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
-use rustix::process::{Gid, Uid};
-use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
+use crate::user::{User, group, output};
 
 /// Settings that name directories which systemd makes before each start, and where it makes them.
 const DIRECTORIES: [(&str, &str); 3] = [
@@ -69,33 +67,33 @@ impl Unit {
 
     /// Changes to the service's working directory. Root also gives this thread the service's user.
     /// Returns the user if it did.
-    pub(crate) fn enter(&self) -> Option<&str> {
-        let directory = self.words("WorkingDirectory").next().unwrap_or("/");
+    pub(crate) fn enter(&self) -> Option<String> {
         // If it is missing, systemd makes it, or names it in its own error.
-        let _ = std::env::set_current_dir(directory.trim_start_matches(['-', '!']));
-        let user = self.words("User").next()?;
-        let id = |flag| output("id", &[flag, "--", user]);
-        let group = |name| {
-            Some(
-                output("getent", &["group", name])?
-                    .split(':')
-                    .nth(2)?
-                    .to_owned(),
-            )
-        };
-        let gid = |text: &str| text.trim().parse().ok().map(Gid::from_raw);
-        let uid = Uid::from_raw(id("-u")?.trim().parse().ok()?);
-        let own = self.words("Group").next().map_or_else(|| id("-g"), group);
-        let own = gid(&own?)?;
-        let mut groups: Vec<_> = id("-G")?.split(' ').filter_map(gid).collect();
-        groups.extend(
-            self.words("SupplementaryGroups")
-                .filter_map(|name| gid(&group(name)?)),
-        );
-        set_thread_groups(&groups).ok()?;
-        set_thread_res_gid(own, own, own).ok()?;
-        set_thread_res_uid(uid, uid, uid).ok()?;
+        let _ = std::env::set_current_dir(self.working_directory());
+        let user = self.user()?;
+        user.enter().ok().map(|()| user.name)
+    }
+
+    pub(crate) fn working_directory(&self) -> &str {
+        let directory = self.words("WorkingDirectory").next().unwrap_or("/");
+        directory.trim_start_matches(['-', '!'])
+    }
+
+    /// The service's user, if it names one.
+    pub(crate) fn user(&self) -> Option<User> {
+        let mut user = User::named(self.words("User").next()?)?;
+        if let Some(name) = self.words("Group").next() {
+            user.gid = group(name)?;
+        }
+        let more = self.words("SupplementaryGroups").filter_map(group);
+        user.groups.extend(more);
         Some(user)
+    }
+
+    /// Whether the service runs, or waits to be started again after a failure.
+    pub(crate) fn is_active(&self) -> bool {
+        let mut state = self.words("ActiveState");
+        state.any(|state| !["inactive", "failed"].contains(&state))
     }
 
     fn words(&self, setting: &'static str) -> impl Iterator<Item = &str> {
@@ -105,11 +103,4 @@ impl Unit {
             .filter_map(move |line| line.strip_prefix(setting)?.strip_prefix('='));
         values.flat_map(str::split_whitespace)
     }
-}
-
-fn output(program: &str, args: &[&str]) -> Option<String> {
-    let done = Command::new(program).args(args).output().ok()?;
-    String::from_utf8(done.stdout)
-        .ok()
-        .filter(|_| done.status.success())
 }

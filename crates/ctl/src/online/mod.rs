@@ -24,6 +24,7 @@ mod move_leader;
 mod promotion;
 mod put;
 mod quorum;
+pub mod rejoin;
 mod role;
 pub(crate) mod session;
 mod snapshot;

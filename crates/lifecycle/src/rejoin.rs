@@ -1,0 +1,218 @@
+//! The steps of `quorate rejoin` that need the member's directories or its certificates.
+//!
+//! Data is moved, and never deleted. Start with [`inspect`].
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use config::{Config, Report};
+use futures_util::future::join_all;
+use member::cluster::bootstrap::old_etcd_among;
+pub use member::peer::client::RemoteCluster;
+use member::peer::client::{PeerClient, RequestError};
+use member::peer::dial;
+use state::membership::Member;
+use storage::datadir::{DataDir, Layout, Permissions, State};
+use storage::disk::{self, Disk as _, Lock, OsDisk};
+use storage::etcd;
+use storage::fault::FaultKind;
+pub use storage::wal::Identity;
+use storage::wal::Wal;
+use transport::tls::{Role, Setup};
+
+use super::certificates;
+use super::untouched::Untouched;
+
+/// Time limit for the answer of one member.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// Begins the names of the directories that [`Reserved::set_aside`] makes.
+const ASIDE: &str = "aside.";
+const LOCK: &str = "lock";
+
+/// The content of a member's directories.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Found {
+    /// Whether a process holds them.
+    pub is_in_use: bool,
+    /// Whether there is anything that keeps a new member from being created.
+    pub has_data: bool,
+    /// The owner of the log, if that can be read.
+    pub identity: Option<Identity>,
+}
+
+fn layout(config: &Config) -> Layout {
+    Layout::new(&config.data_dir, config.wal_dir.clone())
+}
+
+/// Looks into the directories, and changes nothing.
+///
+/// # Errors
+/// This user can't make or write them.
+pub fn inspect(config: &Config) -> Result<Found, String> {
+    let (layout, disk) = (layout(config), Arc::new(Untouched::new(&[])));
+    let has_data = match DataDir::acquire(disk.clone(), layout.clone(), Permissions::Warn) {
+        Ok(dir) => dir.state() == State::Member,
+        Err(fault) if matches!(fault.kind(), FaultKind::Permission | FaultKind::ReadOnly) => {
+            return Err(fault.to_string());
+        }
+        Err(_) => true,
+    };
+    let mut is_in_use = disk.is_in_use();
+    let mut identity = Wal::identity_of(&OsDisk, &layout.wal_dir()).ok();
+    if layout.is_etcds(&OsDisk).unwrap_or(false) {
+        let _ = disk.lock(&etcd::backend_path(&layout.etcds_dir()));
+        is_in_use |= disk.is_in_use();
+        let log = etcd::log::Log::read(&OsDisk, &layout.wal_dir());
+        identity = log.ok().flatten().map(|log| log.identity);
+    }
+    Ok(Found {
+        is_in_use,
+        has_data,
+        identity: identity.filter(|_| has_data),
+    })
+}
+
+/// The reasons why a member with `config` would not start once its directories are empty.
+pub fn obstacles(config: &Config) -> Vec<String> {
+    // The rehearsal only pretends to make these.
+    let empty = |dir: &Path| dir.join(format!("{ASIDE}0"));
+    let mut config = config.clone();
+    config.data_dir = empty(&config.data_dir);
+    config.wal_dir = config.wal_dir.as_deref().map(empty);
+    let mut report = Report::default();
+    super::rehearse(&config, &[], &mut report);
+    report.into_mistakes()
+}
+
+/// Size of the store's files. Those of a snapshot count while they arrive.
+pub fn store_bytes(config: &Config) -> u64 {
+    let files = std::fs::read_dir(layout(config).store_dir());
+    let files = files.into_iter().flatten().flatten();
+    files
+        .filter_map(|file| Some(file.metadata().ok()?.len()))
+        .sum()
+}
+
+/// The directories, locked against a start and against a second `rejoin`.
+pub struct Reserved {
+    layout: Layout,
+    _lock: Box<dyn Lock>,
+}
+
+impl Reserved {
+    /// Makes the data directory if it is missing, and locks it.
+    ///
+    /// # Errors
+    /// Another process holds it, or the disk refuses.
+    pub fn new(config: &Config) -> Result<Reserved, String> {
+        let dir = &config.data_dir;
+        let made = match dir.exists() {
+            true => Ok(()),
+            false => disk::create_dir_durable(&OsDisk, dir),
+        };
+        match made.and_then(|()| OsDisk.lock(&dir.join(LOCK))) {
+            Ok(_lock) => Ok(Reserved {
+                layout: layout(config),
+                _lock,
+            }),
+            Err(why) => Err(format!("cannot lock {}: {why}", dir.display())),
+        }
+    }
+
+    /// Moves the member to `aside.N` in the data directory, and a log that lies elsewhere to
+    /// `aside.N` in its directory: both may be mount points. Returns the new places.
+    ///
+    /// # Errors
+    /// The disk refuses. A second call moves the rest.
+    pub fn set_aside(&self) -> Result<Vec<PathBuf>, String> {
+        let (data_dir, wal_dir) = (self.layout.data_dir(), self.layout.wal_dir());
+        let is_free = |name: &String| !data_dir.join(name).exists() && !wal_dir.join(name).exists();
+        let name = (1..).map(|number| format!("{ASIDE}{number}")).find(is_free);
+        let name = name.expect("the numbers do not end");
+        let mut places = move_into(data_dir, &name, |found| {
+            ["member", "member.tmp"].contains(&found)
+        })?;
+        // Only files, and the directories of a switch: the data directory may lie in this one.
+        places.extend(move_into(&wal_dir, &name, |found| {
+            let is_file = found != LOCK && wal_dir.join(found).is_file();
+            is_file || found.ends_with(".wal") || found == "switch.tmp"
+        })?);
+        Ok(places)
+    }
+}
+
+/// Moves the chosen entries of `dir` to its directory `name`. Returns that, if there were any.
+fn move_into(
+    dir: &Path,
+    name: &str,
+    is_chosen: impl Fn(&str) -> bool,
+) -> Result<Vec<PathBuf>, String> {
+    let aside = dir.join(name);
+    let failed = |why: io::Error| format!("cannot move the data to {}: {why}", aside.display());
+    let mut names = match OsDisk.list(dir) {
+        Err(why) if why.kind() == io::ErrorKind::NotFound => Vec::new(),
+        listed => listed.map_err(failed)?,
+    };
+    names.retain(|name| is_chosen(name));
+    if names.is_empty() {
+        return Ok(Vec::new());
+    }
+    disk::create_dir_durable(&OsDisk, &aside).map_err(failed)?;
+    for name in names {
+        (OsDisk.rename(&dir.join(&name), &aside.join(&name))).map_err(failed)?;
+    }
+    OsDisk.sync_dir(&aside).map_err(failed)?;
+    OsDisk.sync_dir(dir).map_err(failed)?;
+    Ok(vec![aside])
+}
+
+/// Asks members at their peer URLs, as this member would. Each call blocks, and has connections of
+/// its own.
+pub struct Peers(dial::Dialer);
+
+impl Peers {
+    /// # Errors
+    /// The certificates for other members can't be loaded.
+    pub fn new(config: &Config) -> Result<Peers, String> {
+        let members = config.tls(Role::Members);
+        let (tls, _) = certificates::load(config, &Setup::default(), &members)?;
+        Ok(Peers(dial::to_members(config, tls.members.clone())))
+    }
+
+    /// The cluster as the member at each URL lists it, or why that member does not answer.
+    pub fn ask(&self, urls: &[String]) -> Vec<Result<RemoteCluster, String>> {
+        let answers = self.run(async |client| {
+            join_all(urls.iter().map(|url| client.members(url, TIMEOUT))).await
+        });
+        let explained = |(answer, url): (Result<_, RequestError>, &String)| {
+            answer.map_err(|why| format!("{url}: {why}"))
+        };
+        match answers {
+            Ok(answers) => answers.into_iter().zip(urls).map(explained).collect(),
+            Err(why) => urls.iter().map(|_| Err(why.to_string())).collect(),
+        }
+    }
+
+    /// The peer URL and the version of a member of etcd in a cluster that knows no learners.
+    pub fn old_etcd(&self, urls: &[String]) -> Option<(String, String)> {
+        let at = |url: &String| Member {
+            peer_urls: Some(vec![url.clone()]),
+            ..Member::default()
+        };
+        let members: Vec<_> = urls.iter().map(at).collect();
+        let found = self.run(async |client| old_etcd_among(&members, client).await);
+        let (member, version) = found.ok()??;
+        Some((member.peer_urls().join(","), version))
+    }
+
+    fn run<T>(&self, ask: impl AsyncFnOnce(&PeerClient) -> T) -> io::Result<T> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        let answer = runtime.block_on(async { ask(&PeerClient::new(self.0.clone())).await });
+        runtime.shutdown_background();
+        Ok(answer)
+    }
+}
