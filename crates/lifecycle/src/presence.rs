@@ -53,7 +53,7 @@ impl Presence {
         let path = dirs.find_map(|dir| dir.is_gone().then_some(dir.path.display()))?;
         Some(format!(
             "{path} was deleted, moved or replaced while the member ran, so it stops. If the data still exists, \
-             put it back and start the member. If not, remove the member from its cluster and add it again, or \
+             put it back and start the member. If not, run `quorate rejoin` with its options, or \
              restore from a snapshot: started as it is, a sole member would serve an empty store."
         ))
     }

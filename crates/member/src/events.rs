@@ -184,8 +184,8 @@ fn quarantined(member: &Member, id: u64, is_on: bool) -> Note {
 }
 
 /// Advice for an operator whose member has wrong data.
-const REPLACE: &str = "remove it (member remove), add it again (member add), and start it with an empty data directory and \
-    --initial-cluster-state=existing";
+const REPLACE: &str =
+    "stop it, run `quorate rejoin --set-aside` with its options, and start it again";
 
 /// Writes a debug line for each expired lease whose revocation is in `entries`, which are about to
 /// be applied. Only the leader that proposed the revocation writes it: no call waits for such a

@@ -74,16 +74,16 @@ pub(crate) fn lost(me: MemberId) -> Fault {
         FaultKind::Gap,
         format!(
             "the cluster knows this member ({:x}) as one that has started before, but its data directory is empty: its log is lost, and \
-             with an empty one it could vote twice. Remove the member from the cluster (member remove), then add it again (member add) \
-             and start it with an empty data directory and --initial-cluster-state=existing. {WITHOUT_QUORUM}",
+             with an empty one it could vote twice. Run `quorate rejoin` with the options of this member, and then start it \
+             as usual. {WITHOUT_QUORUM}",
             me.0
         ),
     )
 }
 
 /// What to do if the member can't be removed, because it takes a quorum to do so.
-pub(crate) const WITHOUT_QUORUM: &str = "If member remove times out, too few members are left: start the one with the newest data once with \
-     --force-new-cluster, and then add the others to it.";
+pub(crate) const WITHOUT_QUORUM: &str = "If too few members are left for a quorum, first start the one with the newest data once with \
+     --force-new-cluster.";
 
 /// Whether a message shows that the cluster has history, to a member whose log has no entry of a
 /// leader. `vote` is the candidate that got its vote in `term`: that one had a log like its own.

@@ -626,8 +626,8 @@ impl Replica {
         let LogLost { promised, last } = lost;
         let message = format!(
             "this member ({:x}) has told the cluster that it holds the log up to entry {promised}, but its log ends at entry {last}: its \
-             data directory was emptied, replaced or set back. Remove the member from the cluster (member remove), add it again \
-             (member add), and start it with another data directory, which is empty, and --initial-cluster-state=existing. {WITHOUT_QUORUM}",
+             data directory was emptied, replaced or set back. Run `quorate rejoin --set-aside` with the options of this member, \
+             and then start it as usual. {WITHOUT_QUORUM}",
             self.config.member.0
         );
         self.stop(Fault::new(FaultKind::Gap, message), effects);

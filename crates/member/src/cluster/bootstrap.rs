@@ -192,8 +192,7 @@ async fn founding(config: &Config, peer_client: &PeerClient) -> Result<Bootstrap
         let id = id_to_hex(identity.member_id);
         return Err(format!(
             "member {id} has already been bootstrapped (the other members know it, and the data directory {} is empty). If its data is \
-             lost: remove it from the cluster (member remove {id}), add it again (member add), and start it with \
-             --initial-cluster-state=existing and the --initial-cluster that member add prints",
+             lost, run `quorate rejoin` with the options of this member, and then start it as usual",
             config.data_dir.display()
         ));
     }

@@ -94,8 +94,8 @@ pub async fn check_start(
     }
     Err(format!(
         "{me} found data inconsistency with peers: up to revision {} its data is not that of {}; {same} other members have the same. Who \
-         differs from most is damaged: remove that member (member remove), add it again (member add), and start it with an empty data \
-         directory and --initial-cluster-state=existing. If it is not this one, start this one without the feature gate InitialCorruptCheck",
+         differs from most is damaged: stop that member, run `quorate rejoin --set-aside` with its options, and start it \
+         again. If it is not this one, start this one without the feature gate InitialCorruptCheck",
         own.hash_revision,
         show(&differing)
     ))

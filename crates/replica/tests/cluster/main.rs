@@ -523,7 +523,7 @@ fn a_member_that_has_lost_its_disk_does_not_start_if_it_is_known_before() {
     let Err(refused) = boot::start(Arc::new(disk.clone()), params) else {
         panic!("it has a past")
     };
-    assert!(refused.message().contains("member remove"), "{refused}");
+    assert!(refused.message().contains("quorate rejoin"), "{refused}");
     assert!(!disk.exists("data/member".as_ref()).expect("works"));
 }
 
