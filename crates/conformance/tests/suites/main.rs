@@ -24,6 +24,7 @@ mod peers_mixed;
 mod process;
 mod proxy;
 mod quota;
+mod rejoin;
 mod repair;
 mod snapshot;
 mod snapshot_restore;
