@@ -611,7 +611,7 @@ pub(crate) fn damaged(table: Table, key: &[u8], what: impl std::fmt::Display) ->
     Fault::new(
         FaultKind::Corrupted,
         format!(
-            "table {}, key \"{}\": {what}; the member cannot start. Remove it from the cluster and add it again, or restore from a snapshot.",
+            "table {}, key \"{}\": {what}; the member cannot start. Replace it with `quorate rejoin --set-aside`, or restore from a snapshot.",
             table.name(),
             key.escape_ascii()
         ),

@@ -390,7 +390,7 @@ impl State {
             FaultKind::Gap,
             format!(
                 "entry {} of term {} was to be applied after entry {index} of term {term}; the log and the applied state do not belong \
-                 together. Remove this member from the cluster and add it again, or restore from a snapshot.",
+                 together. Replace this member with `quorate rejoin --set-aside`, or restore from a snapshot.",
                 entry.index(),
                 entry.term()
             ),

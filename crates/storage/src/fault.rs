@@ -124,8 +124,8 @@ impl Fault {
         Fault::new(
             FaultKind::ReadFailed,
             format!(
-                "{object}: read failed: {error}; this member stops. Check the disk; if the file is lost, remove the member from the \
-                 cluster and add it again, or restore from a snapshot."
+                "{object}: read failed: {error}; this member stops. Check the disk; if the file is lost, replace the member with \
+                 `quorate rejoin --set-aside`, or restore from a snapshot."
             ),
         )
     }
@@ -145,7 +145,7 @@ impl Fault {
         Fault::new(
             FaultKind::Corrupted,
             format!(
-                "{object}: {detail}; the member cannot start. Remove it from the cluster and add it again, or restore from a snapshot."
+                "{object}: {detail}; the member cannot start. Replace it with `quorate rejoin --set-aside`, or restore from a snapshot."
             ),
         )
     }
@@ -155,8 +155,8 @@ impl Fault {
         Fault::new(
             FaultKind::Gap,
             format!(
-                "{object}: {detail}; the member cannot start. Put the missing file back, or remove the member from the cluster and add \
-                 it again, or restore from a snapshot."
+                "{object}: {detail}; the member cannot start. Put the missing file back, or replace the member with \
+                 `quorate rejoin --set-aside`, or restore from a snapshot."
             ),
         )
     }

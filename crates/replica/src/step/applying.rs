@@ -75,7 +75,7 @@ impl Replica {
             {
                 let message = format!(
                     "raft can't take the committed membership change {change:?} ({why}); this member no longer agrees \
-                         with its cluster. Remove it and add it again."
+                         with its cluster. Replace it with `quorate rejoin --set-aside`."
                 );
                 self.stop(Fault::new(FaultKind::Corrupted, message), effects);
                 return;

@@ -121,7 +121,7 @@ impl Replica {
         if of_raft != of_state {
             let message = format!(
                 "the snapshot of entry {} has the members {of_state:?}, but was announced with {of_raft:?}; this member no longer \
-                 agrees with its cluster. Remove it and add it again.",
+                 agrees with its cluster. Replace it with `quorate rejoin --set-aside`.",
                 installing.position.0
             );
             return self.stop(Fault::new(FaultKind::Corrupted, message), effects);

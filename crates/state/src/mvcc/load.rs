@@ -220,7 +220,7 @@ fn contradiction(revision: Revision, before: Revision) -> Fault {
         FaultKind::Corrupted,
         format!(
             "the segments describe revision {revision} after {before}, which cannot be; the member cannot start. \
-             Remove it from the cluster and add it again, or restore from a snapshot."
+             Replace it with `quorate rejoin --set-aside`, or restore from a snapshot."
         ),
     )
 }

@@ -337,7 +337,7 @@ pub(super) fn missing_record(revision: Revision) -> Fault {
         FaultKind::Gap,
         format!(
             "revision {main}.{sub} is in the key index, but no segment holds it; the member cannot go on. \
-             Remove it from the cluster and add it again, or restore from a snapshot."
+             Replace it with `quorate rejoin --set-aside`, or restore from a snapshot."
         ),
     )
 }

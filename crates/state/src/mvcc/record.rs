@@ -89,7 +89,7 @@ pub(crate) fn decode(revision: Revision, kv: Bytes) -> Result<KeyValue, Fault> {
             FaultKind::Corrupted,
             format!(
                 "the record of revision {}.{} is not a key-value pair ({error}), though its checksum is right; \
-                 the member cannot go on. Remove it from the cluster and add it again, or restore from a snapshot.",
+                 the member cannot go on. Replace it with `quorate rejoin --set-aside`, or restore from a snapshot.",
                 revision.main, revision.sub
             ),
         )

@@ -252,8 +252,8 @@ impl Segment {
         Fault::new(
             FaultKind::Corrupted,
             format!(
-                "segment {}: {what} at byte {offset} (revision {revision}); nothing of it was served and the member stops. Remove it from \
-                 the cluster and add it again, or restore from a snapshot.",
+                "segment {}: {what} at byte {offset} (revision {revision}); nothing of it was served and the member stops. Replace it with \
+                 `quorate rejoin --set-aside`, or restore from a snapshot.",
                 self.path().display()
             ),
         )
