@@ -34,6 +34,7 @@ for part in ${*:-v2 v3 lost overload large decoders simulator packages}; do
         overload)
             for _ in {1..20}; do QUORATE_SEED=$RANDOM QUORATE_ROUNDS=10 suite serial overload::random_mixes; done
             suite serial overload::a_member_starts_again --ignored
+            QUORATE_KEYS=3000000 suite serial overload::large_effects
             ;;
         large) suite serial large_store:: --ignored ;;
         decoders)

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use tokio::sync::watch;
 
 /// Memory that the deletion of a key needs for a moment. One request may delete all keys, and it is never
-/// refused, so this much is kept free for each.
+/// refused, so this much is kept free for each. It may take half of the last eighth.
 const DELETION_BYTES: u64 = 44;
 
 /// How near the program is to its limit.
@@ -73,7 +73,7 @@ impl Memory {
     }
 
     fn reserve(&self) -> u64 {
-        self.keys.load(Ordering::Relaxed) * DELETION_BYTES
+        (self.keys.load(Ordering::Relaxed) * DELETION_BYTES).saturating_sub(self.limit() / 16)
     }
 
     /// Notifies the receiver of each new limit.

@@ -414,23 +414,21 @@ fn finish_install(wal: &mut Wal, log: &mut wal::Recovered, state: &State) -> Res
 fn start_raft(params: &Params, state: &State, log: wal::Recovered) -> Result<RaftCore, Fault> {
     let (applied, applied_term) = state.applied();
     let mut entries: Vec<_> = log.entries.iter().map(entry_in).collect();
-    let base = match entries.first() {
-        None => (applied, applied_term),
-        Some(first) if first.index == applied + 1 => (applied, applied_term),
-        Some(first) if first.index <= applied => {
-            let base = (first.index, first.term);
-            entries.remove(0);
-            base
-        }
-        Some(first) => {
-            return Err(Fault::gap(
-                format_args!("write-ahead log {}", params.layout.wal_dir().display()),
-                format_args!(
-                    "it begins with entry {}, but the store has applied only entry {applied}",
-                    first.index
-                ),
-            ));
-        }
+    let first = entries
+        .first()
+        .map_or(log.last_index + 1, |first| first.index);
+    if first > applied + 1 {
+        return Err(Fault::gap(
+            format_args!("write-ahead log {}", params.layout.wal_dir().display()),
+            format_args!(
+                "it begins with entry {first}, but the store has applied only entry {applied}"
+            ),
+        ));
+    }
+    let base = if first <= applied {
+        (first, entries.remove(0).term)
+    } else {
+        (applied, applied_term)
     };
     let mut hard_state = hard_state_in(&log.hard_state);
     // A commit index alone is not synced, but every applied entry was committed. A commit index

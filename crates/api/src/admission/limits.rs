@@ -19,7 +19,7 @@ const WRITES_WEIGHT_MAX: usize = 2_048;
 const WRITES_WEIGHT_LEAST: usize = 64;
 /// Calls of one thread that may wait for their turn, for each kind of turn.
 const WAITING_MAX: usize = 100_000;
-/// Copies of a new v2 value: in the tree, and in the catalog for its key and its event.
+/// Copies of a new v2 value: in the tree, and in a checkpoint for its key and its event.
 const V2_COPIES: u64 = 3;
 
 /// Memory that the connection threads share.
@@ -139,8 +139,8 @@ impl Limits {
         Ok(())
     }
 
-    /// The keys of v2 take most of their memory only with the next checkpoint, and that needs up to as
-    /// much again while it runs. So they have a share, by an estimate.
+    /// A checkpoint copies the changed keys of v2, long after they were accepted.
+    /// So they have a share, by an estimate.
     fn check_v2(&self, member: &Member, bytes: u64) -> Result<(), Overload> {
         let memory = &member.settings().memory;
         let stored = member.view.load().v2().memory_bytes();

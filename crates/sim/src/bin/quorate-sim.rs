@@ -57,7 +57,7 @@ struct Args {
 }
 
 /// Seeds that once found a bug. They stay in every CI run.
-const REGRESSIONS: [(Theme, u64); 21] = [
+const REGRESSIONS: [(Theme, u64); 22] = [
     (Theme::Any, 17_975_283_960_034),
     (Theme::Any, 2_521),
     (Theme::Snapshots, 17_956_719_750_035),
@@ -79,11 +79,13 @@ const REGRESSIONS: [(Theme, u64); 21] = [
     (Theme::Snapshots, 49),
     (Theme::Any, 17_979_640_190_135),
     (Theme::Any, 17_979_743_950_781),
+    (Theme::Rot, 558),
 ];
 /// Worlds of `--ci`. With the regressions they simulate [`CI_DAYS`]. New seeds belong to `--fresh`,
 /// so that a change is judged by itself and not by bugs that a new seed finds elsewhere.
-const CI_SEEDS: [(Theme, u64); 5] = [
-    (Theme::Any, 2_400),
+const CI_SEEDS: [(Theme, u64); 6] = [
+    (Theme::Any, 2_100),
+    (Theme::Rot, 300),
     (Theme::Etcd, 150),
     (Theme::Members, 800),
     (Theme::Snapshots, 600),

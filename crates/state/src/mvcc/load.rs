@@ -23,9 +23,9 @@ use runs::{Item, Merge, Runs};
 /// Old versions that are freed at once when they enter their queue.
 const CHUNK_VERSIONS: usize = 1024;
 
-/// Memory of a record besides its packed description, and of a key's place in its lease besides two
-/// copies of the key. Measured with keys of 16 to 200 bytes.
-const RECORD_BYTES: u64 = 48;
+/// Memory of a record besides its key, and of a key's place in its lease besides two copies of the key.
+/// Measured with keys of 64 and 200 bytes.
+const RECORD_BYTES: u64 = 34;
 const LEASED_BYTES: u64 = 16;
 
 /// Collects descriptions of records and builds the index from them.
@@ -51,10 +51,26 @@ impl Loader {
     /// About how much memory the index needs, if that is more than there is room for. It can't be built
     /// then.
     pub(crate) fn excess(&self) -> Option<u64> {
-        let needed = self.runs.packed_bytes() + self.records * RECORD_BYTES + self.leased_bytes;
+        let room = self.room?;
+        // Nodes of the tree are not full.
+        let needed = |key_bytes: u64| self.beside_keys(key_bytes + key_bytes / 4);
+        let at_most = needed(self.runs.key_bytes_at_most());
+        let packed = self.beside_keys(self.runs.packed_bytes());
+        if self.overflows() {
+            return Some(at_most.max(packed));
+        }
+        let exact = (at_most > room).then(|| needed(self.runs.key_bytes()));
+        exact.filter(|needed| *needed > room)
+    }
+
+    fn beside_keys(&self, key_bytes: u64) -> u64 {
+        key_bytes + self.records * RECORD_BYTES + self.leased_bytes
+    }
+
+    /// Whether even the packed descriptions take too much.
+    fn overflows(&self) -> bool {
         self.room
-            .is_some_and(|room| needed > room)
-            .then_some(needed)
+            .is_some_and(|room| self.beside_keys(self.runs.packed_bytes()) > room)
     }
 
     /// Adds the next description; revisions must grow.
@@ -91,7 +107,7 @@ impl Loader {
         } else if meta.lease != 0 && meta.version == 1 {
             self.leased_bytes += LEASED_BYTES + 2 * meta.key.len() as u64;
         }
-        if self.excess().is_some() {
+        if self.overflows() {
             self.runs.forget_packed();
         }
         Ok(())
@@ -110,7 +126,7 @@ impl Loader {
         leases: &mut lease::Table,
     ) -> Result<(), Fault> {
         assert!(store.index.is_empty(), "an index is loaded once");
-        assert_eq!(self.excess(), None, "descriptions were dropped");
+        assert!(!self.overflows(), "descriptions were dropped");
         assert!(
             store.segments.last().unwrap_or_default() >= self.newest,
             "the loader has seen the records of these segments"

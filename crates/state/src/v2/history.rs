@@ -120,7 +120,7 @@ impl History {
     }
 }
 
-/// The catalog has a copy of both nodes, and the previous value is no longer in the tree.
+/// A checkpoint copies both nodes, and the previous value is no longer in the tree.
 fn memory_of(event: &Event) -> u64 {
     (event.node.bytes() + 2 * event.prev_node.as_ref().map_or(0, Node::bytes)) as u64
 }

@@ -10,8 +10,8 @@ use super::renumber::Marked;
 use super::{Action, Counters, Error, Event, Node, error, path};
 use crate::mvcc::tree::{End, Tree, Weight};
 
-/// Memory of a node besides its key and value, in the tree and in the catalog, at a start.
-const NODE_BYTES: u64 = 450;
+/// Memory of a node besides its key and value, at a start.
+const NODE_BYTES: u64 = 250;
 
 /// A node as the tree has it. The key is in the tree.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -111,11 +111,10 @@ impl View {
         self.bytes
     }
 
-    /// Estimated memory of the store once a checkpoint has written it. The catalog keeps a copy of
-    /// each node and event.
+    /// Estimated memory of the store. The allocator rounds each value up.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
-        2 * self.bytes + NODE_BYTES * self.len() + self.history.memory_bytes()
+        self.bytes + self.bytes / 4 + NODE_BYTES * self.len() + self.history.memory_bytes()
     }
 
     /// The path of one of the nodes, with its prefix. A hidden one counts too.

@@ -252,8 +252,9 @@ impl Segment {
         Fault::new(
             FaultKind::Corrupted,
             format!(
-                "segment {}: {what} at byte {offset} (revision {revision}); nothing of it was served and the member stops. Replace it with \
-                 `quorate rejoin --set-aside`, or restore from a snapshot.",
+                "segment {}: {what} at byte {offset} (revision {revision}); nothing of it was served and the member stops. If other members \
+                 are down, start them and then this one: it repairs itself. Otherwise replace it with `quorate rejoin --set-aside`, or \
+                 restore from a snapshot.",
                 self.path().display()
             ),
         )

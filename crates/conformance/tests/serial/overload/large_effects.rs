@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use conformance::cluster::admin;
 use conformance::grpc;
 use conformance::server::{Launch, metric};
-use conformance::{need, programs, wait};
+use conformance::{need, programs, suite, wait};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
 use rustix::process::Signal;
@@ -64,11 +64,19 @@ fn check_removal(capped: &mut Capped, keys: u64, remove: impl FnOnce(SocketAddr)
     capped.check();
 }
 
+/// Fills a member with `QUORATE_KEYS`, or as many as fit. Those must be at least `fitting`.
+fn fill_as_asked(member: SocketAddr, lease: i64, usual: u64, fitting: u64) -> u64 {
+    let asked = suite::number("QUORATE_KEYS", usual);
+    let keys = fill(member, asked, lease);
+    suite::note(&format!("{SUITE}: {keys} keys of the lease {lease}"));
+    assert!(keys >= asked.min(fitting), "{keys} keys");
+    keys
+}
+
 #[test]
-fn as_many_keys_as_fit_are_deleted_at_once() {
+fn all_keys_are_deleted_at_once() {
     let mut capped = Capped::start(&need!(SUITE, programs::quorate()));
-    let keys = fill(capped.server.socket(), 3_000_000, 0);
-    assert!((1_200_000..3_000_000).contains(&keys), "{keys} keys");
+    let keys = fill_as_asked(capped.server.socket(), 0, 400_000, 1_200_000);
     check_removal(&mut capped, keys, |member| {
         let request = pb::DeleteRangeRequest {
             key: "/small/".into(),
@@ -82,13 +90,12 @@ fn as_many_keys_as_fit_are_deleted_at_once() {
 }
 
 #[test]
-fn a_lease_with_as_many_keys_as_fit_is_revoked() {
+fn a_lease_with_all_keys_is_revoked() {
     let mut capped = Capped::start(&need!(SUITE, programs::quorate()));
     let member = capped.server.socket();
     let grant = pb::LeaseGrantRequest { id: 7, ttl: 3_600 };
     admin::call::<_, ()>(member, grpc::LEASE_GRANT, &grant).expect("a lease");
-    let keys = fill(member, 3_000_000, 7);
-    assert!((300_000..3_000_000).contains(&keys), "{keys} keys");
+    let keys = fill_as_asked(member, 7, 300_000, 500_000);
     check_removal(&mut capped, keys, |member| {
         let revoke = pb::LeaseRevokeRequest { id: 7 };
         admin::call::<_, ()>(member, grpc::LEASE_REVOKE, &revoke).expect("a revocation");
@@ -99,13 +106,13 @@ fn a_lease_with_as_many_keys_as_fit_is_revoked() {
 fn a_start_that_cannot_fit_says_how_much_it_needs() {
     let program = need!(SUITE, programs::quorate());
     let mut server = Launch::new(&program).start();
-    let keys = fill(server.socket(), 300_000, 0);
+    let keys = fill(server.socket(), 200_000, 0);
     server.stop_with_checkpoint();
     let under = |mib: u64| {
         let (launch, high) = capped::memory_high(&program, mib << 20)?;
         Ok::<_, String>((launch.data_dir(server.data_dir()), high))
     };
-    let (launch, _high) = need!(SUITE, under(40));
+    let (launch, _high) = need!(SUITE, under(32));
     let ended = launch.run_to_end();
     assert_eq!(ended.shell_status(), 1, "{}", ended.output);
     let advice = ended.output.split_once("Give it ").expect(&ended.output).1;

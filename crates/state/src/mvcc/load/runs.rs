@@ -33,6 +33,8 @@ pub(super) struct Item {
 pub(super) struct Runs {
     packed: Vec<VecDeque<Bytes>>,
     packed_bytes: u64,
+    /// Bytes of the different keys of each packed run.
+    packed_key_bytes: u64,
     /// The run that is not sorted yet: its keys, and each item with the place of its key.
     keys: Vec<u8>,
     items: Vec<(usize, usize, Item)>,
@@ -51,6 +53,18 @@ impl Runs {
     /// Bytes of all runs that were packed.
     pub(super) fn packed_bytes(&self) -> u64 {
         self.packed_bytes
+    }
+
+    /// A bound for [`Runs::key_bytes`] that costs nothing.
+    pub(super) fn key_bytes_at_most(&self) -> u64 {
+        self.packed_key_bytes + self.keys.len() as u64
+    }
+
+    /// Bytes of all different keys.
+    pub(super) fn key_bytes(&self) -> u64 {
+        let ([merge, _], mut bytes) = (self.clone().merged_twice(), 0);
+        merge.for_each(|key, _, before| bytes += before.map_or(key.len() as u64, |_| 0));
+        bytes
     }
 
     pub(super) fn forget_packed(&mut self) {
@@ -96,6 +110,7 @@ impl Runs {
             }
             chunk.extend_from_slice(suffix);
             assert_eq!(chunk.capacity(), capacity, "the item had room");
+            self.packed_key_bytes += if key == before { 0 } else { key.len() as u64 };
             before = key;
         }
         run.extend((!chunk.is_empty()).then(|| Bytes::from(chunk)));
