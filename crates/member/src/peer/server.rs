@@ -23,9 +23,9 @@ use transport::tls::{Acceptor, Address, TlsIdentity};
 use transport::url::Url;
 
 use super::copies::Wanted;
+use super::handlers;
 use super::rafthttp::{self, Body};
 use super::response::{Rejection, refuse};
-use super::{donation, handlers};
 use crate::Member;
 
 /// Open connections per listener: two streams, four posts and a probe for each of some dozens of
@@ -179,8 +179,13 @@ impl Port {
             return self.raft.answer(request).await;
         }
         if let Some(wanted) = Wanted::parse(path) {
-            return donation::answer(&self.member, wanted, request.method(), request.headers())
-                .await;
+            return super::donation::answer(
+                &self.member,
+                wanted,
+                request.method(),
+                request.headers(),
+            )
+            .await;
         }
         let answer = handlers::answer(&self.member, request).await?;
         Ok(answer.map(Body::from))

@@ -65,6 +65,11 @@ impl Files {
 
     /// Removes a file now, or when the last view of it is gone.
     pub(super) fn remove(&self, path: &Path) -> Result<(), Fault> {
+        assert!(
+            path.extension().is_some_and(|ending| ending == "seg"),
+            "{} is no segment",
+            path.display()
+        );
         let handle = self.lock().by_path.get(path).and_then(Weak::upgrade);
         if let Some(handle) = handle {
             handle.is_obsolete.store(true, Ordering::Release);

@@ -198,6 +198,7 @@ impl<'a> FrameWriter<'a> {
 
     /// Adds the record that `encode` appends.
     pub(super) fn push(&mut self, encode: impl FnOnce(&mut Vec<u8>)) -> Result<(), Fault> {
+        assert!(self.frame.len() < FRAME_BYTES, "a full frame is closed");
         encode(&mut self.frame);
         self.records += 1;
         if self.frame.len() >= FRAME_BYTES {

@@ -44,6 +44,11 @@ impl RecordSet {
     fn place(&self, revision: Revision) -> Option<(usize, u64)> {
         let (segment, ordinal) = self.view.position(revision)?;
         let number = self.earlier[segment] + ordinal;
+        let next = self.earlier.get(segment + 1);
+        assert!(
+            next.is_none_or(|next| number < *next),
+            "no two records share a bit"
+        );
         Some((number / 64, 1 << (number % 64)))
     }
 }

@@ -175,7 +175,9 @@ impl Segments {
             self.frozen
                 .partition_point(|segment| segment.header.id.sequence < sequence)
         };
-        before(*sequences.start())..before(sequences.end() + 1)
+        let places = before(*sequences.start())..before(sequences.end() + 1);
+        assert!(!places.is_empty(), "a rewrite's sources stay");
+        places
     }
 
     /// Drops flushed segments that have no live record.

@@ -18,6 +18,7 @@ pub struct Scrubbed {
 impl SegmentsView {
     /// The first revision of the block that has this part of all blocks before it, from 0 to 1.
     pub fn revision_at(&self, part: f64) -> Revision {
+        assert!((0.0..=1.0).contains(&part), "the part {part}");
         let mut blocks = self.frozen.iter().flat_map(|segment| &segment.blocks);
         let earlier = (blocks.clone().count() as f64 * part) as usize;
         blocks

@@ -35,6 +35,10 @@ pub fn replace(
             .first()
             .is_none_or(|first| first.index() == marker.index + 1)
     );
+    assert!(
+        entries.is_sorted_by(|a, b| a.index() + 1 == b.index()),
+        "a log has no holes"
+    );
     let names = disk
         .list(dir)
         .map_err(|error| Fault::read_failed(dir.display(), &error))?;
