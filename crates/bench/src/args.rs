@@ -6,9 +6,10 @@ use crate::engine::Target;
 use crate::figures::{self, Sizes};
 use crate::grpc_proxy;
 use crate::load::Watched;
-use crate::load::keys::Keyspace;
+use crate::load::keys::{Content, Keyspace};
 use crate::load::messages::User;
 use crate::servers::Spec;
+use crate::transport::tls;
 use crate::workload::{Options, Workload};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use std::path::PathBuf;
@@ -48,6 +49,23 @@ pub enum Command {
     Page(Common),
     /// Update random keys as Kubernetes does: put if the mod_revision is as last seen, else read
     Txn(Common),
+    /// Put random keys in transactions without a comparison, as etcd's `benchmark txn-put`
+    TxnPut(Common),
+    /// Do all that Kubernetes does: updates as in txn, watchers with previous values, lists in pages,
+    /// and compactions; add --values pods
+    Kubernetes {
+        #[command(flatten)]
+        common: Common,
+        /// Number of watchers; each watches one prefix of 1000 keys
+        #[arg(long, default_value_t = 100)]
+        watchers: u32,
+        /// Connections of the watchers (those of the other requests are --connections)
+        #[arg(long, default_value_t = 3)]
+        watch_connections: u32,
+        /// Seconds between compactions; the first one is sent after the warm-up
+        #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..))]
+        compact_every: u32,
+    },
     /// Let all clients compare and swap one key; the time counts until a client succeeds
     Swap(Common),
     /// Read and put random keys
@@ -120,6 +138,8 @@ pub enum Command {
     GrpcProxy(grpc_proxy::Settings),
     /// Compare a restart of etcd with the takeover of its data directory
     Takeover(crate::takeover::Settings),
+    /// Measure what one program's store reads, writes and takes, and the memory of its start
+    Store(crate::store::Settings),
     /// Draw the JSON of a comparison as SVG, or print it as a Markdown table
     Plot {
         /// File written by `compare --out`
@@ -154,13 +174,15 @@ pub struct Compare {
     pub b_name: String,
     /// The suite: figures and core use the v3 API; v2 uses the v2 API, and adds --enable-v2 to both
     /// commands; api has the JSON gateway, logins and large lists; edge has 512
-    /// clients, memory and the longest stalls
+    /// clients, memory and the longest stalls; users has clusters with TLS, values of 5 KB and
+    /// Kubernetes' load
     #[arg(long, default_value = "figures", value_parser = figures::SUITES)]
     pub suite: String,
     /// Members of each side: with more than one, clusters are compared, by figures of their own
-    /// (put, follower, idle, kill, stop, wiped; with --suite edge: put-512)
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=7))]
-    pub members: u8,
+    /// (put, follower, idle, kill, stop, wiped; with --suite edge: put-512). The default is 1, and
+    /// 3 for --suite users (txn-put, kubernetes, put-512)
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=7))]
+    pub members: Option<u8>,
     /// Only these cases, separated by commas
     #[arg(long, value_delimiter = ',')]
     pub only: Vec<String>,
@@ -223,13 +245,14 @@ impl Compare {
             command: format!("{command}{flag}"),
             user: user.clone(),
         };
+        let usual_members = if self.suite == figures::USERS { 3 } else { 1 };
         Settings {
             servers: [
                 spec(&self.a_name, &self.a, &self.a_user),
                 spec(&self.b_name, &self.b, &self.b_user),
             ],
             suite: self.suite.clone(),
-            members: usize::from(self.members),
+            members: self.members.map_or(usual_members, usize::from),
             only: self.only.clone(),
             repeats: if self.quick {
                 1
@@ -261,7 +284,8 @@ pub enum WatchedArg {
 /// Options of every workload.
 #[derive(Debug, Clone, Args)]
 pub struct Common {
-    /// Server addresses, host:port or http://host:port, separated by commas
+    /// Server addresses, host:port, http://host:port or https://host:port, separated by commas.
+    /// A server's certificate is not checked
     #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:2379", value_parser = endpoint)]
     pub endpoints: Vec<String>,
     /// Authenticate as this user: name:password
@@ -295,6 +319,9 @@ pub struct Common {
     /// Bytes of a value
     #[arg(long, default_value_t = 256)]
     pub value_size: usize,
+    /// What the values hold
+    #[arg(long, value_enum, default_value_t = Content::Random)]
+    pub values: Content,
     /// Start of all random choices
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
@@ -331,6 +358,7 @@ impl Common {
                 key_bytes: self.key_size,
             },
             value_bytes: self.value_size,
+            content: self.values,
             seed: self.seed,
             pids: self.pids.clone(),
             fill: !self.no_fill,
@@ -364,6 +392,20 @@ impl Command {
             ),
             Command::Page(common) => (Workload::Page, common),
             Command::Txn(common) => (Workload::Txn, common),
+            Command::TxnPut(common) => (Workload::TxnPut, common),
+            Command::Kubernetes {
+                common,
+                watchers,
+                watch_connections,
+                compact_every,
+            } => (
+                Workload::Kubernetes {
+                    watchers: *watchers,
+                    connections: *watch_connections,
+                    compact_every: Duration::from_secs(u64::from(*compact_every)),
+                },
+                common,
+            ),
             Command::Swap(common) => (Workload::Swap, common),
             Command::Mixed {
                 common,
@@ -409,6 +451,7 @@ impl Command {
             Command::Compare(_)
             | Command::GrpcProxy(_)
             | Command::Takeover(_)
+            | Command::Store(_)
             | Command::Plot { .. } => return None,
         })
     }
@@ -422,16 +465,13 @@ fn user(text: &str) -> Result<User, String> {
     })
 }
 
-/// Accepts every form of an endpoint that etcd's clients accept without TLS.
+/// Accepts every form of an endpoint that etcd's clients accept for TCP.
 fn endpoint(text: &str) -> Result<String, String> {
-    if text.starts_with("https://") {
-        return Err("TLS is not supported; use an http endpoint".into());
-    }
     let address = text
         .strip_prefix("http://")
         .unwrap_or(text)
         .trim_end_matches('/');
-    match address.rsplit_once(':') {
+    match tls::authority(address).rsplit_once(':') {
         Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok() => {
             Ok(address.to_owned())
         }
@@ -448,15 +488,15 @@ mod tests {
     }
 
     #[test]
-    fn endpoints_lose_their_scheme() {
+    fn endpoints_lose_their_scheme_unless_it_asks_for_tls() {
         let cli =
-            parse("quorate-bench put --endpoints http://10.0.0.1:2379/,[::1]:2379 --clients 7")
+            parse("quorate-bench put --endpoints http://10.0.0.1:2379/,[::1]:2379,https://a:1 --clients 7")
                 .unwrap();
         let (workload, common) = cli.command.workload().unwrap();
         assert_eq!(workload, Workload::Put);
         assert_eq!(
             common.options().target.endpoints,
-            ["10.0.0.1:2379", "[::1]:2379"]
+            ["10.0.0.1:2379", "[::1]:2379", "https://a:1"]
         );
         assert_eq!(common.clients, 7);
     }
@@ -465,8 +505,8 @@ mod tests {
     fn what_cannot_work_is_refused_with_a_reason() {
         for (line, why) in [
             (
-                "quorate-bench put --endpoints https://a:1",
-                "TLS is not supported",
+                "quorate-bench put --endpoints https://a",
+                "expected host:port",
             ),
             ("quorate-bench put --endpoints a", "expected host:port"),
             ("quorate-bench mixed --read-percent 101", "101"),
@@ -513,6 +553,8 @@ mod tests {
             "range-prefix",
             "page",
             "txn",
+            "txn-put",
+            "kubernetes --values pods --compact-every 5",
             "mixed",
             "watch --watched own-key",
             "lease-grant",

@@ -34,8 +34,18 @@ impl Cluster {
     /// Starts a new cluster of `size` members under `parent`, and waits until all serve and agree
     /// on a leader.
     pub fn found(spec: &Spec, parent: &Path, size: usize) -> Result<Cluster> {
+        Cluster::found_at(spec, parent, Place::founders(size)?)
+    }
+
+    /// The same with TLS for clients and between the members.
+    pub fn found_with_tls(spec: &Spec, parent: &Path, size: usize) -> Result<Cluster> {
+        let places = Place::founders(size)?.into_iter().map(Place::with_tls);
+        Cluster::found_at(spec, parent, places.collect())
+    }
+
+    fn found_at(spec: &Spec, parent: &Path, places: Vec<Place>) -> Result<Cluster> {
         let mut servers = Vec::new();
-        for place in Place::founders(size)? {
+        for place in places {
             servers.push(Server::launch(spec, parent, place)?);
         }
         for server in &mut servers {
@@ -69,6 +79,11 @@ impl Cluster {
             endpoints: vec![self.servers[member].endpoint()],
             token: None,
         }
+    }
+
+    /// The members.
+    pub fn servers(&self) -> &[Server] {
+        &self.servers
     }
 
     /// Process ids of all members.

@@ -11,7 +11,7 @@ use crate::engine::{self, Moment, Until};
 use crate::figures::{
     self, Bar, Better, CASE_METRICS, Case, LISTING, LOGINS, Metric, POLLS, PROXY, Part, Sizes, mib,
 };
-use crate::load::keys::Keyspace;
+use crate::load::keys::{Content, Keyspace};
 use crate::load::messages::{self, User};
 use crate::members;
 use crate::polls::Polls;
@@ -41,7 +41,8 @@ const RESTARTS: usize = 3;
 pub struct Settings {
     /// The servers, A and B.
     pub servers: [Spec; 2],
-    /// A name of [`figures::SUITES`]. For clusters, all but [`figures::EDGE`] mean the same.
+    /// A name of [`figures::SUITES`]. For clusters, all but [`figures::EDGE`] and
+    /// [`figures::USERS`] mean the same.
     pub suite: String,
     /// Members of each side. If more than one, [`members`] defines the measurements.
     pub members: usize,
@@ -176,10 +177,11 @@ pub fn run(settings: &Settings) -> Result<Comparison> {
         others: Vec::new(),
         notes: Vec::new(),
     };
-    let (suite, rows) = if settings.members > 1 {
+    let (suite, rows) = if settings.members > 1 || settings.suite == figures::USERS {
         let rows = members::run(&mut run, settings)?;
         let name = match settings.suite.as_str() {
             figures::EDGE => "edge, ",
+            figures::USERS => "users, ",
             _ => "",
         };
         (format!("{name}{} members", settings.members), rows)
@@ -514,6 +516,7 @@ impl Run<'_> {
                 key_bytes,
             },
             value_bytes: VALUE_BYTES,
+            content: Content::Random,
             seed: 1,
             pids: vec![server.pid()],
             fill: true,

@@ -7,11 +7,12 @@
 //! Start with [`run`]. [`Client`] is the blocking counterpart, for set-up work.
 
 use crate::batch::{Batch, SOCKETS_MAX};
-use crate::load::keys::Keyspace;
+use crate::load::keys::{Content, Keyspace};
 use crate::load::{Load, Shared, messages};
 pub use crate::stats::Nanos;
 use crate::stats::{Schedule, Stats, Window};
 use crate::transport::http2::{Body, Conn, Method};
+use crate::transport::tls::{self, Tls};
 use crate::transport::{Broken, Events, Outcome, Protocol};
 use anyhow::{Context, Result, anyhow, bail};
 use rustix::event::{PollFd, PollFlags, Timespec, epoll};
@@ -48,7 +49,7 @@ pub fn now() -> Nanos {
 /// Addresses of the server, and the user's token.
 #[derive(Debug, Clone)]
 pub struct Target {
-    /// `host:port` of each address. The connections use them in turn.
+    /// `host:port` of each address, or `https://host:port`. The connections use them in turn.
     pub endpoints: Vec<String>,
     /// Token of an authenticated user.
     pub token: Option<String>,
@@ -88,6 +89,8 @@ pub struct Plan<C = Conn> {
     pub keys: Keyspace,
     /// Bytes of a value.
     pub value_bytes: usize,
+    /// What the values hold.
+    pub content: Content,
     /// Start of all random choices.
     pub seed: u64,
     /// Known mod_revisions of the keys.
@@ -104,6 +107,8 @@ pub struct Outcomes {
     pub stats: Stats,
     /// Transactions whose comparison failed.
     pub conflicts: u64,
+    /// Bytes of the keys and values in all puts, those of the warm-up included.
+    pub put_bytes: u64,
 }
 
 /// A point in time of a run, reported to the closure given to [`run`].
@@ -155,6 +160,7 @@ pub fn run<C: Protocol + 'static>(plan: Plan<C>, mut at: impl FnMut(Moment)) -> 
             Some(all) => {
                 all.stats.add(&part.stats);
                 all.conflicts += part.conflicts;
+                all.put_bytes += part.put_bytes;
             }
         }
     }
@@ -213,6 +219,7 @@ fn start_threads<C: Protocol + 'static>(
             plan.mod_revisions.clone(),
         );
         shared.verify = plan.verify;
+        shared.content = plan.content;
         let until_done = plan.until == Until::Done;
         let (rate, drain) = (plan.rate, nanos(plan.drain));
         let work = move || -> Result<Outcomes> {
@@ -276,11 +283,12 @@ struct Worker<C> {
 
 struct Peer<C> {
     socket: TcpStream,
+    tls: Option<Tls>,
     conn: C,
     load: Box<dyn Load<C>>,
     /// Beginning of a frame that has not arrived completely.
     partial: Vec<u8>,
-    /// Bytes of `conn.out()` already written.
+    /// Bytes of [`Peer::out`] already written.
     written: usize,
     /// The socket is full. The thread waits until it accepts more.
     blocked: bool,
@@ -330,13 +338,14 @@ impl<C: Protocol> Worker<C> {
                 worker.open.push(worker.peers.len());
             }
             let endpoint = &target.endpoints[number % target.endpoints.len()];
-            let socket = connect(endpoint)?;
+            let (socket, tls) = dial(endpoint, C::ALPN)?;
             socket.set_nonblocking(true)?;
             let data = epoll::EventData::new_u64(worker.peers.len() as u64);
             epoll::add(&worker.epoll, &socket, data, READABLE)?;
-            let conn = C::new(endpoint, target.token.as_deref());
+            let conn = C::new(tls::authority(endpoint), target.token.as_deref());
             worker.peers.push(Peer {
                 socket,
+                tls,
                 conn,
                 load,
                 partial: Vec::new(),
@@ -417,6 +426,7 @@ impl<C: Protocol> Worker<C> {
         Ok(Outcomes {
             stats: self.shared.stats,
             conflicts: self.shared.conflicts,
+            put_bytes: self.shared.put_bytes,
         })
     }
 
@@ -509,6 +519,7 @@ impl<C: Protocol> Worker<C> {
 
     fn send(&mut self, events: &[epoll::Event]) {
         let peers = events.iter().map(index_of);
+        peers.clone().for_each(|at| self.peers[at].seal());
         let senders: Vec<_> = peers
             .clone()
             .filter(|at| !self.peers[*at].unsent().is_empty())
@@ -563,35 +574,52 @@ impl<C: Protocol> Peer<C> {
             load: &mut *self.load,
             shared,
         };
-        if self.partial.is_empty() {
+        if self.partial.is_empty() && self.tls.is_none() {
             let used = self.conn.feed(bytes, &mut relay)?;
             self.partial.extend_from_slice(&bytes[used..]);
         } else {
-            self.partial.extend_from_slice(bytes);
+            append_plain(&mut self.tls, bytes, &mut self.partial)?;
             let used = self.conn.feed(&self.partial, &mut relay)?;
             self.partial.drain(..used);
         }
         Ok(())
     }
 
+    /// With TLS, makes records of what the connection has to say.
+    fn seal(&mut self) {
+        if let Some(tls) = &mut self.tls {
+            tls.seal(self.conn.out());
+            self.conn.clear_out();
+        }
+    }
+
+    /// The bytes for the socket.
+    fn out(&self) -> &[u8] {
+        self.tls.as_ref().map_or(self.conn.out(), |tls| &tls.out)
+    }
+
     fn unsent(&self) -> &[u8] {
         match self.dead {
             true => &[],
-            false => &self.conn.out()[self.written..],
+            false => &self.out()[self.written..],
         }
     }
 
     fn flush(&mut self, epoll: &OwnedFd, index: usize, shared: &mut Shared) {
-        while !self.dead && self.written < self.conn.out().len() {
-            match self.socket.write(&self.conn.out()[self.written..]) {
+        self.seal();
+        while !self.unsent().is_empty() {
+            match (&self.socket).write(self.unsent()) {
                 Ok(count) => self.written += count,
                 Err(e) if e.kind() == ErrorKind::Interrupted => {}
                 Err(e) if e.kind() == ErrorKind::WouldBlock => break,
                 Err(e) => self.die(&e.to_string(), shared),
             }
         }
-        let blocked = !self.dead && self.written < self.conn.out().len();
+        let blocked = !self.unsent().is_empty();
         if !blocked {
+            if let Some(tls) = &mut self.tls {
+                tls.out.clear();
+            }
             self.conn.clear_out();
             self.written = 0;
         }
@@ -628,6 +656,26 @@ impl<C: Protocol> Peer<C> {
     }
 }
 
+/// Appends bytes from a socket, or with TLS their content.
+fn append_plain(tls: &mut Option<Tls>, bytes: &[u8], plain: &mut Vec<u8>) -> Result<(), Broken> {
+    match tls {
+        Some(tls) => tls.open(bytes, plain)?,
+        None => plain.extend_from_slice(bytes),
+    }
+    Ok(())
+}
+
+/// Connects to an endpoint of a [`Target`], with TLS if it asks for that.
+fn dial(endpoint: &str, alpn: &str) -> Result<(TcpStream, Option<Tls>)> {
+    let Some(authority) = endpoint.strip_prefix(tls::SCHEME) else {
+        return Ok((connect(endpoint)?, None));
+    };
+    let mut socket = connect(authority)?;
+    socket.set_read_timeout(Some(PREPARE))?;
+    let tls = Tls::begin(&mut socket, authority, alpn)?;
+    Ok((socket, Some(tls)))
+}
+
 /// Connects to `endpoint` (host:port).
 pub(crate) fn connect(endpoint: &str) -> Result<TcpStream> {
     let mut last = None;
@@ -652,6 +700,7 @@ pub(crate) fn connect(endpoint: &str) -> Result<TcpStream> {
 /// A blocking connection for single requests outside of the measurement.
 pub struct Client {
     socket: TcpStream,
+    tls: Option<Tls>,
     conn: Conn,
     buffer: Vec<u8>,
 }
@@ -672,13 +721,14 @@ impl Events for Answer {
 }
 
 impl Client {
-    /// Connects to `endpoint` (host:port). A request may take up to `timeout`.
+    /// Connects to an endpoint of a [`Target`]. A request may take up to `timeout`.
     pub fn connect(endpoint: &str, token: Option<&str>, timeout: Duration) -> Result<Client> {
-        let socket = connect(endpoint)?;
+        let (socket, tls) = dial(endpoint, Conn::ALPN)?;
         socket.set_read_timeout(Some(timeout))?;
         Ok(Client {
             socket,
-            conn: Conn::new(endpoint, token),
+            tls,
+            conn: Conn::new(tls::authority(endpoint), token),
             buffer: Vec::new(),
         })
     }
@@ -730,14 +780,20 @@ impl Client {
         if count == 0 {
             bail!("{method:?}: the server closed the connection");
         }
-        self.buffer.extend_from_slice(&chunk[..count]);
+        append_plain(&mut self.tls, &chunk[..count], &mut self.buffer)?;
         let used = self.conn.feed(&self.buffer, answer)?;
         self.buffer.drain(..used);
         self.send_out()
     }
 
     fn send_out(&mut self) -> Result<()> {
-        self.socket.write_all(&self.conn.out)?;
+        match &mut self.tls {
+            Some(tls) => {
+                tls.seal(&self.conn.out);
+                self.socket.write_all(&std::mem::take(&mut tls.out))?;
+            }
+            None => self.socket.write_all(&self.conn.out)?,
+        }
         self.conn.out.clear();
         Ok(())
     }

@@ -120,7 +120,7 @@ impl Metric {
     /// The value of this metric in a load's report, in the unit of [`Metric::label`]; `None` if the
     /// report does not have it.
     pub fn of(self, report: &Report) -> Option<f64> {
-        let watched = report.events > 0;
+        let watched = report.counts_events();
         let latency = report.latency_us.as_ref();
         let events = report.event_latency_us.as_ref();
         match self {
@@ -444,7 +444,7 @@ impl Sizes {
 }
 
 /// The names of the suites.
-pub const SUITES: [&str; 6] = ["figures", CORE, V2, "api", "leases", EDGE];
+pub const SUITES: [&str; 7] = ["figures", CORE, V2, "api", "leases", EDGE, USERS];
 
 /// The suite of the usual loads, without bars, for small differences.
 pub const CORE: &str = "core";
@@ -455,7 +455,10 @@ pub const V2: &str = "v2";
 /// The suite of many clients: their memory, the server's under load, and the longest waits.
 pub const EDGE: &str = "edge";
 
-/// The suite of this name.
+/// The suite of the loads that users have. It needs clusters: [`crate::users`] has its figures.
+pub const USERS: &str = "users";
+
+/// The suite of this name for single servers.
 pub fn suite(name: &str) -> Option<Suite> {
     match name {
         "figures" => Some(Suite {
@@ -759,7 +762,7 @@ mod tests {
     #[test]
     fn every_bar_belongs_to_a_metric_its_case_measures() {
         for name in SUITES {
-            for case in suite(name).unwrap().cases {
+            for case in suite(name).into_iter().flat_map(|suite| suite.cases) {
                 let watched = matches!(case.workload, Workload::Watch { .. });
                 for (metric, _) in case.bars.iter().chain(case.limits) {
                     assert!(CASE_METRICS.contains(metric), "{}: {metric:?}", case.name);
@@ -779,16 +782,18 @@ mod tests {
     fn bars_lie_on_the_better_side() {
         let cases = SUITES
             .into_iter()
-            .flat_map(|name| suite(name).unwrap().cases);
+            .filter_map(suite)
+            .flat_map(|suite| suite.cases);
         let parts = SUITES
             .into_iter()
-            .flat_map(|name| suite(name).unwrap().parts);
+            .filter_map(suite)
+            .flat_map(|suite| suite.parts);
         let bars = cases
             .flat_map(|c| c.bars)
             .chain(parts.flat_map(|p| p.figures()).flat_map(|f| f.bars))
             .chain(crate::members::FIGURES.iter().flat_map(|f| f.bars))
-            .chain(crate::members::EDGE_FIGURES.iter().flat_map(|f| f.bars));
-        assert_eq!(bars.clone().count(), 39);
+            .chain(crate::users::FIGURES.iter().flat_map(|f| f.bars));
+        assert_eq!(bars.clone().count(), 41);
         for (metric, bar) in bars {
             assert_eq!(
                 *bar > 1.0,

@@ -5,7 +5,7 @@
 use crate::compare::median;
 use crate::engine::connect;
 use crate::load::Watched;
-use crate::load::keys::Keyspace;
+use crate::load::keys::{Content, Keyspace};
 use crate::servers::{Server, Spec};
 use crate::table;
 use crate::workload::{self, Options, Workload};
@@ -93,6 +93,7 @@ fn measure(settings: &Settings, program: &str) -> Result<[f64; FIGURES.len()]> {
             key_bytes: 32,
         },
         value_bytes: 256,
+        content: Content::Random,
         seed: 1,
         pids: vec![proxy.pid()],
         fill: false,

@@ -6,7 +6,8 @@
 //! generator's own cost per request is kept to about a microsecond ([`transport`]).
 //!
 //! Start with [`workload::run`] for one run ([`engine`] is its event loop), [`compare`] for two
-//! servers in turn, [`members`] for two clusters, and [`figures`] for the bars.
+//! servers in turn, [`members`] and [`users`] for two clusters, [`store`] for the costs of one
+//! program's store, and [`figures`] for the bars.
 
 #![deny(unsafe_code)]
 
@@ -27,7 +28,9 @@ pub mod procfs;
 pub mod report;
 pub mod servers;
 pub mod stats;
+pub mod store;
 pub mod table;
 pub mod takeover;
 pub mod transport;
+pub mod users;
 pub mod workload;

@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 use bench::args::{Cli, Command, Compare};
 use bench::compare::{self, Comparison};
 use bench::workload::{self, Workload};
-use bench::{grpc_proxy, plot, report, servers, table, takeover};
+use bench::{grpc_proxy, plot, report, servers, store, table, takeover};
 use clap::Parser;
 use serde::Serialize;
 use std::path::Path;
@@ -34,6 +34,7 @@ fn run(command: &Command) -> Result<ExitCode> {
             print!("{}", takeover::compare(settings)?);
             return Ok(ExitCode::SUCCESS);
         }
+        Command::Store(settings) => return run_store(settings),
         Command::Plot { input, svg } => return run_plot(input, svg.as_deref()),
         _ => {}
     }
@@ -77,6 +78,22 @@ fn run_compare(args: &Compare) -> Result<ExitCode> {
     }
     let short = result.rows.iter().any(|r| r.reached() == Some(false));
     Ok(if args.check && short {
+        ExitCode::from(3)
+    } else {
+        ExitCode::SUCCESS
+    })
+}
+
+fn run_store(settings: &store::Settings) -> Result<ExitCode> {
+    servers::clean_up_on_signal()?;
+    let rows = store::run(settings)?;
+    print(
+        settings.json,
+        settings.out.as_deref(),
+        &rows,
+        &store::text(&rows),
+    )?;
+    Ok(if settings.check && !rows.iter().all(store::Row::reached) {
         ExitCode::from(3)
     } else {
         ExitCode::SUCCESS

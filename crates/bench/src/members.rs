@@ -8,8 +8,9 @@
 use crate::cluster::Cluster;
 use crate::compare::{Row, Run, Settings, order, say};
 use crate::engine::{self, Moment, Until};
-use crate::figures::{EDGE, Figure, Metric};
-use crate::load::keys::Keyspace;
+use crate::figures::{EDGE, Figure, Metric, USERS};
+use crate::load::keys::{Content, Keyspace};
+use crate::users;
 use crate::workload::{self, Options, Report, Workload};
 use anyhow::{Context, Result, ensure};
 use std::time::{Duration, Instant};
@@ -72,7 +73,7 @@ pub const EDGE_FIGURES: [Figure; 1] = [Figure {
     name: "put-512",
     title: "put, 256 B, 512 clients over all members",
     bars: &[
-        (Metric::CpuPerOp, 0.16),
+        (Metric::CpuPerOp, 0.15),
         (Metric::LatencyP999, 0.5),
         (Metric::Stall, 0.5),
     ],
@@ -81,10 +82,10 @@ pub const EDGE_FIGURES: [Figure; 1] = [Figure {
 
 /// The figures of a suite for clusters.
 pub fn figures(suite: &str) -> &'static [Figure] {
-    if suite == EDGE {
-        &EDGE_FIGURES
-    } else {
-        &FIGURES
+    match suite {
+        EDGE => &EDGE_FIGURES,
+        USERS => &users::FIGURES,
+        _ => &FIGURES,
     }
 }
 
@@ -97,7 +98,7 @@ struct Load {
     connections: u32,
 }
 
-/// The loads of both suites.
+/// The loads on clusters that last.
 fn loads(members: usize) -> [Load; 3] {
     let connections = 33 * members as u32;
     [
@@ -146,7 +147,11 @@ pub(crate) fn run(run: &mut Run<'_>, settings: &Settings) -> Result<Vec<Row>> {
             .collect::<Vec<_>>()
             .join(", ")
     );
-    if chosen.iter().any(|f| f.name != "wiped") {
+    for figure in users::OWN.into_iter().filter(|figure| wanted(figure)) {
+        users::measure(run, figure)?;
+    }
+    let has_own_cluster = |name| name == "wiped" || users::OWN.contains(&name);
+    if chosen.iter().any(|f| !has_own_cluster(f.name)) {
         let mut pair = Pair::found(settings)?;
         for repeat in 0..settings.repeats {
             for side in order(repeat) {
@@ -387,7 +392,12 @@ fn probe(options: &Options, event: impl FnOnce() -> Result<()>) -> Result<Report
     Ok(workload::report(&outcomes))
 }
 
-fn options(settings: &Settings, cluster: &Cluster, keys: u64, key_bytes: usize) -> Options {
+pub(crate) fn options(
+    settings: &Settings,
+    cluster: &Cluster,
+    keys: u64,
+    key_bytes: usize,
+) -> Options {
     Options {
         target: cluster.target(),
         clients: 1,
@@ -401,6 +411,7 @@ fn options(settings: &Settings, cluster: &Cluster, keys: u64, key_bytes: usize) 
             key_bytes,
         },
         value_bytes: VALUE_BYTES,
+        content: Content::Random,
         seed: 1,
         pids: cluster.pids(),
         fill: true,

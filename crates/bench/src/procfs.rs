@@ -1,4 +1,4 @@
-//! CPU time and memory of the server's processes, read from `/proc`.
+//! CPU time, memory, reads and writes of the server's processes, read from `/proc`.
 
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
@@ -39,6 +39,31 @@ pub fn usage(pids: &[u32]) -> Result<Usage> {
         sum.rss_anon += bytes("RssAnon");
     }
     Ok(sum)
+}
+
+/// Bytes that a process has passed to calls like `read` and `write`, whether or not the system's
+/// cache has spared the disk.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Io {
+    /// `rchar` of `/proc/PID/io`.
+    pub read: u64,
+    /// `wchar`.
+    pub written: u64,
+}
+
+/// Reads what a process has read and written so far.
+pub fn io(pid: u32) -> Result<Io> {
+    let path = format!("/proc/{pid}/io");
+    let text = fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
+    let field = |name: &str| {
+        let mut lines = text.lines();
+        let value = lines.find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
+        value.with_context(|| format!("{path} lacks {name}"))
+    };
+    Ok(Io {
+        read: field("rchar:")?,
+        written: field("wchar:")?,
+    })
 }
 
 /// A process and all its descendants.

@@ -44,6 +44,9 @@ pub fn text(report: &Report) -> String {
     if let Some(q) = &report.event_latency_us {
         line(&mut out, "event latency", &quantiles(q));
     }
+    if report.workload == "preload" {
+        line(&mut out, "data", &bytes(report.put_bytes));
+    }
     if report.conflicts > 0 {
         line(
             &mut out,
@@ -51,7 +54,7 @@ pub fn text(report: &Report) -> String {
             &format!("{} transactions found the key changed", report.conflicts),
         );
     }
-    let unit = if report.events > 0 {
+    let unit = if report.counts_events() {
         "event"
     } else {
         "operation"

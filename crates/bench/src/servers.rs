@@ -53,6 +53,8 @@ pub struct Place {
     pub cluster: String,
     /// Whether it joins an existing cluster.
     pub joins: bool,
+    /// Whether both ports have TLS, with certificates that the server makes itself.
+    pub has_tls: bool,
 }
 
 impl Place {
@@ -78,8 +80,23 @@ impl Place {
             peer: *peer,
             cluster: cluster.clone(),
             joins: false,
+            has_tls: false,
         });
         Ok(places.collect())
+    }
+
+    /// The same place in a cluster with TLS.
+    pub fn with_tls(self) -> Place {
+        Place {
+            cluster: self.cluster.replace("=http://", "=https://"),
+            has_tls: true,
+            ..self
+        }
+    }
+
+    fn url(&self, port: u16) -> String {
+        let scheme = if self.has_tls { "https" } else { "http" };
+        format!("{scheme}://127.0.0.1:{port}")
     }
 }
 
@@ -117,8 +134,8 @@ impl Spec {
             }
             return Ok(words);
         }
-        let client = format!("http://127.0.0.1:{}", place.client);
-        let peer = format!("http://127.0.0.1:{}", place.peer);
+        let client = place.url(place.client);
+        let peer = place.url(place.peer);
         let flags = [
             ("--name", values[3].clone()),
             ("--data-dir", values[2].clone()),
@@ -139,6 +156,9 @@ impl Spec {
             {
                 words.extend([flag.to_owned(), value]);
             }
+        }
+        if place.has_tls {
+            words.extend(["--auto-tls", "--peer-auto-tls"].map(String::from));
         }
         Ok(words)
     }
@@ -243,14 +263,19 @@ impl Server {
         }
     }
 
-    /// `host:port` for clients.
+    /// `host:port` for clients; with TLS, their URL.
     pub fn endpoint(&self) -> String {
-        format!("127.0.0.1:{}", self.place.client)
+        self.place.url(self.place.client).replace("http://", "")
+    }
+
+    /// Its data directory.
+    pub fn data_dir(&self) -> PathBuf {
+        data_path(self.dir.path())
     }
 
     /// Its URL for other members.
     pub fn peer_url(&self) -> String {
-        format!("http://127.0.0.1:{}", self.place.peer)
+        self.place.url(self.place.peer)
     }
 
     /// Stops the process with SIGSTOP, so that its background work does not disturb the other
@@ -518,6 +543,7 @@ mod tests {
             peer: 1235,
             cluster: "bench=http://127.0.0.1:1235".into(),
             joins: false,
+            has_tls: false,
         };
         spec.arguments(&place, Path::new("/d")).unwrap()
     }

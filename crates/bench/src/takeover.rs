@@ -1,6 +1,6 @@
 //! etcd restarts with its keys; then another program starts on that directory.
 
-use crate::load::keys::Keyspace;
+use crate::load::keys::{Content, Keyspace};
 use crate::procfs;
 use crate::servers::{Server, Spec};
 use crate::table;
@@ -51,6 +51,7 @@ pub fn compare(settings: &Settings) -> Result<String> {
                 key_bytes: 64,
             },
             value_bytes: 256,
+            content: Content::Random,
             seed: 1,
             pids: Vec::new(),
             fill: false,

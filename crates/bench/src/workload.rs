@@ -2,7 +2,8 @@
 //! run.
 
 use crate::engine::{self, Client, Moment, Outcomes, Plan, Target, Until};
-use crate::load::keys::{KEYS_PER_PREFIX, Keyspace, prefix_end};
+use crate::load::keys::{Content, KEYS_PER_PREFIX, Keyspace, prefix_end};
+use crate::load::kubernetes::ApiServer;
 use crate::load::lease_expiry::LeaseExpiry;
 use crate::load::messages::User;
 use crate::load::{
@@ -24,6 +25,8 @@ const FILL_CLIENTS: u32 = 256;
 /// The same for the v2 API, where each client has a connection of its own.
 const FILL_CLIENTS_V2: u32 = 64;
 
+const KUBERNETES: &str = "kubernetes";
+
 /// The kind of requests.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Workload {
@@ -43,6 +46,17 @@ pub enum Workload {
     Page,
     /// Kubernetes' update transactions.
     Txn,
+    /// Transactions of one put, without a comparison.
+    TxnPut,
+    /// Kubernetes' updates under watchers, with lists and compactions.
+    Kubernetes {
+        /// Number of watchers. They share out the prefixes.
+        watchers: u32,
+        /// Connections that they share.
+        connections: u32,
+        /// Time between compactions. The first one is sent when the measurement begins.
+        compact_every: Duration,
+    },
     /// Changes of one key by all clients: each compares and swaps until it succeeds.
     Swap,
     /// Reads and puts.
@@ -107,6 +121,8 @@ impl Workload {
             Workload::RangePrefix { serializable: true } => "range-prefix-serializable",
             Workload::Page => "page",
             Workload::Txn => "txn",
+            Workload::TxnPut => "txn-put",
+            Workload::Kubernetes { .. } => KUBERNETES,
             Workload::Swap => "swap",
             Workload::Mixed { .. } => "mixed",
             Workload::Watch { .. } => "watch",
@@ -147,9 +163,27 @@ impl Workload {
                 | Workload::RangePrefix { .. }
                 | Workload::Page
                 | Workload::Txn
+                | Workload::Kubernetes { .. }
                 | Workload::Mixed { .. }
                 | Workload::JsonRange
         )
+    }
+
+    /// The watchers beside the clients: their number, their connections, and what they watch.
+    fn watchers(&self) -> Option<(u32, u32, Watched)> {
+        match *self {
+            Workload::Watch {
+                watchers,
+                connections,
+                watched,
+            } => Some((watchers, connections, watched)),
+            Workload::Kubernetes {
+                watchers,
+                connections,
+                ..
+            } => Some((watchers, connections, Watched::Resources)),
+            _ => None,
+        }
     }
 
     fn op(&self) -> Op {
@@ -158,6 +192,8 @@ impl Workload {
             Workload::RangePrefix { serializable } => Op::GetPrefix { serializable },
             Workload::Page => Op::Page,
             Workload::Txn => Op::Txn,
+            Workload::TxnPut => Op::TxnPut,
+            Workload::Kubernetes { .. } => Op::TxnStamped,
             Workload::Swap => Op::Swap,
             Workload::Mixed { read_percent } => Op::Mixed { read_percent },
             Workload::Watch { .. } => Op::PutStamped,
@@ -198,6 +234,8 @@ pub struct Options {
     pub keys: Keyspace,
     /// Bytes of a value.
     pub value_bytes: usize,
+    /// What the values hold.
+    pub content: Content,
     /// Start of all random choices.
     pub seed: u64,
     /// The server's processes, whose CPU and memory are reported.
@@ -239,6 +277,9 @@ pub struct Report {
     pub gap_ms_max: f64,
     /// Transactions whose comparison failed.
     pub conflicts: u64,
+    /// Bytes of the keys and values in all puts over gRPC, those of the warm-up included.
+    #[serde(default)]
+    pub put_bytes: u64,
     /// Errors by code.
     pub errors: BTreeMap<String, Failure>,
     /// CPU time of the server in the measured time, seconds.
@@ -261,15 +302,20 @@ impl Report {
     pub fn succeeded(&self) -> bool {
         let silent = match self.workload.as_str() {
             "idle" => false,
-            "watch" | "lease-expiry" => self.events == 0,
+            "watch" | "lease-expiry" | KUBERNETES => self.events == 0,
             _ => self.ops == 0,
         };
         self.errors.is_empty() && !silent
     }
 
-    /// Number of operations or, with watchers, of events. CPU time is divided by it.
+    /// Whether the events are the work that counts. In Kubernetes' load the updates are.
+    pub fn counts_events(&self) -> bool {
+        self.events > 0 && self.workload != KUBERNETES
+    }
+
+    /// Number of operations or, if they count, of events. CPU time is divided by it.
     pub fn units(&self) -> u64 {
-        if self.events > 0 {
+        if self.counts_events() {
             self.events
         } else {
             self.ops
@@ -290,10 +336,9 @@ pub fn run(workload: Workload, options: &Options) -> Result<Report> {
     }
     let before = memory(options)?;
     let mut report = match workload.http() {
-        Some(op) => measure(plan_http(op, options), &options.pids)?,
-        None => measure(plan(workload, options)?, &options.pids)?,
+        Some(op) => measure_as(workload.name(), plan_http(op, options), &options.pids)?,
+        None => measure_as(workload.name(), plan(workload, options)?, &options.pids)?,
     };
-    report.workload = workload.name().to_owned();
     report.clients = if options.rate.is_some() {
         0
     } else {
@@ -352,6 +397,10 @@ pub fn fill_v2(options: &Options) -> Result<()> {
 
 /// Runs a plan and makes a report of its measurements, without a name.
 pub fn measure<C: Protocol + 'static>(plan: Plan<C>, pids: &[u32]) -> Result<Report> {
+    measure_as("", plan, pids)
+}
+
+fn measure_as<C: Protocol + 'static>(name: &str, plan: Plan<C>, pids: &[u32]) -> Result<Report> {
     let mut samples = Vec::new();
     let outcomes = engine::run(plan, |_: Moment| {
         samples.push((
@@ -367,6 +416,7 @@ pub fn measure<C: Protocol + 'static>(plan: Plan<C>, pids: &[u32]) -> Result<Rep
         usages.push(usage?);
     }
     let mut report = report(&outcomes);
+    report.workload = name.to_owned();
     let units = report.units().max(1) as f64;
     report.generator_cpu_us_per_op = own * 1e6 / units;
     if let (false, [first, .., last]) = (pids.is_empty(), &usages[..]) {
@@ -381,7 +431,11 @@ pub fn measure<C: Protocol + 'static>(plan: Plan<C>, pids: &[u32]) -> Result<Rep
 
 /// The part of a report that comes from the run itself: no name, no data of processes.
 pub fn report(outcomes: &Outcomes) -> Report {
-    let Outcomes { stats, conflicts } = outcomes;
+    let Outcomes {
+        stats,
+        conflicts,
+        put_bytes,
+    } = outcomes;
     let seconds = (stats.window.end.saturating_sub(stats.window.start)) as f64 / 1e9;
     let per_second = |count: u64| {
         if seconds > 0.0 {
@@ -401,6 +455,7 @@ pub fn report(outcomes: &Outcomes) -> Report {
         event_latency_us: Quantiles::of(&stats.event_latency),
         gap_ms_max: stats.gap_max as f64 / 1e6,
         conflicts: *conflicts,
+        put_bytes: *put_bytes,
         errors: stats.errors.clone(),
         ..Report::default()
     }
@@ -429,6 +484,10 @@ fn check(workload: Workload, options: &Options) -> Result<()> {
             "requests over HTTP/1.1 are sent without a user: leave out --user"
         );
         ensure!(
+            options.content == Content::Random,
+            "requests over HTTP/1.1 have random values: leave out --values"
+        );
+        ensure!(
             options.value_bytes <= http::VALUE_BYTES_MAX,
             "--value-size must be at most {} over HTTP/1.1",
             http::VALUE_BYTES_MAX
@@ -439,19 +498,23 @@ fn check(workload: Workload, options: &Options) -> Result<()> {
             "--clients must be at least --connections: a connection without a client does nothing"
         );
     }
+    if let Some((_, connections, _)) = workload.watchers() {
+        ensure!(connections > 0, "--watch-connections must be at least 1");
+        ensure!(
+            options.value_bytes >= messages::STAMP_BYTES,
+            "watching needs --value-size of at least {}, for the time of the put",
+            messages::STAMP_BYTES
+        );
+    }
     match workload {
         Workload::RangePrefix { .. } | Workload::Page => ensure!(
             options.keys.count >= KEYS_PER_PREFIX,
             "a range of 1000 keys needs --keys of 1000 or more"
         ),
-        Workload::Watch { connections, .. } => {
-            ensure!(connections > 0, "--watch-connections must be at least 1");
-            ensure!(
-                options.value_bytes >= messages::STAMP_BYTES,
-                "watching needs --value-size of at least {}, for the time of the put",
-                messages::STAMP_BYTES
-            );
-        }
+        Workload::Kubernetes { .. } => ensure!(
+            options.keys.count.is_multiple_of(KEYS_PER_PREFIX),
+            "--keys must be a multiple of 1000: each thousand is one kind of resource"
+        ),
         Workload::LeaseKeepAlive { leases } => {
             ensure!(leases > 0, "--leases must be at least 1");
             ensure!(
@@ -503,6 +566,7 @@ fn plan_http(op: http::Op, options: &Options) -> Plan<http1::Conn> {
         },
         keys: op.keys(options.keys),
         value_bytes: options.value_bytes,
+        content: options.content,
         seed: options.seed,
         mod_revisions: Vec::new(),
         verify: false,
@@ -551,6 +615,11 @@ pub fn plan(workload: Workload, options: &Options) -> Result<Plan> {
                 Box::new(KeepAlives::new(own, clients(i))) as Box<dyn Load>
             }));
         }
+        Workload::Kubernetes { compact_every, .. } => {
+            let period = |i| (i == 0).then_some(compact_every.as_nanos() as engine::Nanos);
+            let load = |i| Box::new(ApiServer::new(clients(i), period(i))) as Box<dyn Load>;
+            loads.extend((0..connections).map(load));
+        }
         Workload::LeaseExpiry { ttl_s } => {
             loads.extend(
                 (0..connections)
@@ -580,16 +649,11 @@ pub fn plan(workload: Workload, options: &Options) -> Result<Plan> {
     if workload == Workload::PutBesideList {
         loads.push(Box::new(Lister));
     }
-    if let Workload::Watch {
-        watchers,
-        connections,
-        watched,
-    } = workload
-    {
-        keys.count = if watched == Watched::Prefix {
-            KEYS_PER_PREFIX
-        } else {
-            u64::from(watchers.max(1))
+    if let Some((watchers, connections, watched)) = workload.watchers() {
+        keys.count = match watched {
+            Watched::Prefix => KEYS_PER_PREFIX,
+            Watched::OwnKey => u64::from(watchers.max(1)),
+            Watched::Resources => keys.count,
         };
         let cut = |i: u32| u64::from(watchers) * u64::from(i) / u64::from(connections);
         loads.extend(
@@ -597,7 +661,7 @@ pub fn plan(workload: Workload, options: &Options) -> Result<Plan> {
                 .map(|i| Box::new(Watchers::new(watched, cut(i)..cut(i + 1))) as Box<dyn Load>),
         );
     }
-    if workload == Workload::Txn {
+    if matches!(workload, Workload::Txn | Workload::Kubernetes { .. }) {
         mod_revisions = read_mod_revisions(options)?;
     }
     Ok(Plan {
@@ -609,6 +673,7 @@ pub fn plan(workload: Workload, options: &Options) -> Result<Plan> {
         until,
         keys,
         value_bytes: options.value_bytes,
+        content: options.content,
         seed: options.seed,
         mod_revisions,
         verify: options.fill && workload.reads_existing_keys(),

@@ -99,31 +99,50 @@ impl Random {
     }
 }
 
-/// Values of one size, cut from random bytes so that no server can compress them.
+/// What values hold.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum Content {
+    /// Random bytes, which no server can compress
+    Random,
+    /// JSON like that of Kubernetes' pods, about 6 KB each whatever --value-size says
+    Pods,
+}
+
+/// Makes values, one at a time.
 #[derive(Debug, Clone)]
 pub struct Values {
-    pool: Vec<u8>,
+    last: Vec<u8>,
     bytes: usize,
 }
 
 impl Values {
-    /// Values of `bytes` bytes.
-    pub fn new(bytes: usize, random: &mut Random) -> Values {
-        let pool = (0..bytes + 64 * 1024)
-            .map(|_| random.next() as u8)
-            .collect();
-        Values { pool, bytes }
+    /// Random values have `bytes` bytes.
+    pub fn new(bytes: usize) -> Values {
+        Values {
+            last: Vec::new(),
+            bytes,
+        }
     }
 
-    /// Size of each value.
+    /// Size of each random value.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// One value.
-    pub fn pick(&self, random: &mut Random) -> &[u8] {
-        let at = random.below(64 * 1024) as usize;
-        &self.pool[at..at + self.bytes]
+    /// A random value. It shares nothing with the others, or a server could compress them together.
+    pub fn pick(&mut self, random: &mut Random) -> &mut [u8] {
+        self.last.resize(self.bytes.next_multiple_of(8), 0);
+        for word in self.last.chunks_exact_mut(8) {
+            word.copy_from_slice(&random.next().to_le_bytes());
+        }
+        &mut self.last[..self.bytes]
+    }
+
+    /// A pod for the key number `index`.
+    pub fn pod(&mut self, index: u64, random: &mut Random) -> &mut [u8] {
+        self.last.clear();
+        super::pods::write(index, random, &mut self.last);
+        &mut self.last
     }
 }
 

@@ -29,8 +29,13 @@ pub fn put_with_lease(out: &mut Vec<u8>, key: &[u8], value: &[u8], lease: i64) {
 pub fn put_stamped(out: &mut Vec<u8>, key: &[u8], value: &[u8], now: Nanos) {
     put(out, key, value);
     let start = out.len() - value.len();
-    out[start..start + 8].copy_from_slice(STAMP);
-    out[start + 8..start + 16].copy_from_slice(&now.to_be_bytes());
+    stamp(&mut out[start..], now);
+}
+
+/// Writes the time of sending over the first [`STAMP_BYTES`] of a value.
+pub fn stamp(value: &mut [u8], now: Nanos) {
+    value[..8].copy_from_slice(STAMP);
+    value[8..STAMP_BYTES].copy_from_slice(&now.to_be_bytes());
 }
 
 /// RangeRequest. An empty `range_end` means the one key.
@@ -58,10 +63,27 @@ pub fn range_page(out: &mut Vec<u8>, key: &[u8], limit: u64) {
     pb::uint(out, 3, limit);
 }
 
+/// RangeRequest for a page of a list: at most `limit` keys at `revision`, or with 0 at the newest.
+pub fn range_page_at(out: &mut Vec<u8>, key: &[u8], range_end: &[u8], limit: u64, revision: i64) {
+    range(out, key, range_end, false);
+    pb::uint(out, 3, limit);
+    pb::uint(out, 4, revision as u64);
+}
+
+/// DeleteRangeRequest.
+pub fn delete(out: &mut Vec<u8>, key: &[u8], range_end: &[u8]) {
+    pb::bytes(out, 1, key);
+    pb::bytes(out, 2, range_end);
+}
+
 /// DeleteRangeRequest for all keys.
 pub fn delete_all(out: &mut Vec<u8>) {
-    pb::bytes(out, 1, ALL_KEYS);
-    pb::bytes(out, 2, ALL_KEYS);
+    delete(out, ALL_KEYS, ALL_KEYS);
+}
+
+/// A transaction of one put, without a comparison.
+pub fn txn_put(out: &mut Vec<u8>, key: &[u8], value: &[u8]) {
+    pb::message(out, 2, |o| pb::message(o, 2, |o| put(o, key, value)));
 }
 
 /// The transaction of a Kubernetes update: put if the key is still at `mod_revision`, else read it.
@@ -74,7 +96,7 @@ pub fn txn_update(out: &mut Vec<u8>, key: &[u8], value: &[u8], mod_revision: i64
         pb::varint(o, 6 << 3);
         pb::varint(o, mod_revision as u64);
     });
-    pb::message(out, 2, |o| pb::message(o, 2, |o| put(o, key, value)));
+    txn_put(out, key, value);
     pb::message(out, 3, |o| pb::message(o, 1, |o| range(o, key, &[], false)));
 }
 
@@ -99,6 +121,15 @@ pub fn watch_create(out: &mut Vec<u8>, key: &[u8], range_end: &[u8]) {
     pb::message(out, 1, |o| {
         pb::bytes(o, 1, key);
         pb::bytes(o, 2, range_end);
+    });
+}
+
+/// WatchRequest that creates a watcher whose events have the previous values (`prev_kv`).
+pub fn watch_create_with_previous(out: &mut Vec<u8>, key: &[u8], range_end: &[u8]) {
+    pb::message(out, 1, |o| {
+        pb::bytes(o, 1, key);
+        pb::bytes(o, 2, range_end);
+        pb::uint(o, 6, 1);
     });
 }
 
@@ -172,6 +203,11 @@ pub fn range_total(response: &[u8]) -> i64 {
     Fields::last(response, 4).map_or(0, |v| v.int())
 }
 
+/// Whether the limit of a RangeRequest has left keys out.
+pub fn range_more(response: &[u8]) -> bool {
+    Fields::last(response, 3).is_some_and(|v| v.int() != 0)
+}
+
 /// The number of keys in a RangeResponse.
 pub fn range_kvs(response: &[u8]) -> usize {
     Fields(response).filter(|(f, _)| *f == 2).count()
@@ -222,6 +258,11 @@ pub fn watch_response(response: &[u8], mut each: impl FnMut(Option<Nanos>)) -> W
         }
     }
     note
+}
+
+/// Whether a WatchResponse has an event without the previous value.
+pub fn lacks_previous(response: &[u8]) -> bool {
+    Fields(response).any(|(field, event)| field == 11 && Fields::last(event.bytes(), 3).is_none())
 }
 
 /// Reads a WatchResponse and calls `each` with the key of every deletion.

@@ -1,5 +1,6 @@
 //! The loads: the requests of each connection. Each kind of load has its own section of this file;
-//! those over HTTP/1.1 are in [`http`], and leases that end in [`lease_expiry`].
+//! those over HTTP/1.1 are in [`http`], leases that end in [`lease_expiry`], and the mix of
+//! Kubernetes in [`kubernetes`].
 //!
 //! A [`Load`] drives one connection. The engine calls it at the start, when an answer has arrived
 //! and, in an open loop, when a request is due. The load starts requests on that connection and
@@ -7,13 +8,15 @@
 
 pub mod http;
 pub mod keys;
+pub mod kubernetes;
 pub mod lease_expiry;
 pub mod messages;
+mod pods;
 
 use crate::stats::{Nanos, Stats};
 use crate::transport::Outcome;
 use crate::transport::http2::{Body, Conn, Method};
-use keys::{KEYS_PER_PREFIX, Keyspace, Random, Values, prefix_end};
+use keys::{Content, KEYS_PER_PREFIX, Keyspace, Random, Values, prefix_end};
 use messages::User;
 use std::ops::Range;
 
@@ -31,6 +34,10 @@ pub struct Shared {
     pub conflicts: u64,
     /// The keys are known to exist: an answer too short to hold them is an error.
     pub verify: bool,
+    /// What the values of puts over gRPC hold.
+    pub content: Content,
+    /// Bytes of the keys and values in these puts.
+    pub put_bytes: u64,
     keys: Keyspace,
     values: Values,
     random: Random,
@@ -58,8 +65,6 @@ impl Shared {
         seed: u64,
         mod_revisions: Vec<i64>,
     ) -> Shared {
-        let mut random = Random::new(seed);
-        let values = Values::new(value_bytes, &mut random);
         Shared {
             stats,
             now: 0,
@@ -68,8 +73,10 @@ impl Shared {
             conflicts: 0,
             verify: false,
             keys,
-            values,
-            random,
+            content: Content::Random,
+            put_bytes: 0,
+            values: Values::new(value_bytes),
+            random: Random::new(seed),
             mod_revisions,
             key: Vec::new(),
         }
@@ -134,6 +141,10 @@ pub enum Op {
     /// Kubernetes' update of a random key: put if it is unchanged since it was last read, else read
     /// it.
     Txn,
+    /// The same with the time in the value, for [`Watchers`].
+    TxnStamped,
+    /// Put a random key in a transaction without a comparison, as etcd's `benchmark txn-put`.
+    TxnPut,
     /// Change one key that all clients change: put if it is unchanged since this client last saw it,
     /// else read it and try again. The time counts until the put succeeds.
     Swap,
@@ -262,10 +273,20 @@ impl Unary {
 
     fn write(&self, conn: &mut Conn, shared: &mut Shared, token: u32, index: u64) -> u64 {
         shared.keys.key(index, &mut shared.key);
-        let value = shared.values.pick(&mut shared.random);
+        let value = match shared.content {
+            Content::Random => shared.values.pick(&mut shared.random),
+            Content::Pods => shared.values.pod(index, &mut shared.random),
+        };
         let (key, now) = (&shared.key, shared.now);
+        shared.put_bytes += (key.len() + value.len()) as u64;
+        if matches!(self.op, Op::TxnStamped) {
+            messages::stamp(value, now);
+        }
         match self.op {
-            Op::Txn | Op::Swap => {
+            Op::TxnPut => conn.call(Method::Txn, token, Body::Count, |o| {
+                messages::txn_put(o, key, value)
+            }),
+            Op::Txn | Op::TxnStamped | Op::Swap => {
                 let seen = match self.op {
                     Op::Swap => self.calls[token as usize].seen,
                     _ => shared
@@ -371,6 +392,8 @@ pub enum Watched {
     Prefix,
     /// Each watches the key of its own number.
     OwnKey,
+    /// They share out the prefixes, and ask for the previous values, as Kubernetes does.
+    Resources,
 }
 
 /// Watchers, each on its own stream. They measure the time from the send of a put to its event.
@@ -402,12 +425,21 @@ impl Load for Watchers {
                     shared.keys.prefix(0, &mut shared.key);
                     prefix_end(&shared.key)
                 }
+                Watched::Resources => {
+                    shared
+                        .keys
+                        .prefix(number % shared.keys.prefixes(), &mut shared.key);
+                    prefix_end(&shared.key)
+                }
                 Watched::OwnKey => {
                     shared.keys.key(number, &mut shared.key);
                     Vec::new()
                 }
             };
-            conn.send(stream, |o| messages::watch_create(o, &shared.key, &end));
+            conn.send(stream, |o| match self.watched {
+                Watched::Resources => messages::watch_create_with_previous(o, &shared.key, &end),
+                _ => messages::watch_create(o, &shared.key, &end),
+            });
         }
         Ok(())
     }
@@ -424,6 +456,15 @@ impl Load for Watchers {
             }
         });
         self.created += u64::from(note.created);
+        if self.watched == Watched::Resources && shared.verify && messages::lacks_previous(message)
+        {
+            stats.failed(
+                now,
+                now,
+                "wrong answer",
+                "an event lacks the previous value",
+            );
+        }
         if note.canceled {
             stats.failed(
                 now,

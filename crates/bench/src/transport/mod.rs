@@ -1,22 +1,25 @@
-//! Small clients: gRPC over plain-text HTTP/2, and HTTP/1.1 for the v2 API. Bytes in, bytes out.
+//! Small clients: gRPC over HTTP/2, and HTTP/1.1 for the v2 API. Bytes in, bytes out.
 //!
 //! The generator shares its cores with the server. So it must cost little per request, or it
 //! measures itself. General clients spend 10-20 us per call; these about one. The client for HTTP/2
 //! implements what gRPC needs (RFC 9113 framing, both directions of flow control, full HPACK
-//! decoding, PING and SETTINGS acknowledgements), but no server push or priorities. There is no TLS.
+//! decoding, PING and SETTINGS acknowledgements), but no server push or priorities.
 //!
 //! [`http2::Conn`] and [`http1::Conn`] are the protocols without a socket, [`hpack`] the header
-//! compression of HTTP/2, [`pb`] the encoding of gRPC's messages.
+//! compression of HTTP/2, [`pb`] the encoding of gRPC's messages. [`tls`] can wrap both protocols.
 
 pub mod hpack;
 pub mod http1;
 pub mod http2;
 pub mod pb;
+pub mod tls;
 
 /// A client connection as a state machine without socket and clock.
 pub trait Protocol: Sized + Send {
     /// Whether a connection carries many requests at a time. Otherwise many are served together.
     const IS_SHARED: bool;
+    /// Its name in the handshake of TLS.
+    const ALPN: &str;
 
     /// A connection to `authority` (host:port), for the user with this token. [`Protocol::out`]
     /// already has its first bytes, if there are any.
@@ -74,12 +77,15 @@ pub enum Broken {
     Protocol(&'static str),
     /// The peer sent GOAWAY with this error code.
     GoAway(u32),
+    /// The peer sent an alert of TLS, or a record that cannot be opened.
+    Tls,
 }
 
 impl std::fmt::Display for Broken {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Broken::Protocol(what) => write!(f, "HTTP protocol error: {what}"),
+            Broken::Tls => f.write_str("TLS has failed"),
             Broken::GoAway(code) => write!(
                 f,
                 "the server closed the connection (GOAWAY, error code {code})"

@@ -116,6 +116,7 @@ fn options(address: &str, keys: u64) -> Options {
             key_bytes: KEY_BYTES_MIN,
         },
         value_bytes: 100,
+        content: bench::load::keys::Content::Random,
         seed: 1,
         pids: Vec::new(),
         fill: false,

@@ -292,6 +292,8 @@ const LOADS: &[&[&str]] = &[
     &["range-prefix", "--keys", "2000"],
     &["page", "--keys", "2000"],
     &["txn"],
+    &["txn-put", "--value-size", "5000"],
+    &["kubernetes", "--values", "pods", "--watchers", "3"],
     &["mixed"],
     &["watch", "--watchers", "20"],
     &["watch", "--watchers", "20", "--watched", "own-key"],
