@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use rustix::net::sockopt;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, BufReader};
 use tokio::net::{TcpSocket, TcpStream, UnixStream};
 
 use crate::tls::Connector;
@@ -73,6 +73,15 @@ impl Dialer {
     /// # Errors
     /// The connection was refused, took too long, or the certificate is not valid.
     pub async fn dial(&self, url: &Url) -> io::Result<Stream> {
+        self.dial_reading_ahead(url, 0).await
+    }
+
+    /// The same for a connection on which much arrives. The library for TLS asks the socket for 4 KiB
+    /// at a time; here one system call fetches up to `bytes`, which the connection holds for its life.
+    ///
+    /// # Errors
+    /// As [`Dialer::dial`].
+    pub async fn dial_reading_ahead(&self, url: &Url, bytes: usize) -> io::Result<Stream> {
         let stream = tokio::time::timeout(self.timeout, connect(url, self.local))
             .await
             .unwrap_or_else(|_| {
@@ -81,6 +90,10 @@ impl Dialer {
             })?;
         // The handshake has its own time limit, as in etcd.
         if url.is_tls() {
+            let stream: Stream = match bytes {
+                0 => stream,
+                _ => Box::new(BufReader::with_capacity(bytes, stream)),
+            };
             Ok(Box::new(self.connector.secure(url, stream).await?))
         } else {
             Ok(stream)
