@@ -6,6 +6,8 @@
 //!
 //! They also do so after a [`Burst`]. Memory that one thread has taken and another one has freed stays
 //! with the first one until it works again: 10 to 20 MiB on a member at rest.
+//!
+//! The opposite is wanted during [`Churn`]: memory that is returned is then taken again at once.
 
 use std::cell::Cell;
 use std::sync::OnceLock;
@@ -109,6 +111,95 @@ impl Burst {
     }
 }
 
+/// Churn begins when so many bytes are returned and taken again in each of [`CHURN_SECONDS`] seconds.
+const CHURN_BYTES: u64 = 16 << 20;
+const CHURN_SECONDS: u32 = 3;
+/// It ends in a second with less processor time than this: the load is over.
+const BUSY_MS: u64 = 50;
+/// It also ends when the resident memory has grown by this much, and may then begin anew.
+const HELD_BYTES_MAX: u64 = 96 << 20;
+/// A member can afford to hold memory if it uses at most half of its limit, and the other half is
+/// this large.
+const ROOM_BYTES: u64 = 1 << 30;
+
+/// Notices when the allocator should hold on to freed memory.
+///
+/// Large values pass through buffers that each checkpoint frees. If their pages go back to the system,
+/// it must clear and map each of them again: an eighth of the processor time of puts of 5 KB. Holding
+/// them takes about 50 MiB, so a member with a small limit pays with time instead.
+#[derive(Default)]
+pub struct Churn {
+    last: Option<Usage>,
+    /// Seconds in a row in which much was taken again.
+    seconds: u32,
+    /// The resident bytes when the holding began.
+    held_from: Option<u64>,
+    /// Time since memory was last held; `None` if it never was.
+    since_held: Option<Duration>,
+}
+
+/// What the system has counted for this process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Usage {
+    /// Bytes of all pages that it has mapped on first use so far.
+    mapped: u64,
+    resident: u64,
+    cpu_ms: u64,
+}
+
+impl Usage {
+    /// The counts now; `None` without `/proc`.
+    pub fn of_this_process() -> Option<Usage> {
+        let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
+        let tick_ms = 1000 / rustix::param::clock_ticks_per_second();
+        Usage::parse(&stat, rustix::param::page_size() as u64, tick_ms)
+    }
+
+    /// Reads `minflt`, `utime`, `stime` and `rss`. Field 2 is a name that may hold anything.
+    fn parse(stat: &str, page_bytes: u64, tick_ms: u64) -> Option<Usage> {
+        let fields = stat.rsplit_once(')')?.1.split_ascii_whitespace();
+        let field = |number: usize| fields.clone().nth(number - 3)?.parse::<u64>().ok();
+        Some(Usage {
+            mapped: field(10)? * page_bytes,
+            resident: field(24)? * page_bytes,
+            cpu_ms: (field(14)? + field(15)?) * tick_ms,
+        })
+    }
+}
+
+impl Churn {
+    /// Notes the counts; call it once a second. Returns whether freed memory should be held. Asks
+    /// for the memory's `limit` only if that matters.
+    pub fn is_on(&mut self, now: Usage, limit: impl FnOnce() -> u64) -> bool {
+        let last = self.last.replace(now).unwrap_or(now);
+        let grown = now.resident.saturating_sub(last.resident);
+        let again = now.mapped.saturating_sub(last.mapped + grown);
+        let is_much = again >= CHURN_BYTES && self.held_from.is_none();
+        self.seconds = if is_much {
+            self.seconds.saturating_add(1)
+        } else {
+            0
+        };
+        let begins = (self.seconds >= CHURN_SECONDS).then_some(now.resident);
+        self.held_from = self.held_from.or(begins).filter(|from| {
+            now.cpu_ms >= last.cpu_ms + BUSY_MS
+                && now.resident <= from + HELD_BYTES_MAX
+                && limit() / 2 >= now.resident.max(ROOM_BYTES)
+        });
+        self.since_held = match self.held_from {
+            Some(_) => Some(Duration::ZERO),
+            None => self.since_held.map(|time| time + Duration::from_secs(1)),
+        };
+        self.held_from.is_some()
+    }
+
+    /// Whether to [`ask`] now. Held memory does not grow, so the end of its load is no [`Burst`].
+    pub fn is_over(&self) -> bool {
+        self.since_held
+            .is_some_and(|time| ASKED_AFTER.contains(&time))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -128,6 +219,76 @@ mod tests {
             )
         });
         assert_eq!(seconds.collect::<Vec<_>>(), [6, 11, 32, 37]);
+    }
+
+    /// A second: MiB mapped in it, MiB resident after it, and ms of processor time.
+    type Second = (u64, u64, u64);
+    const CHURNING: Second = (80, 50, 500);
+
+    /// For each second, `#` if memory is held after it, and `?` if the threads are asked.
+    fn churn(limit_mib: u64, seconds: &[Second]) -> String {
+        let (mut churn, mut mapped, mut cpu_ms) = (Churn::default(), 0, 0);
+        let verdict = |(more, resident, ms): &Second| {
+            (mapped, cpu_ms) = (mapped + (more << 20), cpu_ms + ms);
+            let now = Usage {
+                mapped,
+                resident: resident << 20,
+                cpu_ms,
+            };
+            match churn.is_on(now, || limit_mib << 20) {
+                true => '#',
+                false if churn.is_over() => '?',
+                false => '.',
+            }
+        };
+        seconds.iter().map(verdict).collect()
+    }
+
+    #[test]
+    fn memory_that_is_taken_again_and_again_is_held_until_the_load_ends() {
+        let after = [(0, 90, 500), (0, 90, 10), CHURNING];
+        assert_eq!(
+            churn(8192, &[&[CHURNING; 4], &after[..]].concat()),
+            "...##.?"
+        );
+    }
+
+    #[test]
+    fn threads_are_asked_twice_after_memory_was_held() {
+        let seconds = [&[CHURNING; 4][..], &[(0, 50, 0); 9]].concat();
+        assert_eq!(churn(8192, &seconds), "...#.?....?..");
+    }
+
+    #[test]
+    fn growth_is_no_churn_and_ends_it() {
+        let growing: Vec<Second> = (1..6).map(|n| (80, 80 * n, 500)).collect();
+        assert_eq!(churn(8192, &growing), ".....");
+        assert_eq!(
+            churn(8192, &[&[CHURNING; 4], &growing[..]].concat()),
+            "...##.?.."
+        );
+    }
+
+    #[test]
+    fn memory_is_not_held_under_a_small_limit_or_near_a_large_one() {
+        assert_eq!(churn(1024, &[CHURNING; 5]), ".....");
+        assert_eq!(churn(4096, &[(80, 2000, 500); 5]), "...##");
+        assert_eq!(churn(4096, &[(80, 2100, 500); 5]), ".....");
+    }
+
+    #[test]
+    fn the_counts_are_found_behind_any_name() {
+        let stat = "42 (a) b) S 1 42 42 0 -1 4194560 100 0 0 0 70 30 5 6 20 0 9 0 100 1000 7 9";
+        let (mapped, resident, cpu_ms) = (1000, 70, 200);
+        assert_eq!(
+            Usage::parse(stat, 10, 2),
+            Some(Usage {
+                mapped,
+                resident,
+                cpu_ms
+            })
+        );
+        assert_eq!(Usage::parse("42 (a) S 1", 10, 2), None);
     }
 
     thread_local! {

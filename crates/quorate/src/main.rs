@@ -3,7 +3,7 @@
 
 #![warn(unreachable_pub)]
 
-use std::ffi::OsString;
+use std::ffi::{OsString, c_long};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -19,6 +19,8 @@ mod user;
 mod v2_proxy;
 
 use config::{Env, Outcome};
+use member::allocator_trim::{Churn, Usage};
+use member::memory::Memory;
 use unit::Unit;
 
 #[global_allocator]
@@ -74,6 +76,9 @@ fn use_small_pages() {
 
 /// `mi_option_purge_delay` in `mimalloc.h`, in milliseconds.
 const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
+/// Its usual value here, and that during [`Churn`].
+const SOON_MS: c_long = 10;
+const LATE_MS: c_long = 10_000;
 
 /// Makes the allocator return freed memory to the system after 10 ms instead of a second. A busy
 /// member reuses its memory before that, but then in other places, and so it needed half as much
@@ -81,21 +86,33 @@ const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
 ///
 /// Must run before anything is freed: the first free page sets one deadline for all that follow it.
 fn return_memory_soon() {
+    return_memory_after(SOON_MS);
+}
+
+fn return_memory_after(delay_ms: c_long) {
     // SAFETY: this stores a number that the allocator reads when it frees memory.
     #[allow(unsafe_code)]
     unsafe {
-        libmimalloc_sys::mi_option_set(PURGE_DELAY, 10);
+        libmimalloc_sys::mi_option_set(PURGE_DELAY, delay_ms);
     }
 }
 
 /// The allocator returns memory only when something else is freed. A member at rest would keep what a
-/// large compaction has freed, so a thread asks for it.
-fn return_memory_at_rest() {
+/// large compaction has freed, so a thread asks for it. The same thread notices [`Churn`].
+fn return_memory_at_rest(configured_limit: Option<u64>) {
     member::allocator_trim::set_allocator(|| return_memory(true));
-    let collect = || {
+    let collect = move || {
+        let (mut churn, mut held) = (Churn::default(), false);
+        let limit = || Memory::new(configured_limit).limit();
         loop {
             std::thread::sleep(Duration::from_secs(1));
-            return_memory(false);
+            let holds = Usage::of_this_process().is_some_and(|usage| churn.is_on(usage, limit));
+            return_memory_after(if holds { LATE_MS } else { SOON_MS });
+            // What was held has a late deadline, which a shorter delay does not move.
+            return_memory(std::mem::replace(&mut held, holds) && !holds);
+            if churn.is_over() {
+                member::allocator_trim::ask();
+            }
         }
     };
     // Without this thread the member only needs more memory.
@@ -141,7 +158,7 @@ fn serve(config: config::Config, notes: &[config::Note]) -> ExitCode {
         eprintln!("{why}");
         return ExitCode::FAILURE;
     }
-    return_memory_at_rest();
+    return_memory_at_rest(config.memory_limit);
     let log = match logging::Logger::open(&config.log) {
         Ok(log) => log,
         Err(why) => {
