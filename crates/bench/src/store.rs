@@ -217,6 +217,9 @@ impl Suite<'_> {
         // A compaction keeps the deletions of its own revision.
         let later = client.call(Method::Put, |o| messages::put(o, b"later", b"1"))?;
         compact(server, messages::header_revision(&later))?;
+        self.wait_quiet(server)?;
+        // Files are removed at a checkpoint, and a member without changes makes none.
+        client.call(Method::Put, |o| messages::put(o, b"later", b"2"))?;
         let after = self.wait_quiet(server)?;
         let freed = before.store_bytes.saturating_sub(after.store_bytes);
         Ok((after.io.written - before.io.written, freed))
