@@ -33,6 +33,8 @@ const EXCEPTIONS: &[&str] = &[
     "etcd_disk_wal_",
     "disk_backend_commit_",
     "etcd_mvcc_db_",
+    "quorate_store_disk_",
+    "quorate_scrub_",
     "_snap_",
     "_compaction_pause_",
     "msg_sent_total{grpc_method=\"Snapshot",
