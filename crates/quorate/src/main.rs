@@ -58,7 +58,7 @@ fn main() -> ExitCode {
     }
     use_small_pages();
     if args.first().is_some_and(|word| word == "rejoin") {
-        return_memory_at_rest();
+        return_memory_at_rest(None);
         return rejoin::run(&args[1..]);
     }
     match config::read(&args, &Env::of_this_process()) {
