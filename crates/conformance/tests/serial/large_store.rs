@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::time::{Duration, Instant};
 
 use conformance::cluster::admin;
-use conformance::grpc::{self, Grpc};
+use conformance::grpc;
 use conformance::programs::{self, Program};
 use conformance::server::metric;
 use conformance::several::{Several, joining};
@@ -13,11 +13,12 @@ use conformance::suite::{self, Dice};
 use conformance::values::pod;
 use conformance::{need, wait};
 use proto::etcdserverpb as pb;
+use proto::etcdserverpb::request_op::Request;
 use rustix::process::Signal;
 
 const SUITE: &str = "large store";
 const BYTES: usize = 7_500;
-const CALLERS: u64 = 64;
+const CALLERS: u64 = 4;
 const LONG: Duration = Duration::from_secs(3_600);
 const FLAGS: [&str; 2] = [
     "--memory-limit=1073741824",
@@ -28,26 +29,27 @@ fn key(number: u64) -> String {
     format!("/registry/pods/{number:08}")
 }
 
-/// Puts every `step`th of the values.
+/// Puts every `step`th of the values, a hundred at a time.
 fn put(member: SocketAddr, count: u64, step: u64) {
-    grpc::block_on(async {
-        let connection = Grpc::connect(member).await.expect("a connection");
-        let mut callers = tokio::task::JoinSet::new();
-        for caller in 0..CALLERS {
-            let connection = connection.clone();
-            callers.spawn(async move {
-                for number in (caller * step..count).step_by((CALLERS * step) as usize) {
-                    let request = pb::PutRequest {
-                        key: key(number).into(),
-                        value: pod(number, BYTES).into(),
-                        ..Default::default()
-                    };
-                    let answer = connection.call::<_, ()>(grpc::PUT, &request).await;
-                    answer.expect("a put");
-                }
-            });
+    let put = |number| pb::RequestOp {
+        request: Some(Request::RequestPut(pb::PutRequest {
+            key: key(number).into(),
+            value: pod(number, BYTES).into(),
+            ..Default::default()
+        })),
+    };
+    let call = |caller: u64| {
+        for first in (caller * 100 * step..count).step_by((CALLERS * 100 * step) as usize) {
+            let numbers = (first..count).step_by(step as usize).take(100);
+            let request = pb::TxnRequest {
+                success: numbers.map(put).collect(),
+                ..Default::default()
+            };
+            admin::call::<_, ()>(member, grpc::TXN, &request).expect("a transaction");
         }
-        callers.join_all().await;
+    };
+    std::thread::scope(|scope| {
+        (0..CALLERS).for_each(|caller| drop(scope.spawn(move || call(caller))))
     });
 }
 
