@@ -96,10 +96,7 @@ impl Opener<'_> {
         let copied = self.control.unless_stopped(self.runtime, copy)?;
         match &copied {
             Ok(url) => tracing::info!(from = url, "copied the store"),
-            Err(why) => tracing::error!(
-                error = why,
-                "no member has given a copy; the next start asks again"
-            ),
+            Err(why) => tracing::error!(error = why, "cannot replace the store by a copy"),
         }
         Ok(copied.is_ok())
     }

@@ -168,7 +168,7 @@ impl Memory {
             };
             self.pressure.store(now as u8, Ordering::Relaxed);
             if was_short != (now == Pressure::Short) {
-                log_change(!was_short, used >> 20, limit >> 20);
+                log_change(!was_short, used >> 20, self.reserve() >> 20, limit >> 20);
             }
             std::mem::replace(pressure, now) != now
         });
@@ -182,10 +182,11 @@ impl Default for Memory {
     }
 }
 
-fn log_change(is_short: bool, used_mib: u64, limit_mib: u64) {
+fn log_change(is_short: bool, used_mib: u64, reserve_mib: u64, limit_mib: u64) {
     if is_short {
         tracing::warn!(
             "memory-used-mib" = used_mib,
+            "kept-for-deletions-mib" = reserve_mib,
             "memory-limit-mib" = limit_mib,
             "memory is short: rejecting puts, transactions and new leases. Give this program more memory, or delete keys and compact"
         );

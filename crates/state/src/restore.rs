@@ -158,9 +158,15 @@ impl Importer {
     /// A fault, if the directory cannot be used.
     pub fn beside(state: &State) -> Result<Importer, Fault> {
         let segments = state.store.segments.successor()?;
+        // The running member also has its caches, its log and its clients.
+        let others = state
+            .params
+            .memory_bytes
+            .map_or(0, |limit| (limit / 8 * 3).min(512 << 20));
+        let taken = state.index_bytes() + state.v2.as_view().memory_bytes() + others;
         Ok(Importer {
             v2_before: state.v2.view(),
-            loader: Loader::within(state.params.index_room(state.index_bytes())),
+            loader: Loader::within(state.params.index_room(taken)),
             ..Importer::into(state.params.clone(), segments)
         })
     }

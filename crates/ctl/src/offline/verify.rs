@@ -63,6 +63,11 @@ pub(crate) fn run(args: &[String]) -> Result<(), CommandError> {
     for what in &damage {
         say!("DAMAGE   {what}");
     }
+    if !damage.is_empty() {
+        say!(
+            "A member of a cluster repairs most damage from the others: start it while they run. The advice above is for when that fails."
+        );
+    }
     match damage.len() {
         0 => Ok(()),
         1 => Err("1 place is damaged".to_owned().into()),

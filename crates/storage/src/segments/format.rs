@@ -269,6 +269,17 @@ impl KeyMeta {
     }
 }
 
+/// The size of the key with which a payload begins.
+pub(super) fn key_bytes(kv: &[u8]) -> u64 {
+    let length = kv
+        .strip_prefix(&[0x0a])
+        .map(|mut rest| decode_varint(&mut rest));
+    length
+        .and_then(Result::ok)
+        .unwrap_or(0)
+        .min(kv.len() as u64)
+}
+
 /// The size of a record's payload, and its CRC-32C. Files of the first version have no sums.
 pub(super) type Payload = (usize, Option<u32>);
 

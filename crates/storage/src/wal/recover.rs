@@ -135,7 +135,7 @@ pub(super) fn identity(disk: &dyn Disk, dir: &Path) -> Result<Identity, Fault> {
         let file = disk
             .open(&dir.join(name), Open::Read)
             .map_err(|e| Fault::read_failed(display(name), &e))?;
-        Ok(Scanner::new(name, file)?.opening()?.identity)
+        Ok(Scanner::new(name, file)?.first_record()?.identity)
     });
     match openings.next() {
         None => Err(Fault::gap(dir.display(), "the log has no segment")),
@@ -315,9 +315,21 @@ impl<'a> Scanner<'a> {
         })
     }
 
-    /// Reads the header of the segment. It was durable before the file got its name, so a bad one
-    /// is damage.
+    /// Reads the header of the segment, and checks that the file is whole.
     fn opening(&mut self) -> Result<Opening, Fault> {
+        let opening = self.first_record()?;
+        if self.window.file_bytes < opening.file_bytes {
+            let detail = format!(
+                "{} bytes long, was created with {}",
+                self.window.file_bytes, opening.file_bytes
+            );
+            return Err(Fault::corrupted(display(self.name), detail));
+        }
+        Ok(opening)
+    }
+
+    /// The header was durable before the file got its name, so a bad one is damage.
+    fn first_record(&mut self) -> Result<Opening, Fault> {
         let head = self.get(0, HEADER_BYTES.min(self.window.file_bytes as usize))?;
         // Recognize a log of etcd, which begins with a frame length and a record of type 4
         // (upstream server/storage/wal/encoder.go).
@@ -350,13 +362,6 @@ impl<'a> Scanner<'a> {
         };
         if header.tag != opening.tag() || header.previous != opening.previous_checksum {
             return Err(self.bad_opening(false));
-        }
-        if self.window.file_bytes < opening.file_bytes {
-            let detail = format!(
-                "{} bytes long, was created with {}",
-                self.window.file_bytes, opening.file_bytes
-            );
-            return Err(Fault::corrupted(display(self.name), detail));
         }
         Ok(opening)
     }

@@ -11,6 +11,7 @@ use proto::etcdserverpb::request_op::Request;
 use rustix::process::Signal;
 
 use super::capped::{self, Capped};
+use super::loads::put;
 use super::{SUITE, TIMEOUT, TOO_MANY};
 
 const KEYS: &str = "etcd_debugging_mvcc_keys_total";
@@ -77,7 +78,22 @@ fn fill_as_asked(member: SocketAddr, lease: i64, usual: u64, fitting: u64) -> u6
 fn all_keys_are_deleted_at_once() {
     let mut capped = Capped::start(&need!(SUITE, programs::quorate()));
     let keys = fill_as_asked(capped.server.socket(), 0, 400_000, 1_200_000);
-    check_removal(&mut capped, keys, |member| {
+    check_deletion(&mut capped, keys);
+}
+
+#[test]
+fn as_many_long_keys_as_fit_are_deleted_at_once() {
+    let mut capped = Capped::start(&need!(SUITE, programs::quorate()));
+    let member = capped.server.socket();
+    let key = |number| format!("/small/{number:05}{}", ".".repeat(60_000));
+    let refused = (0..5_000).find(|number| put(member, &key(*number), 1).is_err());
+    let keys = refused.expect("300 MB do not fit");
+    assert!(keys > 2_000, "{keys} keys");
+    check_deletion(&mut capped, keys);
+}
+
+fn check_deletion(capped: &mut Capped, keys: u64) {
+    check_removal(capped, keys, |member| {
         let request = pb::DeleteRangeRequest {
             key: "/small/".into(),
             range_end: "/small0".into(),

@@ -16,6 +16,9 @@ use crate::mvcc::history::Stamp;
 const RUN_BYTES: usize = if cfg!(test) { 1 << 10 } else { 4 << 20 };
 /// Bytes of a run that are freed at once.
 const CHUNK_BYTES: usize = if cfg!(test) { 200 } else { 32 << 10 };
+/// Runs are merged while they are collected if their items have more than this on average. The index
+/// has each key once, and each run would have it again.
+const ITEM_BYTES_SHORT: u64 = 80;
 /// Eight numbers.
 const NUMBERS_BYTES_MAX: usize = 80;
 
@@ -33,6 +36,9 @@ pub(super) struct Item {
 pub(super) struct Runs {
     packed: Vec<VecDeque<Bytes>>,
     packed_bytes: u64,
+    /// The same, after they were last merged into one.
+    merged_bytes: u64,
+    is_forgotten: bool,
     /// Bytes of the different keys of each packed run.
     packed_key_bytes: u64,
     /// The run that is not sorted yet: its keys, and each item with the place of its key.
@@ -47,7 +53,33 @@ impl Runs {
         self.items.push((start, self.keys.len(), item));
         if self.keys.len() + size_of_val(&self.items[..]) >= RUN_BYTES {
             self.pack();
+            let has_grown = self.packed_bytes > self.merged_bytes + self.merged_bytes / 16;
+            if has_grown
+                && !self.is_forgotten
+                && self.packed_bytes > item.ordinal * ITEM_BYTES_SHORT
+            {
+                self.merge();
+            }
         }
+    }
+
+    fn merge(&mut self) {
+        let mut run = Packer::default();
+        Merge::of(std::mem::take(&mut self.packed)).for_each(|key, item, _| run.push(key, item));
+        (self.packed_bytes, self.packed_key_bytes) = (0, 0);
+        self.add(run);
+        self.merged_bytes = self.packed_bytes;
+    }
+
+    fn add(&mut self, mut run: Packer) {
+        run.end_chunk(0);
+        self.packed_bytes += run
+            .chunks
+            .iter()
+            .map(|chunk| chunk.len() as u64)
+            .sum::<u64>();
+        self.packed_key_bytes += run.key_bytes;
+        self.packed.push(run.chunks);
     }
 
     /// Bytes of all runs that were packed.
@@ -69,55 +101,78 @@ impl Runs {
 
     pub(super) fn forget_packed(&mut self) {
         self.packed.clear();
+        self.is_forgotten = true;
     }
 
     /// Returns all items twice, sorted by key and then by ordinal. Memory is freed as the second merge
     /// passes it, so read the first one to its end before.
     pub(super) fn merged_twice(mut self) -> [Merge; 2] {
         self.pack();
-        [self.packed.clone(), self.packed].map(|runs| Merge {
-            cursors: runs.into_iter().filter_map(Cursor::at_first).collect(),
-        })
+        [self.packed.clone(), self.packed].map(Merge::of)
     }
 
     fn pack(&mut self) {
         let key = |(start, end, _): &(usize, usize, Item)| &self.keys[*start..*end];
         let order = |a: &_, b: &_| key(a).cmp(key(b));
         (self.items).sort_unstable_by(|a, b| order(a, b).then(a.2.ordinal.cmp(&b.2.ordinal)));
-        let (mut run, mut chunk, mut before) = (VecDeque::new(), Vec::new(), &[][..]);
+        let mut run = Packer::default();
         for place in &self.items {
-            let (key, item) = (key(place), place.2);
-            let shared = key.iter().zip(before).take_while(|(a, b)| a == b).count();
-            let (suffix, stamp) = (&key[shared..], item.stamp);
-            let room = NUMBERS_BYTES_MAX + suffix.len();
-            if chunk.capacity() - chunk.len() < room {
-                let full = std::mem::replace(&mut chunk, Vec::with_capacity(room.max(CHUNK_BYTES)));
-                run.extend((!full.is_empty()).then(|| Bytes::from(full)));
-            }
-            let capacity = chunk.capacity();
-            for number in [
-                shared as u64,
-                suffix.len() as u64,
-                item.ordinal,
-                stamp.main.cast_unsigned(),
-                stamp.main.wrapping_sub(stamp.created).cast_unsigned(),
-                stamp.version.cast_unsigned(),
-                // The flags are the top bits.
-                stamp.marks.rotate_left(2).into(),
-                item.lease.cast_unsigned(),
-            ] {
-                encode_varint(number, &mut chunk);
-            }
-            chunk.extend_from_slice(suffix);
-            assert_eq!(chunk.capacity(), capacity, "the item had room");
-            self.packed_key_bytes += if key == before { 0 } else { key.len() as u64 };
-            before = key;
+            run.push(key(place), place.2);
         }
-        run.extend((!chunk.is_empty()).then(|| Bytes::from(chunk)));
-        self.packed_bytes += run.iter().map(|chunk| chunk.len() as u64).sum::<u64>();
-        self.packed.push(run);
+        self.add(run);
         self.keys.clear();
         self.items.clear();
+    }
+}
+
+/// Writes sorted items as a run.
+#[derive(Default)]
+struct Packer {
+    chunks: VecDeque<Bytes>,
+    chunk: Vec<u8>,
+    before: Vec<u8>,
+    /// Bytes of the different keys.
+    key_bytes: u64,
+}
+
+impl Packer {
+    fn push(&mut self, key: &[u8], item: Item) {
+        let shared = key
+            .iter()
+            .zip(&self.before)
+            .take_while(|(a, b)| a == b)
+            .count();
+        let (suffix, stamp) = (&key[shared..], item.stamp);
+        let room = NUMBERS_BYTES_MAX + suffix.len();
+        if self.chunk.capacity() - self.chunk.len() < room {
+            self.end_chunk(room.max(CHUNK_BYTES));
+        }
+        let capacity = self.chunk.capacity();
+        for number in [
+            shared as u64,
+            suffix.len() as u64,
+            item.ordinal,
+            stamp.main.cast_unsigned(),
+            stamp.main.wrapping_sub(stamp.created).cast_unsigned(),
+            stamp.version.cast_unsigned(),
+            // The flags are the top bits.
+            stamp.marks.rotate_left(2).into(),
+            item.lease.cast_unsigned(),
+        ] {
+            encode_varint(number, &mut self.chunk);
+        }
+        self.chunk.extend_from_slice(suffix);
+        assert_eq!(self.chunk.capacity(), capacity, "the item had room");
+        if key != self.before {
+            self.key_bytes += key.len() as u64;
+            key.clone_into(&mut self.before);
+        }
+    }
+
+    fn end_chunk(&mut self, next_bytes: usize) {
+        let full = std::mem::replace(&mut self.chunk, Vec::with_capacity(next_bytes));
+        self.chunks
+            .extend((!full.is_empty()).then(|| Bytes::from(full)));
     }
 }
 
@@ -127,6 +182,12 @@ pub(super) struct Merge {
 }
 
 impl Merge {
+    fn of(runs: Vec<VecDeque<Bytes>>) -> Merge {
+        Merge {
+            cursors: runs.into_iter().filter_map(Cursor::at_first).collect(),
+        }
+    }
+
     /// Passes on each item with its key, and the item before it if that has the same key.
     pub(super) fn for_each(mut self, mut visit: impl FnMut(&[u8], Item, Option<Item>)) {
         let (mut key, mut last) = (Vec::new(), None::<Item>);
@@ -230,6 +291,28 @@ mod tests {
     use storage::segments::Revision;
 
     use super::*;
+
+    #[test]
+    fn versions_of_a_long_key_share_it() {
+        let mut runs = Runs::default();
+        for ordinal in 0..1_000 {
+            let key = format!("{:.<900}", ordinal % 100);
+            let stamp = Stamp::tombstone(Default::default());
+            runs.push(
+                key.as_bytes(),
+                Item {
+                    ordinal,
+                    stamp,
+                    lease: 0,
+                },
+            );
+            assert!(runs.packed_bytes() < 110_000, "at {ordinal}");
+        }
+        assert_eq!(runs.key_bytes(), 90_000);
+        let ([merge, _], mut items) = (runs.merged_twice(), 0);
+        merge.for_each(|_, _, _| items += 1);
+        assert_eq!(items, 1_000);
+    }
 
     #[test]
     fn many_runs_merge_as_one_sort_would() {
