@@ -12,6 +12,7 @@
 #   etcd3-py/     etcd3                       a Python client of the JSON gateway
 #   etcd3gw/      etcd3gw                     another one
 #   node-etcd3/   node_modules/etcd3          the client for Node, where there is a Node (optional)
+#   console/      node_modules/               Playwright, axe, eslint and tsc for the console, where there is a Node (optional)
 #   jetcd/        lib/jetcd-core.jar          the client for Java, where there are a JDK and Maven (optional)
 #   chromium/     chromium                    Debian's browser, without windows (optional)
 #   patroni/      patroni                     keeps PostgreSQL available; finds the leader by the v2 API
@@ -174,6 +175,11 @@ node_etcd3() {
         npm install --no-package-lock --no-audit --no-fund --ignore-scripts && NODE_PATH=node_modules node -e 'require("etcd3")'
 }
 
+# The versions are those of crates/console/package.json. After a change there, remove the folder.
+console_tools() {
+    cp "$root/crates/console/package.json" . && npm install --no-package-lock --no-audit --no-fund --ignore-scripts && node_modules/.bin/tsc --version
+}
+
 # Java compiles the program that uses it at each start.
 jetcd() {
     javac -version && mvn -q -B -f "$root/crates/conformance/clients/java/pom.xml" dependency:copy-dependencies \
@@ -329,6 +335,7 @@ part kubernetes kubeadm kubernetes || say "no micromamba here (optional): the im
 part etcd-3.3 etcd etcd_3_3 || say "no micromamba here (optional): the switch from etcd 3.3 is not tested"
 part etcd-3.2 etcd etcd_3_2 || say "no micromamba here (optional): the switch from etcd 3.2 is not tested"
 part node-etcd3 node_modules/etcd3/package.json node_etcd3 || say "no Node or no npm here (optional): its client is not tested"
+part console node_modules/playwright-core/package.json console_tools || say "no Node or no npm here (optional): the console is not tested"
 part jetcd lib/jetcd-core.jar jetcd || say "no JDK or no Maven here (optional): Java's client is not tested"
 part chromium bin/chromium chromium || say "no Chromium here (optional): no browser is tested"
 [ -z "$only" ] || exit "$failed"

@@ -63,6 +63,8 @@ pub struct Config {
     pub memory_limit: Option<u64>,
     /// Whether the alarm NOSPACE ends by itself.
     pub nospace_heals: bool,
+    /// To whom the console is served.
+    pub console: Console,
     /// Keepalive of client connections.
     pub keepalive: Keepalive,
     /// Options of listening sockets. `SO_REUSEADDR` is always set.
@@ -348,6 +350,11 @@ impl Config {
             limits: limits(&given, notes),
             quota_bytes: quota(&given, notes),
             memory_limit: Some(given.uint("memory-limit")).filter(|bytes| *bytes > 0),
+            console: match given.text("console") {
+                choice if choice == "on" => Console::On,
+                choice if choice == "off" => Console::Off,
+                _ => Console::Auto,
+            },
             nospace_heals: given.text("nospace-alarm") == "auto",
             keepalive: keepalive(&given),
             socket: SocketOptions {
@@ -717,4 +724,13 @@ fn positive(given: &Given, name: &str) -> Option<Duration> {
 
 fn size(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
+}
+
+/// The values of `--console`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Console {
+    /// To clients on the same machine, and to those with TLS.
+    Auto,
+    On,
+    Off,
 }

@@ -31,6 +31,9 @@ pub(super) const USAGE: &str = "Usage:
   quorate check-config [FILE]
     Check a file of variables, such as /etc/etcd/etcd.conf, or a YAML file, without starting a member.
 
+  quorate console [flags]
+    Show a cluster of Quorate or etcd in the browser. See quorate console --help.
+
   quorate rejoin [flags]
     Bring back a member whose data is lost. See quorate rejoin --help.
 

@@ -40,8 +40,8 @@ pub use check::{Service, check, read_for_tool};
 pub use cluster::same_urls;
 pub use discovery::{Discovery, Proxy, ProxyMode, V3};
 pub use effective::{
-    Auth, AutoCompaction, Bootstrap, Checks, Config, InitialCheck, Keepalive, Limits, Monitoring,
-    QUOTA_BYTES_DEFAULT, Raft, SocketOptions, Tracing, Urls,
+    Auth, AutoCompaction, Bootstrap, Checks, Config, Console, InitialCheck, Keepalive, Limits,
+    Monitoring, QUOTA_BYTES_DEFAULT, Raft, SocketOptions, Tracing, Urls,
 };
 pub use embedded::read_embedded;
 pub use finding::{Finding, Report};

@@ -24,6 +24,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("logging", &["go"]),
     ("transport", &["go", "proto", "logging", "http2"]),
     ("client", &["go", "proto", "transport"]),
+    ("console", &["go", "client", "proto", "transport"]),
     ("discovery", &["go", "client", "proto", "transport"]),
     (
         "proxy",
@@ -38,6 +39,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "go",
             "client",
             "config",
+            "console",
             "discovery",
             "migrate",
             "proto",
@@ -70,6 +72,7 @@ const API: &[&str] = &[
     "go",
     "member",
     "config",
+    "console",
     "client",
     "proto",
     "state",
@@ -112,7 +115,7 @@ const STOREYS: &[&[&str]] = &[
     &["peer::handlers", "peer::rafthttp"],
     &["cluster"],
     &["threads"],
-    &["backend_file", "defragment", "events", "reads"],
+    &["backend_file", "defragment", "events", "overview", "reads"],
     &["member"],
     &[
         "audit", "auth", "marks", "memory", "programs", "stages", "traces",

@@ -66,6 +66,7 @@ pub(crate) fn manual(args: &[String], server: &[ServerOption]) -> Result<(), Com
     for program in ["quorate", "etcdctl", "etcdutl"] {
         let table = if program == "quorate" {
             server_table(program, server)
+                .subcommand(online::console::command())
                 .subcommand(online::rejoin::command())
                 .disable_help_subcommand(true)
         } else {
@@ -83,6 +84,7 @@ fn table(program: &str, server: &[ServerOption]) -> Result<Command, CommandError
         "etcdutl" => offline::etcdutl::table(),
         "etcd" => server_table("etcd", server),
         "quorate" => server_table("quorate", server)
+            .subcommand(online::console::command())
             .subcommand(online::rejoin::command())
             .subcommand(online::whole_table())
             .subcommand(offline::etcdutl::table()),

@@ -37,6 +37,8 @@ pub enum Persona {
     Verify,
     /// `quorate migrate`: the arguments after that word.
     Migrate,
+    /// `quorate console`: the arguments after that word.
+    Console,
 }
 
 impl Persona {
@@ -47,6 +49,7 @@ impl Persona {
             "etcdutl" => Some(Persona::Etcdutl),
             "verify" => Some(Persona::Verify),
             "migrate" => Some(Persona::Migrate),
+            "console" => Some(Persona::Console),
             _ => None,
         }
     }
@@ -63,6 +66,7 @@ pub fn run(persona: Persona, args: &[impl AsRef<OsStr>]) -> ExitCode {
     let result = match persona {
         Persona::Etcdctl => etcdctl::run(&args),
         Persona::Etcdutl => offline::etcdutl::run(&args),
+        Persona::Console => online::console::run(&args),
         Persona::Verify => offline::verify::run(&texts()),
         Persona::Migrate => offline::migrate::run(&texts()),
     };

@@ -132,6 +132,7 @@ pub(super) fn settings(config: &Config, tokens: TokenKind, memory: Arc<Memory>) 
         grpc_gateway: config.grpc_gateway,
         host_whitelist: config.host_whitelist.clone(),
         cors: config.cors.clone(),
+        console: config.console,
         pprof: config.monitoring.pprof,
         extensive: config.monitoring.extensive,
         warning_apply: config.monitoring.warning_apply,

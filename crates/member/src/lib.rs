@@ -21,6 +21,7 @@ mod marks;
 mod member;
 pub mod memory;
 pub mod metrics;
+pub mod overview;
 pub mod peer;
 mod programs;
 pub mod reads;

@@ -83,6 +83,7 @@ pub struct Settings {
     pub cors: Vec<String>,
     /// Whether profiles are served, and the level of the log may be changed.
     pub pprof: bool,
+    pub console: config::Console,
     /// Whether the duration of calls is recorded for each method.
     pub extensive: bool,
     /// Batches and ranges that take longer than this are logged.
@@ -117,6 +118,7 @@ impl Default for Settings {
             host_whitelist: Vec::new(),
             cors: Vec::new(),
             pprof: false,
+            console: config::Console::Auto,
             extensive: false,
             warning_apply: Duration::from_millis(100),
             warning_unary_request: Duration::from_millis(300),

@@ -3,9 +3,10 @@
 
 use std::process::ExitCode;
 
-use config::Config;
+use config::{Config, Console};
 use lifecycle::{End, StartError};
 use transport::service_manager;
+use transport::url::Url;
 
 use crate::signals::{self, Signals};
 use crate::{fatal, v2_proxy};
@@ -58,6 +59,25 @@ pub(crate) fn run(config: &Config) -> ExitCode {
     }
 }
 
+/// The address of the console behind a listener, if a browser on this machine gets it there.
+fn console_at(console: Console, url: &Url) -> Option<String> {
+    let address = url.hostname().parse::<std::net::IpAddr>();
+    let is_any = address
+        .as_ref()
+        .is_ok_and(|address| address.is_unspecified());
+    let is_local = is_any
+        || address.is_ok_and(|address| address.is_loopback())
+        || url.hostname() == "localhost";
+    let is_served =
+        console == Console::On || console == Console::Auto && (is_local || url.is_tls());
+    let host = if is_any {
+        format!("127.0.0.1:{}", url.port_text())
+    } else {
+        url.host_port().to_owned()
+    };
+    (is_served && !url.is_socket()).then(|| format!("{}://{host}/console/", url.scheme().name()))
+}
+
 /// Shows a new user on a terminal how to go on.
 fn greet(config: &Config) {
     let urls = &config.urls.advertise_client;
@@ -73,11 +93,18 @@ fn greet(config: &Config) {
     }
     let data_dir = std::path::absolute(&config.data_dir);
     let data_dir = data_dir.as_deref().unwrap_or(&config.data_dir);
-    let rows = [
+    let mut rows = vec![
         ("Clients connect to", shown.join(", ")),
         ("Data is kept in", data_dir.display().to_string()),
         ("Try it", format!("{command} put hello world")),
     ];
+    let listened = [&config.urls.listen_client_http, &config.urls.listen_client];
+    let listened = listened.into_iter().find(|urls| !urls.is_empty());
+    let console = listened
+        .into_iter()
+        .flatten()
+        .find_map(|url| console_at(config.console, url));
+    rows.extend(console.map(|link| ("Look inside", link)));
     let title = concat!("Quorate ", env!("CARGO_PKG_VERSION"), " is ready.");
     logging::greet(title, &rows);
 }

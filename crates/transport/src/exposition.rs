@@ -146,7 +146,7 @@ fn go_float(number: f64) -> String {
 
 /// Whether these values of `Accept-Encoding` rank gzip above no compression. As in promhttp, names
 /// are in lower case, and a tie means no compression: so does `*`.
-fn prefers_gzip<'a>(values: impl Iterator<Item = &'a [u8]>) -> bool {
+pub fn prefers_gzip<'a>(values: impl Iterator<Item = &'a [u8]>) -> bool {
     let (mut gzip, mut identity) = (0_f64, 0_f64);
     for value in values.filter_map(|value| str::from_utf8(value).ok()) {
         // The rest of a value is ignored after its first mistake.

@@ -16,7 +16,7 @@ pub mod dns;
 pub mod exposition;
 pub mod go_errors;
 pub mod grpc;
-mod gzip;
+pub mod gzip;
 mod http1;
 mod http2;
 pub mod http_client;

@@ -288,7 +288,7 @@ fn default_port(scheme: &str) -> &'static str {
 }
 
 /// Splits `host:port` or `[::1]:port`.
-fn split_port(host: &str) -> (&str, Option<&str>) {
+pub fn split_port(host: &str) -> (&str, Option<&str>) {
     if let Some((address, rest)) = host.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         return (address, rest.strip_prefix(':'));
     }

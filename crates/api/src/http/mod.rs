@@ -5,6 +5,7 @@
 //! is healthy. Source: upstream `server/etcdserver/api/etcdhttp`, `server/embed/serve.go`.
 
 mod access;
+mod console;
 mod debug;
 mod health;
 mod metrics;

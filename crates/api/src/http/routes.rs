@@ -8,7 +8,9 @@ use member::Settings;
 use transport::grpc::body::Body;
 use transport::{Incoming, Protocols};
 
-use super::{Query, debug, health, metrics, not_found, v2, v3, variables, with_type, wrong_method};
+use super::{
+    Query, console, debug, health, metrics, not_found, v2, v3, variables, with_type, wrong_method,
+};
 use crate::admission::Anonymous;
 use Path::{Below, Exact, Prefix, Verbatim};
 
@@ -43,6 +45,8 @@ const ROUTES: &[(Path, Served, Handler)] = &[
     (Below("/readyz"),           Served::Always,    |x| Box::pin(check(x))),
     (Exact("/version"),          Served::ToClients, |x| Box::pin(get(x, async |x| with_type("application/json", x.client.shard.member.versions(VERSION_ETCD))))),
     (Exact("/debug/vars"),       Served::ToClients, |x| Box::pin(get(x, async |x| variables(&x.client.shard.member)))),
+    (Below("/console"),          Served::ToClients, |x| Box::pin(console::answer(x))),
+    (Exact("/"),                 Served::ToClients, |x| Box::pin(async move { console::welcome(&x) })),
     (Below(debug::PROFILES),     Served::Profiles,  |x| Box::pin(debug::answer(x))),
     (Exact(debug::LOG_LEVEL),    Served::Profiles,  |x| Box::pin(debug::answer(x))),
 ];

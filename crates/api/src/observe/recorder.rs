@@ -240,7 +240,16 @@ fn log_slow(call: &Call, code: Code, (begun, took): (Instant, Duration), receive
         let split = split(call, begun);
         let show = |part: fn(&Split) -> Duration| split.map(|split| format!("{:?}", part(&split)));
         let cause = split.map(|split| split.cause());
-        let cause = wait_for_memory(call).or(cause);
+        let cause = wait_for_memory(call)
+            .or(cause)
+            .or_else(|| cause_of_read(call, took));
+        let recent = &call.member().metrics.recent;
+        let failure = || (code != Code::Ok).then(|| format!("it ended with {}", code.name()));
+        recent.add_slow(
+            call.method.info().path,
+            took,
+            cause.clone().or_else(failure),
+        );
         tracing::warn!(
             "time spent" = format!("{took:?}"),
             remote = call.caller.address(),
@@ -252,7 +261,7 @@ fn log_slow(call: &Call, code: Code, (begun, took): (Instant, Duration), receive
             "other-members" = show(|split| split.others),
             apply = show(|split| split.apply),
             answer = show(|split| split.answer),
-            "likely-cause" = cause.or_else(|| cause_of_read(call, took)),
+            "likely-cause" = cause,
             "request stats"
         );
     }

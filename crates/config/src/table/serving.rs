@@ -135,6 +135,8 @@ pub(super) const CLUSTERING: &[Row] = &[
 
 #[rustfmt::skip]
 pub(super) const MONITORING: &[Row] = &[
+    Row::new("console", Choice(&["auto", "on", "off"]), "auto", "", Works,
+        "Serve the console at /console/ on the client URLs; auto serves it only over loopback or with TLS."),
     Row::new("enable-pprof", Bool, "false", "2567", Works,
         "Serve profiles of processor time and memory under /debug/pprof on the client URLs, and the log level under /config/local/log."),
     Row::new("metrics", Text, "basic", "2567", Works,

@@ -38,6 +38,7 @@ const FLAGS: &str = "
 const OURS: &[&str] = &[
     "version-for-peers",
     "audit-log",
+    "console",
     "nospace-alarm",
     "memory-limit",
     "scrub-interval",

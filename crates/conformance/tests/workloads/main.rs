@@ -2,6 +2,7 @@
 //! load, and clients that are slow to build or start.
 
 mod clients;
+mod console;
 mod difftest;
 mod edge;
 mod examples;

@@ -10,6 +10,7 @@ mod alarm;
 mod auth;
 mod check;
 mod compaction;
+pub(crate) mod console;
 mod defrag;
 mod del;
 mod downgrade;

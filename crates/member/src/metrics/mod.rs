@@ -9,6 +9,7 @@
 
 mod calls;
 mod heartbeats;
+pub mod recent;
 mod requests;
 mod v2;
 
@@ -108,6 +109,7 @@ pub struct Metrics {
     pub hash_rev: Histogram,
 
     pub watch_sending: WatchSending,
+    pub recent: recent::Recent,
     /// Values of each hub.
     watch: Mutex<BTreeMap<usize, Stats>>,
 }
@@ -161,6 +163,7 @@ impl Default for Metrics {
                 events: milliseconds(),
                 per_event: milliseconds(),
             },
+            recent: recent::Recent::default(),
             watch: Mutex::default(),
         }
     }

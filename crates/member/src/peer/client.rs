@@ -115,6 +115,19 @@ impl PeerClient {
         })
     }
 
+    /// `GET /members/report/<id>` of a member, with the ids of cluster and member: its state, for the console.
+    pub async fn report(
+        &self,
+        urls: &[String],
+        (cluster_id, id): (u64, u64),
+        timeout: Duration,
+    ) -> Result<Value, RequestError> {
+        let head = Request::get(format!("/members/report/{}", id_to_hex(id)));
+        let request = build(head.header(CLUSTER_ID, id_to_hex(cluster_id)), "");
+        let response = self.first(urls, request, timeout).await?;
+        serde_json::from_slice(response.body()).map_err(|why| refused(&response, &why.to_string()))
+    }
+
     /// `GET /downgrade/enabled` of a member.
     pub async fn downgrade_enabled(
         &self,

@@ -75,6 +75,10 @@ where
                 whole(body).await?;
                 promote(member, id, head.headers.get(header::AUTHORIZATION)).await
             }
+            Some(("report", id)) => {
+                allow(Method::GET)?;
+                report(member, id, head.headers.get(&CLUSTER_ID))
+            }
             Some(("digest", mark)) => {
                 allow(Method::GET)?;
                 digest(member, mark).await
@@ -82,6 +86,17 @@ where
             _ => Err(not_found()),
         },
     }
+}
+
+fn report(member: &Member, id: &str, cluster: Option<&HeaderValue>) -> Outcome {
+    let is_cluster = cluster.is_some_and(|id| *id == id_to_hex(member.cluster_id));
+    if !is_cluster || id != id_to_hex(member.member_id) {
+        return Err(refuse(
+            StatusCode::PRECONDITION_FAILED,
+            "another member has this address",
+        ));
+    }
+    Ok(json(crate::overview::report(member).to_string()))
 }
 
 fn members(member: &Member) -> PeerResponse {

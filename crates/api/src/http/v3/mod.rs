@@ -41,7 +41,7 @@ const NO_CERTIFICATES: &str = "CommonName of client sending a request against ga
 
 /// Answers a request for a path below a prefix such as `/v3/`.
 pub(crate) async fn answer(exchange: Exchange<'_>) -> Response<Body> {
-    let Exchange { request, body, .. } = exchange;
+    let request = exchange.request;
     let (shard, caller) = (&exchange.client.shard, &exchange.client.caller);
     let Some((_, path)) = str::from_utf8(exchange.path)
         .ok()
@@ -56,11 +56,18 @@ pub(crate) async fn answer(exchange: Exchange<'_>) -> Response<Body> {
     if request.version() == Version::HTTP_11 && websocket::is_wanted(headers) {
         return open_websocket(shard, caller, headers, path);
     }
+    call(exchange, path).await
+}
+
+/// Answers the method at `path`. A client's certificate counts as in gRPC.
+pub(super) async fn call(exchange: Exchange<'_>, path: &str) -> Response<Body> {
+    let Exchange { request, body, .. } = exchange;
+    let (shard, caller) = (&exchange.client.shard, &exchange.client.caller);
     let asked = GatewayRequest {
         path,
         is_post: request.method() == http::Method::POST,
         version: request.version(),
-        headers,
+        headers: request.headers(),
     };
     let mut source = body.take().map(Source::Http);
     let response = respond(shard, caller, asked, &mut source).await;
@@ -252,11 +259,11 @@ fn not_written() -> Error {
 }
 
 /// The headers of a gRPC call that these headers stand for.
-fn metadata(headers: &HeaderMap) -> Result<Metadata, Error> {
+pub(super) fn metadata(headers: &HeaderMap) -> Result<Metadata, Error> {
     json::metadata(headers).map_err(error)
 }
 
-fn refuse(why: &Error) -> Response<Body> {
+pub(super) fn refuse(why: &Error) -> Response<Body> {
     json::refuse(&status(why.clone()))
 }
 

@@ -1,0 +1,159 @@
+//! Serves the console. Its calls are those of a client, so permissions, admission and the audit log
+//! hold for them.
+
+use std::rc::Rc;
+
+use config::Console;
+use console::keys::{PAGE_BYTES, Ranges};
+use console::{API, HOME, files, guard};
+use futures_util::StreamExt as _;
+use http::Response;
+use member::Error;
+use prost::Message as _;
+use proto::etcdserverpb as pb;
+use proto::methods::Method;
+use serde_json::{Value, json};
+use transport::Caller;
+use transport::grpc::body::Body;
+use transport::grpc::metadata::Metadata;
+use transport::grpc::status::Status;
+use transport::url::Url;
+
+use super::routes::Exchange;
+use super::{not_found, v2, v3};
+use crate::call::Call;
+use crate::shard::Shard;
+use crate::{grpc, invoke, message};
+
+/// Sends a browser from `/` to the console. For other clients there is nothing, as in etcd.
+pub(super) fn welcome(exchange: &Exchange) -> Response<Body> {
+    if is_served(exchange) && guard::wants_page(exchange.request.headers()) {
+        return console::redirect();
+    }
+    not_found()
+}
+
+fn is_served(exchange: &Exchange) -> bool {
+    let remote = &exchange.client.caller.remote;
+    let is_local = remote
+        .address
+        .is_none_or(|address| address.ip().to_canonical().is_loopback());
+    match exchange.client.shard.member.settings().console {
+        Console::Auto => is_local || remote.is_tls,
+        Console::On => true,
+        Console::Off => false,
+    }
+}
+
+pub(super) async fn answer(exchange: Exchange<'_>) -> Response<Body> {
+    if !is_served(&exchange) {
+        let text = "the console is not served here: see --console, or run `quorate console`";
+        return super::error(http::StatusCode::NOT_FOUND, text);
+    }
+    let (request, client) = (exchange.request, exchange.client);
+    let (headers, member) = (request.headers(), &client.shard.member);
+    let is_known = |name: &str| {
+        let view = member.view.load();
+        let own = view.members().get(member.member_id);
+        let urls = own.into_iter().flat_map(|own| &own.client_urls);
+        member
+            .settings()
+            .host_whitelist
+            .iter()
+            .any(|known| known == name)
+            || urls
+                .flat_map(|url| Url::parse(url))
+                .any(|url| url.hostname() == name)
+    };
+    if let Err(refusal) = guard::check_host(
+        (request.uri(), headers),
+        client.caller.remote.is_tls,
+        is_known,
+    ) {
+        return *refusal;
+    }
+    let path = request.uri().path();
+    let Some(name) = path.strip_prefix(API) else {
+        let file = |name| files::answer(request.method(), name, headers);
+        return path.strip_prefix(HOME).map_or_else(console::redirect, file);
+    };
+    if let Err(refusal) = guard::check_call(headers) {
+        return *refusal;
+    }
+    if let Some(method) = name.strip_prefix("v3/") {
+        return v3::call(exchange, method).await;
+    }
+    if name.starts_with("v2/keys/") {
+        let path = &exchange.path[API.len() - 1..];
+        return v2::answer(Exchange { path, ..exchange }).await;
+    }
+    let visitor = match v3::metadata(headers) {
+        Ok(metadata) => Visitor {
+            shard: client.shard.clone(),
+            caller: client.caller.clone(),
+            metadata,
+        },
+        Err(why) => return v3::refuse(&why),
+    };
+    let answer = match name {
+        "session" => Ok(visitor.session()),
+        "overview" => visitor.overview().await,
+        _ => {
+            let answer = console::keys::answer(visitor, name, request.uri().query());
+            return answer.await.unwrap_or_else(not_found);
+        }
+    };
+    answer.map_or_else(|why| v3::refuse(&why), |value| console::json(&value))
+}
+
+/// The client behind a page.
+struct Visitor {
+    shard: Rc<Shard>,
+    caller: Rc<Caller>,
+    metadata: Metadata,
+}
+
+impl Visitor {
+    fn begin(&self, method: Method) -> Call {
+        let (shard, caller) = (self.shard.clone(), self.caller.clone());
+        Call::new(shard, caller, method, self.metadata.clone())
+    }
+
+    fn session(&self) -> Value {
+        let view = self.shard.member.view.load();
+        let user = self.begin(Method::Status).user(&view).ok().flatten();
+        let name = user.as_ref().map(|user| user.at(view.auth()).user);
+        json!({ "hasUsers": view.auth().is_enabled(), "user": name })
+    }
+
+    /// For those who may ask for a member's status.
+    async fn overview(&self) -> Result<Value, Error> {
+        invoke::typed::<()>(&self.begin(Method::Status), &()).await?;
+        Ok(member::overview::overview(&self.shard.member).await)
+    }
+
+    async fn page(&self, request: &pb::RangeRequest) -> Result<pb::RangeResponse, Error> {
+        let call = self.begin(Method::Range);
+        let mut pieces = match invoke::unary(&call, request.encode_to_vec().into()).await? {
+            message::Response::Large(_, pieces) => pieces,
+            whole => return whole.decode().await,
+        };
+        let (mut page, mut bytes) = (pb::RangeResponse::default(), 0);
+        while let Some(piece) = pieces.next().await.transpose()? {
+            if bytes > PAGE_BYTES {
+                page.more = true;
+                break;
+            }
+            bytes += piece.len();
+            page.merge(piece)
+                .map_err(|why| Error::internal(why.to_string()))?;
+        }
+        Ok(page)
+    }
+}
+
+impl Ranges for Visitor {
+    async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
+        self.page(&request).await.map_err(grpc::status)
+    }
+}

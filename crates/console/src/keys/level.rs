@@ -1,0 +1,55 @@
+//! One level of the tree of keys. It counts each folder and jumps over it, so the cost follows the
+//! number of entries and not that of the keys below them.
+
+use std::time::{Duration, Instant};
+
+use proto::etcdserverpb::RangeRequest;
+use serde_json::{Value, json};
+use transport::grpc::status::Status;
+
+use super::{PAGE_BYTES, Query, Ranges, after, base64};
+
+pub(super) const ENTRIES_MAX: usize = 200;
+/// A page ends after this time. A count walks over all its keys in etcd, and here for an old revision.
+const TIME_MAX: Duration = Duration::from_secs(1);
+
+pub(super) async fn level(ranges: &impl Ranges, query: &Query) -> Result<Value, Status> {
+    let mut request = RangeRequest {
+        keys_only: true,
+        limit: 1,
+        ..query.range()
+    };
+    let (mut entries, mut bytes, begun) = (Vec::new(), 0, Instant::now());
+    loop {
+        let page = ranges.range(request.clone()).await?;
+        let mut has_more = page.more;
+        request.limit *= 4;
+        for pair in &page.kvs {
+            bytes += pair.key.len();
+            let Some(folder) = query.folder_of(&pair.key, query.prefix.len()) else {
+                entries.push(json!({ "key": base64(&pair.key), "lease": pair.lease.to_string() }));
+                request.key = after(&pair.key);
+                continue;
+            };
+            let below = RangeRequest {
+                count_only: true,
+                ..query.below(folder)
+            };
+            (request.key, request.limit) = (below.range_end.clone(), 1);
+            // No key is behind a folder whose name has only the highest byte.
+            has_more = *request.key != [0] && request.key != request.range_end;
+            let count = ranges.range(below).await?.count;
+            entries.push(json!({ "folder": base64(folder), "count": count }));
+            break;
+        }
+        let room = ENTRIES_MAX - entries.len();
+        request.limit = request.limit.min(room as i64);
+        if !has_more || room == 0 || bytes > PAGE_BYTES || begun.elapsed() > TIME_MAX {
+            return Ok(json!({
+                "entries": entries,
+                "next": has_more.then(|| base64(&request.key)),
+                "revision": page.header.map_or(0, |header| header.revision).to_string(),
+            }));
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! Reads all keys below a prefix, a page at a time, for a search and for the sizes of folders.
+
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::time::{Duration, Instant};
+
+use futures_util::{Stream, stream};
+use memchr::memmem::Finder;
+use proto::etcdserverpb::RangeRequest;
+use proto::mvccpb::KeyValue;
+use serde_json::{Value, json};
+use transport::grpc::status::Status;
+
+use super::{PAGE_BYTES, Query, Ranges, after, base64};
+
+const PAGE_KEYS_MAX: usize = 1_000;
+/// A search ends with the page that brings it to so many hits.
+const HITS_MAX: usize = 1_000;
+/// Bytes of a value on each side of a hit.
+const EXCERPT_BYTES: usize = 40;
+/// Further folders are counted together, and so are those with longer names.
+const FOLDERS_MAX: usize = 1_000;
+const FOLDER_BYTES_MAX: usize = 1 << 10;
+/// Time after which a line tells the progress, and shows whether the client is still there.
+const TELL_EVERY: Duration = Duration::from_millis(100);
+
+pub(super) type Items = Pin<Box<dyn Stream<Item = Result<Value, Status>>>>;
+
+/// What a scan collects.
+trait Collector {
+    /// Returns whether it wants more.
+    fn add(&mut self, pairs: &[KeyValue]) -> bool;
+    /// The fields of the next line.
+    fn tell(&mut self, is_last: bool) -> Value;
+}
+
+struct Scan<R, C> {
+    ranges: R,
+    collector: C,
+    request: RangeRequest,
+    total: Option<i64>,
+    scanned: usize,
+}
+
+impl<R: Ranges + 'static, C: Collector + 'static> Scan<R, C> {
+    fn items(ranges: R, collector: C, request: RangeRequest) -> Items {
+        let scan = Scan {
+            ranges,
+            collector,
+            request: RangeRequest {
+                limit: 8,
+                ..request
+            },
+            total: None,
+            scanned: 0,
+        };
+        Box::pin(stream::try_unfold(Some(scan), async |scan| {
+            let Some(mut scan) = scan else {
+                return Ok(None);
+            };
+            let (line, is_last) = scan.line().await?;
+            Ok(Some((line, (!is_last).then_some(scan))))
+        }))
+    }
+
+    async fn line(&mut self) -> Result<(Value, bool), Status> {
+        if self.total.is_none() {
+            let count = RangeRequest {
+                count_only: true,
+                ..self.request.clone()
+            };
+            self.total = Some(self.ranges.range(count).await?.count);
+        }
+        let told = Instant::now();
+        loop {
+            let begun = Instant::now();
+            let page = self.ranges.range(self.request.clone()).await?;
+            self.scanned += page.kvs.len();
+            let wants_more = self.collector.add(&page.kvs);
+            if let Some(last) = page.kvs.last() {
+                let sizes = page
+                    .kvs
+                    .iter()
+                    .map(|pair| pair.key.len() + pair.value.len());
+                let fitting = PAGE_BYTES * page.kvs.len() / sizes.sum::<usize>().max(1);
+                self.request.limit = fitting.clamp(1, PAGE_KEYS_MAX) as i64;
+                self.request.key = after(&last.key);
+            }
+            let (has_more, is_last) = (page.more, !page.more || !wants_more);
+            drop(page);
+            // Other clients get the thread at least half of the time.
+            tokio::time::sleep(begun.elapsed()).await;
+            if is_last || told.elapsed() > TELL_EVERY {
+                let mut line = self.collector.tell(is_last);
+                line["scanned"] = self.scanned.into();
+                line["total"] = self.total.into();
+                line["end"] = is_last.into();
+                line["next"] = (is_last && has_more)
+                    .then(|| base64(&self.request.key))
+                    .into();
+                return Ok((line, is_last));
+            }
+        }
+    }
+}
+
+struct Search {
+    finder: Finder<'static>,
+    lowered: Vec<u8>,
+    hits: Vec<Value>,
+    count: usize,
+    bytes: usize,
+}
+
+pub(super) fn search(ranges: impl Ranges + 'static, query: &Query) -> Items {
+    let search = Search {
+        finder: Finder::new(&query.text.to_ascii_lowercase()).into_owned(),
+        lowered: Vec::new(),
+        hits: Vec::new(),
+        count: 0,
+        bytes: 0,
+    };
+    let request = RangeRequest {
+        keys_only: !query.in_values,
+        ..query.range()
+    };
+    Scan::items(ranges, search, request)
+}
+
+impl Search {
+    fn find(&mut self, text: &[u8]) -> Option<usize> {
+        self.lowered.clear();
+        self.lowered.extend(text.iter().map(u8::to_ascii_lowercase));
+        self.finder.find(&self.lowered)
+    }
+}
+
+impl Collector for Search {
+    fn add(&mut self, pairs: &[KeyValue]) -> bool {
+        for pair in pairs {
+            let excerpt = self.find(&pair.value).map(|at| {
+                let end = at + self.finder.needle().len().min(EXCERPT_BYTES) + EXCERPT_BYTES;
+                base64(&pair.value[at.saturating_sub(EXCERPT_BYTES)..end.min(pair.value.len())])
+            });
+            if excerpt.is_some() || self.find(&pair.key).is_some() {
+                self.hits
+                    .push(json!({ "key": base64(&pair.key), "excerpt": excerpt }));
+                self.count += 1;
+                self.bytes += pair.key.len();
+            }
+        }
+        self.count < HITS_MAX && self.bytes < 4 * PAGE_BYTES
+    }
+
+    fn tell(&mut self, _: bool) -> Value {
+        json!({ "hits": std::mem::take(&mut self.hits) })
+    }
+}
+
+struct Usage {
+    query: Query,
+    /// Keys, bytes and versions. Keys outside of these folders count for the prefix.
+    folders: BTreeMap<Vec<u8>, [u64; 3]>,
+}
+
+pub(super) fn usage(ranges: impl Ranges + 'static, query: &Query) -> Items {
+    let usage = Usage {
+        query: query.clone(),
+        folders: BTreeMap::new(),
+    };
+    Scan::items(ranges, usage, query.range())
+}
+
+impl Collector for Usage {
+    fn add(&mut self, pairs: &[KeyValue]) -> bool {
+        let Usage { query, folders } = self;
+        for pair in pairs {
+            // A name has at least one byte: most keys begin with the separator.
+            let folder = query.folder_of(&pair.key, query.prefix.len() + 1);
+            let has_room = |folder: &&[u8]| {
+                folders.len() < FOLDERS_MAX && folder.len() <= FOLDER_BYTES_MAX
+                    || folders.contains_key(*folder)
+            };
+            let folder = folder.filter(has_room).unwrap_or(&query.prefix);
+            let [keys, bytes, writes] = folders.entry(folder.to_vec()).or_default();
+            *keys += 1;
+            *bytes += (pair.key.len() + pair.value.len()) as u64;
+            *writes += pair.version.cast_unsigned();
+        }
+        true
+    }
+
+    fn tell(&mut self, is_last: bool) -> Value {
+        let row = |(folder, [keys, bytes, writes]): (&Vec<u8>, &[u64; 3])| json!({ "folder": base64(folder), "keys": keys, "bytes": bytes, "writes": writes });
+        let folders = self.folders.iter().filter(|_| is_last);
+        json!({ "folders": folders.map(row).collect::<Vec<_>>() })
+    }
+}

@@ -1,0 +1,225 @@
+//! `quorate console`: serves the pages on loopback, in front of any cluster, with the credentials of its
+//! command line.
+//!
+//! Every user of the machine reaches loopback. So a browser must show a link that was printed, and gets
+//! a secret for its calls in exchange. A link works once.
+
+mod cluster;
+mod overview;
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aws_lc_rs::constant_time::verify_slices_are_equal;
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+use http::request::Parts;
+use http::{Response, StatusCode};
+use http_body_util::{BodyExt as _, Limited};
+use proto::error::Code;
+use proto::methods::{Kind, Method};
+use proto::schema;
+use serde_json::json;
+use transport::grpc::body::Body;
+use transport::grpc::status::Status;
+use transport::listen::{Listener, SocketOptions};
+use transport::url::Url;
+use transport::{Answering, Caller, Handler, Incoming, Protocols, Transport, json, streams};
+
+use crate::{API, HOME, files, guard, keys};
+use cluster::{Cluster, Visitor};
+
+/// Largest body of a call. It is base64 of a request.
+const BODY_BYTES_MAX: usize = 32 << 20;
+/// Browsers that may be open. The oldest gives way.
+const SESSIONS_MAX: usize = 16;
+
+struct Server {
+    cluster: Rc<Cluster>,
+    /// Shows a link to the user.
+    announce: fn(&str),
+    address: String,
+    link: RefCell<String>,
+    sessions: RefCell<VecDeque<String>>,
+}
+
+/// Serves until a signal ends the process. `announce` gets each link; a used one is replaced.
+///
+/// # Errors
+/// The port is taken, or the cluster does not answer or refuses the credentials.
+pub fn run(options: client::Options, port: u16, announce: fn(&str)) -> Result<Infallible, String> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    let runtime = runtime.map_err(|why| format!("no event loop: {why}"))?;
+    runtime.block_on(async {
+        let checked = Cluster::new(options.clone())?.check().await;
+        checked.map_err(|why| why.message)?;
+        let url = Url::parse(&format!("http://127.0.0.1:{port}"))?;
+        let listener = Listener::bind(&url, SocketOptions::default()).await?;
+        let limits = transport::Options {
+            threads: 1,
+            connections_max: 256,
+            streams_max: 64,
+            receive_window: 1 << 20,
+            keepalive_interval: None,
+            keepalive_timeout: Duration::from_secs(20),
+            ping_gap_min: Duration::from_secs(5),
+            header_timeout: Duration::from_secs(300),
+        };
+        let shared = Arc::new((options, listener.address()));
+        let transport = Transport::start(&limits, move |_| {
+            let (options, address) = (*shared).clone();
+            let server = Server {
+                cluster: Rc::new(Cluster::new(options).expect("the options were checked")),
+                announce,
+                address,
+                link: RefCell::default(),
+                sessions: RefCell::default(),
+            };
+            server.new_link();
+            (Rc::new(server), std::future::pending::<()>())
+        });
+        let transport = transport.map_err(|why| format!("cannot start a thread: {why}"))?;
+        loop {
+            match listener.accept().await {
+                Ok(accepted) => {
+                    let passed = transport.accept(accepted, Protocols::Both).await;
+                    passed.map_err(|why| why.to_string())?;
+                }
+                Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
+            }
+        }
+    })
+}
+
+fn secret() -> String {
+    let mut bytes = [0; 16];
+    aws_lc_rs::rand::fill(&mut bytes).expect("the kernel has random bytes");
+    format!("{:032x}", u128::from_be_bytes(bytes))
+}
+
+impl Handler for Server {
+    fn handle(self: Rc<Self>, head: Rc<Parts>, body: Incoming, _: Rc<Caller>) -> Answering {
+        Box::pin(async move {
+            self.answer(&head, body)
+                .await
+                .unwrap_or_else(|refusal| *refusal)
+        })
+    }
+}
+
+impl Server {
+    fn new_link(&self) {
+        let link = secret();
+        (self.announce)(&format!("http://{}{HOME}#enter={link}", self.address));
+        self.link.replace(link);
+    }
+
+    async fn answer(
+        &self,
+        head: &Parts,
+        body: Incoming,
+    ) -> Result<Response<Body>, Box<Response<Body>>> {
+        guard::check_host((&head.uri, &head.headers), false, |_| false)?;
+        let path = head.uri.path();
+        let Some(name) = path.strip_prefix(API) else {
+            return Ok(match path.strip_prefix(HOME) {
+                Some(name) => files::answer(&head.method, name, &head.headers),
+                None if matches!(path, "/" | "/console") => crate::redirect(),
+                None => crate::plain(StatusCode::NOT_FOUND, "404 page not found"),
+            });
+        };
+        guard::check_call(&head.headers)?;
+        let shown = head.headers[guard::HEADER].as_bytes();
+        let is_shown = |secret: &String| verify_slices_are_equal(secret.as_bytes(), shown).is_ok();
+        if name == "enter" && is_shown(&self.link.borrow()) {
+            self.new_link();
+            let mut sessions = self.sessions.borrow_mut();
+            sessions.push_front(secret());
+            sessions.truncate(SESSIONS_MAX);
+            return Ok(crate::json(&json!({ "secret": sessions[0] })));
+        }
+        if !self.sessions.borrow().iter().any(is_shown) {
+            let text = "open the newest link that `quorate console` has printed";
+            return Ok(crate::plain(StatusCode::GONE, text));
+        }
+        let answer = self.call(head, name, body).await;
+        Ok(answer.unwrap_or_else(|why| json::refuse(&why)))
+    }
+
+    async fn call(
+        &self,
+        head: &Parts,
+        name: &str,
+        body: Incoming,
+    ) -> Result<Response<Body>, Status> {
+        let invalid = |why: String| Status::new(Code::InvalidArgument, why);
+        let body = Limited::new(body, BODY_BYTES_MAX).collect().await;
+        let body = body.map_err(|why| invalid(why.to_string()))?.to_bytes();
+        let visitor = Visitor {
+            cluster: self.cluster.clone(),
+            token: json::metadata(&head.headers)?.token,
+        };
+        if let Some(method) = name.strip_prefix("v3/").and_then(json::method_at) {
+            let request = json::read::message(body.trim_ascii(), schema::of(method).0);
+            return gateway(&visitor, method, &request.map_err(invalid)?).await;
+        }
+        match name {
+            "session" => Ok(crate::json(&visitor.session().await?)),
+            "overview" => Ok(crate::json(&overview::overview(&visitor).await?)),
+            _ if name.starts_with("v2/keys/") => v2(&visitor, head, body).await,
+            _ => keys::answer(visitor, name, head.uri.query())
+                .await
+                .ok_or(Status::new(Code::NotFound, "Not Found")),
+        }
+    }
+}
+
+/// A call of the JSON gateway. A stream has one request.
+async fn gateway(
+    visitor: &Visitor,
+    method: Method,
+    request: &[u8],
+) -> Result<Response<Body>, Status> {
+    let schema = schema::of(method).1;
+    if method.info().kind == Kind::Unary {
+        let answer = match method {
+            Method::MoveLeader => overview::move_leader(visitor, request).await?,
+            _ => {
+                visitor
+                    .unary(&visitor.cluster.relay, method, request)
+                    .await?
+            }
+        };
+        let mut text = Vec::new();
+        json::convert(&mut text, &answer, schema)?;
+        return Ok(crate::answer(StatusCode::OK, "application/json", text));
+    }
+    let answers = stream::try_unfold(visitor.stream(method, request).await?, async |mut call| {
+        Ok(call.next().await?.map(|message| (message, call)))
+    });
+    let mut response = crate::answer(StatusCode::OK, "application/json", "");
+    let lines = answers.map(|answer| json::line(answer, schema));
+    streams::respond_with(&mut response, lines, None);
+    Ok(response)
+}
+
+async fn v2(visitor: &Visitor, head: &Parts, body: Bytes) -> Result<Response<Body>, Status> {
+    let target = head
+        .uri
+        .path_and_query()
+        .map_or("", |target| target.as_str());
+    let answer = visitor
+        .http(&head.method, &target[API.len() - 1..], body)
+        .await?;
+    Ok(crate::answer(
+        answer.status(),
+        "application/json",
+        answer.into_body(),
+    ))
+}

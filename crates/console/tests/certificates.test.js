@@ -1,0 +1,65 @@
+// Clusters that require a client certificate: with one in the browser, and behind `quorate console`.
+
+import assert from 'node:assert/strict';
+import { once } from 'node:events';
+import { dirname } from 'node:path';
+import { createInterface } from 'node:readline';
+import { test } from 'node:test';
+import { Member, open, run, until } from './harness.js';
+
+const file = (name) => `${dirname(process.env.AUTHORITY)}/${name}.pem`;
+
+/** A member with users, and the flags of a client that is root by its certificate. */
+async function secured(program) {
+  const member = new Member('secured', 'https');
+  member.start([`--initial-cluster=secured=${member.peer}`, `--cert-file=${file('server')}`, `--key-file=${file('server-key')}`, `--trusted-ca-file=${file('ca')}`, '--client-cert-auth'], program);
+  const flags = [`--endpoints=${member.url}`, `--cacert=${file('ca')}`, `--cert=${file('root')}`, `--key=${file('root-key')}`];
+  for (const line of ['put /app/title Shop', 'user add root:secret', 'role add root', 'user grant-role root root', 'auth enable']) {
+    await until(line, async () => (await once(run(['etcdctl', ...flags, ...line.split(' ')]), 'exit'))[0] === 0);
+  }
+  return { member, flags };
+}
+
+test('the certificate of the browser names the user', async (t) => {
+  const { member } = await secured();
+  const clientCertificates = [{ origin: member.url, certPath: file('root'), keyPath: file('root-key') }];
+  const { page, sees } = await open(t, `${member.url}/console/#/keys?key=/app/title`, { clientCertificates, ignoreHTTPSErrors: true });
+  await sees('Shop');
+  assert.equal(await page.locator('.who strong').textContent(), 'root');
+});
+
+for (const [name, program, graphs] of [['etcd', process.env.ETCD, 'This server does not.'], ['Quorate', undefined, 'Writes per second']]) {
+  test(`quorate console serves one browser for each link, in front of ${name}`, async (t) => {
+    const { flags } = await secured(program);
+    const lines = createInterface(run(['console', ...flags], undefined, 'pipe').stdout)[Symbol.asyncIterator]();
+    const nextLink = async () => /http\S+/.exec((await lines.next()).value)[0];
+    const link = await nextLink();
+    const { page, sees, press, confirm, closed, write, go, downloaded } = await open(t, link);
+    await sees('The cluster is well');
+    await sees(graphs);
+    assert.doesNotMatch(page.url(), /enter/);
+    await press('Download a snapshot');
+    assert.ok((await downloaded(() => confirm('Download'))).length > 10_000);
+    await closed();
+
+    await (await open(t, link)).sees('This link was used before');
+    const answer = await fetch(new URL('api/v3/kv/range', link), { method: 'POST', body: '{"key":"YQ=="}', headers: { 'x-quorate-console': '1' } });
+    assert.equal(answer.status, 410);
+    const second = await open(t, await nextLink());
+    await second.sees('The cluster is well');
+    await second.go('live');
+    await second.sees('watching');
+
+    await go('keys?text=shop&in=values');
+    await page.locator('.hits a').click();
+    await press('Edit');
+    await write('Value', 'Market');
+    await press('Review and save');
+    await confirm('Save');
+    await second.sees('Market');
+    await go('keys?key=/app/title&tab=history');
+    await sees('- Shop');
+    await go('access');
+    await sees('Why is this denied?');
+  });
+}

@@ -1,0 +1,114 @@
+// The first page, while members come, lead, die and go.
+
+import assert from 'node:assert/strict';
+import { createHash } from 'node:crypto';
+import { test } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { Member, base64, cluster, open, until } from './harness.js';
+
+const members = await cluster(3, ['--warning-unary-request-duration=1s']);
+
+async function leader() {
+  const statuses = await Promise.all(members.map((member) => member.call('maintenance/status')));
+  return members[statuses.findIndex((status) => status.header.member_id === status.leader)];
+}
+
+const actOn = (page, member, name) => page.getByRole('row', { name: new RegExp(`^${member.name}`) }).getByRole('button', { name }).click();
+
+test('it shows a cluster that is well, with graphs and the largest folders', async (t) => {
+  const [member] = members;
+  // A picture for the README needs some minutes of load.
+  for (let round = 0; round < Number(process.env.QUORATE_SHOT_SECONDS ?? 1) * 4; round++, await sleep(250)) {
+    const count = 30 + Math.round(20 * Math.sin(round / 70));
+    await member.putMany(Array.from({ length: count }, (_, number) => [`/sessions/${round % 200}/${number}`, 'x'.repeat(300)]));
+    await Promise.all(Array.from({ length: 55 - count }, () => member.all('/config/')));
+  }
+  await member.put('/config/large', 'x'.repeat(100_000));
+  const { page, sees, press, review } = await open(t, `${member.url}/console/`);
+  await sees('3 of 3 members answer. 1 more member may fail.');
+  await page.getByRole('img', { name: /^Writes per second: highest [1-9]/ }).waitFor();
+  await review('cluster');
+  await press('Measure');
+  await page.getByRole('row', { name: /^\/config\/ 1 98 KiB 1/ }).waitFor();
+  await review('usage');
+});
+
+test('it moves the leader, compacts, disarms, and downloads a snapshot', async (t) => {
+  const old = await leader();
+  const next = members.find((member) => member !== old);
+  const { page, sees, press, confirm, closed, downloaded } = await open(t, `${old.url}/console/`);
+  await actOn(page, next, 'Make leader');
+  await sees(`${old.name} hands over.`);
+  await confirm(`Make ${next.name} the leader`);
+  await page.getByRole('row', { name: new RegExp(`^${next.name} \\S+ leader`) }).waitFor();
+  assert.equal(await leader(), next);
+  await actOn(page, old, 'Make leader');
+  await sees(`Do this in the console of ${next.name}`);
+  await confirm('Close');
+  await closed();
+
+  await press('Compact');
+  await confirm('Compact');
+  await closed();
+  await assert.rejects(old.call('kv/range', { key: base64('a'), revision: 2 }), /compacted/);
+
+  await old.call('maintenance/alarm', { action: 'ACTIVATE', alarm: 'CORRUPT' });
+  await sees('The alarm CORRUPT is on.');
+  await sees('The cluster takes no writes');
+  await press('Disarm alarms');
+  await confirm('Disarm alarms');
+  await sees('The cluster is well');
+
+  await press('Download a snapshot');
+  const file = await downloaded(() => confirm('Download'));
+  assert.ok(file.length > 100_000);
+  assert.deepEqual(createHash('sha256').update(file.subarray(0, -32)).digest(), file.subarray(-32));
+});
+
+test('it adds, promotes and removes a member', async (t) => {
+  const added = new Member('node-4');
+  const { page, sees, press, confirm, closed, write } = await open(t, `${members[0].url}/console/`);
+  // A cluster refuses changes until its members have been connected for five seconds.
+  const insist = (name) => until(name, async () => {
+    if (!(await page.getByRole('dialog', { name }).count())) return true;
+    await page.getByRole('dialog', { name }).getByRole('button').last().click({ timeout: 1000 });
+    await sleep(500);
+  });
+  await press('Add a member');
+  await write('Name', added.name);
+  await write('Peer URL', added.peer);
+  await insist('Add a member');
+  const [, list] = /ETCD_INITIAL_CLUSTER="(.*)"/.exec(await page.locator('dialog pre').textContent());
+  await confirm('Close');
+  await sees('was added, but has not started');
+  added.start([`--initial-cluster=${list}`, '--initial-cluster-state=existing']);
+  await actOn(page, added, 'Promote');
+  await insist('Promote node-4');
+  await page.getByRole('row', { name: /^node-4 \S+ follower/ }).waitFor();
+  await actOn(page, added, 'Remove');
+  await sees('Of the others, 1 may then fail.');
+  await insist('Remove node-4');
+  await closed();
+  await sees('3 of 3 members answer');
+});
+
+test('it says what to do while members die, and shows keys without a leader', async (t) => {
+  const { sees, go, review } = await open(t, `${members[0].url}/console/`);
+  await sees('The cluster is well');
+  await members[2].kill();
+  await sees('node-3 does not answer.');
+  await sees('No further member may fail.');
+  await members[1].kill();
+  await assert.rejects(fetch(`${members[0].url}/v3/kv/put`, { method: 'POST', body: '{"key":"YQ=="}', signal: AbortSignal.timeout(1500) }));
+  await sees('The cluster takes no writes');
+  await sees(/^Put$/);
+  await review('trouble');
+  await go('keys?key=/config/large');
+  await sees('98 KiB');
+  await go('cluster');
+  await sees('There is no leader.');
+  await members[0].kill();
+  await sees('The server does not answer.');
+  members.forEach((member) => member.start());
+  await sees('The cluster is well');
+});

@@ -1,0 +1,61 @@
+// Keys and values are strings of bytes: one character from 0 to 255 for each. This converts them.
+
+const strict = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true });
+/** One character of UTF-8 in a string of bytes, or one stray byte. */
+const CHARACTER = /[\xc2-\xdf][\x80-\xbf]|[\xe0-\xef][\x80-\xbf]{2}|[\xf0-\xf4][\x80-\xbf]{3}|[^]/g;
+/** Characters that would hide, or turn the direction of their neighbours. */
+const HIDDEN = /[\p{C}\p{Zl}\p{Zp}]/u;
+
+/** @param {string} bytes */
+export function toArray(bytes) {
+  const array = new Uint8Array(bytes.length);
+  for (let at = 0; at < bytes.length; at++) array[at] = bytes.charCodeAt(at);
+  return array;
+}
+
+/** @param {string} text */
+export function fromText(text) {
+  const array = new TextEncoder().encode(text);
+  let bytes = '';
+  for (let at = 0; at < array.length; at += 8192) bytes += String.fromCharCode(...array.subarray(at, at + 8192));
+  return bytes;
+}
+
+/** @param {string} bytes @returns {string | null} null if they are no UTF-8 */
+export function toText(bytes) {
+  try {
+    return strict.decode(toArray(bytes));
+  } catch {
+    return null;
+  }
+}
+
+/** @param {string} byte */
+export const hex = (byte) => byte.charCodeAt(0).toString(16).padStart(2, '0');
+
+/** A name as people see and type it: what is not visible text becomes `\xNN`. @param {string} bytes */
+export function show(bytes) {
+  return bytes.replace(CHARACTER, (character) => {
+    if (character === '\\') return '\\\\';
+    const text = character >= ' ' && character <= '~' ? character : toText(character);
+    return text === null || HIDDEN.test(text) ? character.replace(/[^]/g, (byte) => `\\x${hex(byte)}`) : text;
+  });
+}
+
+/** The reverse of `show`. @param {string} text */
+export function typed(text) {
+  return fromText(text).replace(/\\(\\|x[0-9a-f]{2})/gi, (_, code) => (code === '\\' ? code : String.fromCharCode(parseInt(code.slice(1), 16))));
+}
+
+/** For a URL. @param {string} bytes */
+export const escape = (bytes) => bytes.replace(/[^\w./~-]/g, (byte) => `%${hex(byte)}`);
+
+/** @param {string} text */
+export const unescape = (text) => fromText(text).replace(/%([0-9a-f]{2})/gi, (_, code) => String.fromCharCode(parseInt(code, 16)));
+
+/** The range of all keys with a prefix. The end `\0` means that there is none. @param {string} prefix */
+export function rangeOf(prefix) {
+  const head = prefix.replace(/\xff+$/, '');
+  const end = head && head.slice(0, -1) + String.fromCharCode(head.charCodeAt(head.length - 1) + 1);
+  return { key: prefix || '\0', end: end || '\0' };
+}

@@ -1,0 +1,82 @@
+// Who uses the console, and what this user may do.
+
+import { credentials, get, send, v3 } from './api.js';
+import { ask, field, input, note } from './dom.js';
+import { t } from './i18n.js';
+import { judge, permissionsOf } from './permissions.js';
+
+export const session = {
+  hasUsers: false,
+  /** Empty if it is not known. */
+  user: '',
+  isRoot: true,
+  /** @type {import('./permissions.js').Permission[]} */
+  permissions: permissionsOf('root'),
+  /** Whether `quorate console` serves the page. */
+  isStandalone: false,
+  endpoint: location.origin,
+};
+
+/** @param {import('./permissions.js').Kind} kind @param {string} key */
+export const may = (kind, key, isPrefix = false) => judge(session.permissions, kind, key, isPrefix).lacking === null;
+
+/** @param {string} name */
+export async function rolesOf(name) {
+  /** @type {string[]} */
+  const roles = (await v3('auth/user/get', { name })).roles ?? [];
+  const of = async (/** @type {string} */ role) => permissionsOf(role, role === 'root' ? [] : (await v3('auth/role/get', { role })).perm);
+  return { roles, permissions: (await Promise.all(roles.map(of))).flat() };
+}
+
+/** @type {Promise<boolean> | null} */
+let signingIn = null;
+
+/** @param {string} why */
+function signIn(why) {
+  const name = input({ required: true, autocomplete: 'username', value: session.user });
+  const password = input({ type: 'password', autocomplete: 'current-password' });
+  const act = async () => {
+    const { token } = await v3('auth/authenticate', { name: name.value, password: password.value });
+    credentials.token = token;
+    sessionStorage.setItem('token', token);
+    sessionStorage.setItem('user', name.value);
+  };
+  signingIn ??= ask({ title: t('Sign in'), content: [note(why), field(t('User'), name), field(t('Password'), password)], action: t('Sign in'), act })
+    .finally(() => { signingIn = null; });
+  return signingIn;
+}
+
+export function signOut() {
+  sessionStorage.clear();
+  location.reload();
+}
+
+/** Exchanges the link of `quorate console` for a secret. */
+async function enter() {
+  const [, link] = /^#enter=(\w+)$/.exec(location.hash) ?? [];
+  if (!link) return;
+  history.replaceState(null, '', '#/cluster');
+  const { secret } = credentials;
+  credentials.secret = link;
+  credentials.secret = await send('enter', { method: 'POST' }).then(async (answer) => (await answer.json()).secret).catch(() => secret);
+  localStorage.setItem('secret', credentials.secret);
+}
+
+export async function begin() {
+  await enter();
+  let told = await get('session');
+  if (credentials.token && (!told.hasUsers || told.user === null)) {
+    sessionStorage.clear();
+    credentials.token = null;
+    told = await get('session');
+  }
+  if (told.hasUsers && told.user === null && !(await signIn(t('This cluster has users. Sign in as one of them.')))) {
+    throw new Error(t('The console needs a user of this cluster.'));
+  }
+  credentials.renew = () => signIn(t('Your sign-in has expired. Sign in again to go on where you were.'));
+  const user = sessionStorage.getItem('user') ?? told.user ?? '';
+  Object.assign(session, { hasUsers: told.hasUsers, user, isStandalone: !!told.endpoints, endpoint: told.endpoints?.[0] ?? location.origin });
+  // Without a leader nobody can list roles. Then everything is offered, and the server decides.
+  const own = told.hasUsers && user ? await rolesOf(user).catch(() => null) : null;
+  if (own) Object.assign(session, { isRoot: own.roles.includes('root'), permissions: own.permissions });
+}

@@ -1,0 +1,245 @@
+// The keys of the v3 API and those of the v2 API, behind the same methods.
+
+import { get, keysOf, send, stream, v3 } from './api.js';
+import { escape, fromText } from './bytes.js';
+import { curl, curlV2, etcdctl } from './commands.js';
+import { prefixOf } from './permissions.js';
+import { query } from './route.js';
+import { may, session } from './session.js';
+
+/** @typedef {{ key: string, value: string, created: number, modified: number, version?: number, lease?: string, ttl?: number }} Pair */
+/** @typedef {{ key: string, isFolder: boolean, count?: number, isLeased?: boolean }} Entry */
+/**
+ * It is made only if the key is still `before`, and `source` is unchanged too. Then `source` is deleted.
+ * @typedef {{ key: string, before: Pair | null, value: string | null, lease?: string, ttl?: number, source?: Pair }} Change
+ */
+/** @typedef {{ hits: { key: string, excerpt: string }[], scanned: number, total: number, next?: string }} Found */
+/** @typedef {V3 | V2} Store */
+
+const TXN_CHANGES = 40;
+const TXN_BYTES = 700_000;
+
+/** @param {any} kv @returns {Pair} */
+export function pairOf(kv) {
+  const [created, modified, version] = [kv.create_revision, kv.mod_revision, kv.version].map((text) => Number(text ?? 0));
+  return { key: atob(kv.key), value: atob(kv.value ?? ''), created, modified, version, lease: kv.lease };
+}
+
+/** @param {Change[]} changes */
+function txnOf(changes) {
+  const same = (/** @type {string} */ key, modified = 0) => ({ key: btoa(key), target: 'MOD', mod_revision: modified });
+  const remove = (/** @type {string} */ key) => ({ request_delete_range: { key: btoa(key) } });
+  return {
+    compare: changes.flatMap(({ key, before, source }) => [same(key, before?.modified), ...(source ? [same(source.key, source.modified)] : [])]),
+    success: changes.flatMap(({ key, value, lease, source }) => [
+      value === null ? remove(key) : { request_put: { key: btoa(key), value: btoa(value), lease } },
+      ...(source ? [remove(source.key)] : []),
+    ]),
+  };
+}
+
+export class V3 {
+  /** @param {string} separator @param {number} revision 0 for the newest */
+  constructor(separator = '/', revision = 0) {
+    this.separator = separator;
+    this.revision = revision;
+  }
+
+  /** @param {string} key */
+  mayRead = (key, isFolder = false) => may('READ', key, isFolder);
+
+  /** @param {string} key */
+  mayWrite = (key, isFolder = false) => !this.revision && may('WRITE', key, isFolder);
+
+  /** @param {string} prefix @param {string} [from] @returns {Promise<{ entries: Entry[], next?: string }>} */
+  async level(prefix, from) {
+    if (!prefix && !this.mayRead('', true)) return { entries: await this.#readable() };
+    const page = await get(`level?${query({ prefix, from, separator: this.separator, revision: String(this.revision) })}`);
+    const entry = (/** @type {any} */ one) => ({ key: atob(one.folder ?? one.key), isFolder: !!one.folder, count: one.count, isLeased: one.lease > 0 });
+    return { entries: page.entries.map(entry), next: page.next ? atob(page.next) : undefined };
+  }
+
+  /** The first level for a user who may read only some keys. @returns {Promise<Entry[]>} */
+  async #readable() {
+    const entries = new Map();
+    for (const permission of session.permissions.filter(({ type }) => type.includes('READ'))) {
+      const { key, end } = permission;
+      if (!end) entries.set(`${key} `, { key, isFolder: false });
+      else if (prefixOf(permission)) entries.set(`${key}/`, { key, isFolder: true, count: (await this.count(key)).count });
+    }
+    return [...entries.values()];
+  }
+
+  /** @param {object} request @param {AbortSignal} [signal] */
+  #range = (request, signal) => v3('kv/range', { revision: this.revision, serializable: true, ...request }, signal);
+
+  /** @param {string} key @returns {Promise<Pair | null>} */
+  async get(key) {
+    return (await this.#range(keysOf(key))).kvs?.map(pairOf)[0] ?? null;
+  }
+
+  /** @param {string} prefix @returns {Promise<{ count: number, revision: number, first: string[] }>} */
+  async count(prefix) {
+    const { count = 0, header, kvs = [] } = await this.#range({ ...keysOf(prefix, true), keys_only: true, limit: 10 });
+    return { count: Number(count), revision: Number(header.revision), first: kvs.map((/** @type {any} */ kv) => atob(kv.key)) };
+  }
+
+  /** All pairs with a prefix, as of one revision. @param {string} prefix @param {AbortSignal} signal @returns {AsyncGenerator<Pair>} */
+  async* all(prefix, signal) {
+    const request = { ...keysOf(prefix, true), revision: this.revision, limit: 8 };
+    for (;;) {
+      const page = await this.#range(request, signal);
+      /** @type {Pair[]} */
+      const pairs = (page.kvs ?? []).map(pairOf);
+      yield* pairs;
+      if (!page.more) return;
+      const bytes = pairs.reduce((sum, pair) => sum + pair.key.length + pair.value.length, 0);
+      request.limit = Math.min(500, Math.ceil((pairs.length * 1e6) / bytes));
+      request.revision ||= Number(page.header.revision);
+      request.key = btoa(`${pairs[pairs.length - 1].key}\0`);
+    }
+  }
+
+  /** @param {{ prefix: string, text: string, from?: string }} asked @param {boolean} inValues @param {AbortSignal} signal @returns {AsyncGenerator<Found>} */
+  async* search(asked, inValues, signal) {
+    for await (const line of stream(`search?${query({ ...asked, values: String(inValues), revision: String(this.revision) })}`, null, signal)) {
+      const hits = line.hits.map((/** @type {any} */ hit) => ({ key: atob(hit.key), excerpt: atob(hit.excerpt ?? '') }));
+      yield { ...line, hits, next: line.next ? atob(line.next) : undefined };
+    }
+  }
+
+  /** Makes the first of the changes. @param {Change[]} changes @returns {Promise<boolean[]>} for each of these, whether it was made */
+  async apply(changes) {
+    let bytes = 0;
+    const fits = (/** @type {Change} */ change, /** @type {number} */ at) => (bytes += 4 * change.key.length + (change.value?.length ?? 0)) < TXN_BYTES || at === 0;
+    const batch = changes.slice(0, TXN_CHANGES).filter(fits);
+    const isMade = !!(await v3('kv/txn', txnOf(batch))).succeeded;
+    if (isMade || batch.length === 1) return batch.map(() => isMade);
+    const made = [];
+    for (const change of batch) made.push(...(await this.apply([change])));
+    return made;
+  }
+
+  /** Deletes a folder, unless a key in it has changed after the revision. @param {string} prefix @param {number} revision */
+  async removeFolder(prefix, revision) {
+    const keys = keysOf(prefix, true);
+    const compare = [{ ...keys, target: 'MOD', result: 'LESS', mod_revision: revision + 1 }];
+    return !!(await v3('kv/txn', { compare, success: [{ request_delete_range: keys }] })).succeeded;
+  }
+
+  /** @param {string} key @param {boolean} isFolder */
+  readCommands(key, isFolder) {
+    const flags = (isFolder ? ' --prefix' : '') + (this.revision ? ` --rev=${this.revision}` : '');
+    return [etcdctl(`get${flags}`, key), curl('kv/range', { ...keysOf(key, isFolder), revision: this.revision || undefined })];
+  }
+
+  /** @param {string} key @param {boolean} isFolder */
+  removeCommands = (key, isFolder) => [etcdctl(isFolder ? 'del --prefix' : 'del', key), curl('kv/deleterange', keysOf(key, isFolder))];
+
+  /** @param {Change[]} changes */
+  changeCommands(changes) {
+    const [{ key, value, lease, source }] = changes;
+    const isPut = changes.length === 1 && value !== null && !source;
+    const put = lease ? `put --lease=${BigInt(lease).toString(16)}` : 'put';
+    return [isPut ? etcdctl(put, key, value) : null, changes.length <= TXN_CHANGES ? curl('kv/txn', txnOf(changes)) : null];
+  }
+}
+
+/** @param {any} node @returns {Pair} */
+export function pairOfV2(node) {
+  return { key: fromText(node.key), value: fromText(node.value ?? ''), created: node.createdIndex, modified: node.modifiedIndex, ttl: node.ttl };
+}
+
+/** Errors of the v2 API for a key that is not as expected: missing, changed, or there already. */
+const V2_MISMATCHES = [100, 101, 105];
+
+/** @param {string} verb @param {string} key @param {string} asked @param {RequestInit} [init] @returns {Promise<any>} null after a mismatch */
+export async function v2(verb, key, asked, init) {
+  const headers = { 'Content-Type': 'application/x-www-form-urlencoded' };
+  const response = await send(`v2/keys/${escape(key).replace(/^\/+/, '')}?${asked}`, { method: verb, headers, ...init });
+  const text = await response.text();
+  const answer = text.startsWith('{') ? JSON.parse(text) : { message: text.trim() };
+  if (response.ok) return { ...answer, index: Number(response.headers.get('X-Etcd-Index')) };
+  if (V2_MISMATCHES.includes(answer.errorCode)) return null;
+  throw new Error([answer.message, answer.cause].filter(Boolean).join(': '), { cause: answer });
+}
+
+/** @param {Change} change */
+const conditionOf = ({ before, ttl }) => (before ? `prevIndex=${before.modified}` : 'prevExist=false') + (ttl ? `&ttl=${ttl}` : '');
+
+/** This API has neither pages nor a search. Its keys all fit into a member's memory, and so into the browser's. */
+export class V2 {
+  separator = '/';
+  revision = 0;
+  mayRead = () => true;
+  mayWrite = () => true;
+
+  /** @param {string} prefix @param {string} [from] @returns {Promise<{ entries: Entry[], next?: string }>} */
+  async level(prefix, from = '') {
+    /** @type {any[]} */
+    const nodes = (await v2('GET', prefix, 'sorted=true'))?.node.nodes ?? [];
+    const rest = nodes.filter((node) => fromText(node.key) >= from);
+    const entry = (/** @type {any} */ node) => ({ key: fromText(node.key) + (node.dir ? '/' : ''), isFolder: !!node.dir, isLeased: !!node.ttl });
+    return { entries: rest.slice(0, 200).map(entry), next: rest[200] && fromText(rest[200].key) };
+  }
+
+  /** @param {string} key @returns {Promise<Pair | null>} */
+  async get(key) {
+    const node = (await v2('GET', key, ''))?.node;
+    return node && !node.dir ? pairOfV2(node) : null;
+  }
+
+  /** @param {string} prefix @param {AbortSignal} [signal] */
+  async #pairs(prefix, signal) {
+    /** @type {(node: any) => Pair[]} */
+    const leaves = (node) => (node.dir ? (node.nodes ?? []).flatMap(leaves) : [pairOfV2(node)]);
+    return leaves((await v2('GET', prefix, 'recursive=true&sorted=true', { signal }))?.node ?? { dir: true });
+  }
+
+  /** @param {string} prefix */
+  async count(prefix) {
+    const pairs = await this.#pairs(prefix);
+    return { count: pairs.length, revision: pairs.reduce((newest, pair) => Math.max(newest, pair.modified), 0), first: pairs.slice(0, 10).map((pair) => pair.key) };
+  }
+
+  /** @param {string} prefix @param {AbortSignal} signal @returns {AsyncGenerator<Pair>} */
+  async* all(prefix, signal) {
+    yield* await this.#pairs(prefix, signal);
+  }
+
+  /** @param {{ prefix: string, text: string, from?: string }} asked @param {boolean} inValues @param {AbortSignal} signal @returns {AsyncGenerator<Found>} */
+  async* search({ prefix, text, from }, inValues, signal) {
+    const pairs = await this.#pairs(prefix, signal);
+    const place = (/** @type {string} */ bytes) => bytes.toLowerCase().indexOf(text.toLowerCase());
+    const all = pairs.flatMap(({ key, value }) => {
+      const at = inValues ? place(value) : -1;
+      return at < 0 && place(key) < 0 ? [] : [{ key, excerpt: at < 0 ? '' : value.slice(Math.max(0, at - 40), at + 60) }];
+    });
+    const hits = all.slice(Math.max(0, all.findIndex((hit) => hit.key === from)));
+    yield { hits: hits.slice(0, 1000), scanned: pairs.length, total: pairs.length, next: hits[1000]?.key };
+  }
+
+  /** @param {Change[]} changes */
+  async apply([change]) {
+    const { key, value, source } = change;
+    const made = value === null ? await v2('DELETE', key, conditionOf(change)) : await v2('PUT', key, conditionOf(change), { body: `value=${escape(value)}` });
+    return [!!made && (!source || !!(await v2('DELETE', source.key, `prevIndex=${source.modified}`)))];
+  }
+
+  /** @param {string} prefix @param {number} revision */
+  async removeFolder(prefix, revision) {
+    return (await this.count(prefix)).revision <= revision && !!(await v2('DELETE', prefix, 'recursive=true'));
+  }
+
+  /** @param {string} key @param {boolean} isFolder */
+  readCommands = (key, isFolder) => [curlV2('GET', key || '/', isFolder ? 'recursive=true' : '')];
+
+  /** @param {string} key @param {boolean} isFolder */
+  removeCommands = (key, isFolder) => [curlV2('DELETE', key, isFolder ? 'recursive=true' : '')];
+
+  /** @param {Change[]} changes */
+  changeCommands([change, second]) {
+    const isPut = !second && change.value !== null && !change.source;
+    return isPut ? [`${curlV2('PUT', change.key, conditionOf(change))} -d value=${escape(change.value ?? '')}`] : [];
+  }
+}

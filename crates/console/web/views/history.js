@@ -1,0 +1,77 @@
+// The versions of a key, newest first, back to the last compaction.
+
+import { keysOf, watch } from '../api.js';
+import { diff } from '../diff.js';
+import { badge, button, fill, h, isAbort, note } from '../dom.js';
+import { t } from '../i18n.js';
+import { V3 } from '../stores.js';
+
+/** @typedef {import('../stores.js').Pair} Pair */
+
+const PAGE = 10;
+/** A watch does not say that it has reached the present, so this much silence ends the search for a deletion. */
+const QUIET_MS = 2500;
+
+/**
+ * The last deletion of a key that does not exist at `until`, or nothing. Only a watch shows deletions.
+ * @param {string} key @param {number} until 0 for now @param {AbortSignal} signal
+ */
+async function lastDeletion(key, until, signal) {
+  const quiet = new AbortController();
+  let [found, timer] = [0, 0];
+  try {
+    for (let from = 1; from;) {
+      const answers = watch({ ...keysOf(key), start_revision: from, filters: ['NOPUT'] }, AbortSignal.any([signal, quiet.signal]));
+      from = 0;
+      for await (const { events = [], compact_revision: compacted = 0 } of answers) {
+        from = Number(compacted);
+        for (const revision of events.map((/** @type {any} */ event) => Number(event.kv.mod_revision))) {
+          if (until && revision > until) return found;
+          found = revision;
+        }
+        clearTimeout(timer);
+        timer = setTimeout(() => quiet.abort(), QUIET_MS);
+      }
+    }
+  } catch (error) {
+    if (signal.aborted || !isAbort(error)) throw error;
+  }
+  return found;
+}
+
+/** @param {import('./keys.js').Place} place @param {string} key @param {Pair | null} newest @param {((value: string) => unknown) | null} restore */
+export async function history({ store, href, signal }, key, newest, restore) {
+  const [list, end] = [h('ol', { class: 'history' }), h('div')];
+  /** @param {number} revision @returns {Promise<Pair | null | undefined>} undefined if it is compacted */
+  const at = (revision) => new V3('/', revision).get(key).catch((error) => (error.message.includes('has been compacted') ? undefined : Promise.reject(error)));
+  const entry = (/** @type {number} */ revision, /** @type {HTMLElement} */ kind, /** @type {import('../dom.js').Child[]} */ ...rest) =>
+    list.append(h('li', {}, h('div', { class: 'head' }, h('span', {}, h('a', { href: href({ key, revision: String(revision) }) }, t('Revision {0}', String(revision))), ' ', kind), rest[0]), rest[1]));
+  const compacted = () => fill(end, note(t('A compaction has removed what came before.')));
+
+  /** @param {Pair | null | undefined} pair @returns {Promise<void>} */
+  const walk = async (pair) => {
+    for (let count = 0; pair; count++) {
+      const now = pair;
+      if (count === PAGE) return fill(end, button(t('Show more'), () => walk(now)));
+      signal.throwIfAborted();
+      const isFirst = now.version === 1;
+      pair = isFirst ? null : await at(now.modified - 1);
+      const bringBack = restore && (now !== newest || store.revision > 0) && button(t('Bring back'), () => restore(now.value), 'quiet');
+      entry(now.modified, isFirst ? badge(t('created'), 'good') : badge(t('changed')), bringBack, diff(pair?.value ?? null, now.value));
+      if (isFirst) return fill(end, button(t('Look for an earlier key of this name'), () => earlier(now.created - 1)));
+    }
+    compacted();
+  };
+
+  /** @param {number} until */
+  const earlier = async (until) => {
+    fill(end, note(t('Searching…')));
+    const deleted = await lastDeletion(key, until, signal);
+    if (!deleted) return fill(end, note(t('There is nothing earlier, back to the last compaction.')));
+    entry(deleted, badge(t('deleted'), 'bad'));
+    await walk(await at(deleted - 1));
+  };
+
+  await (newest ? walk(newest) : earlier(store.revision));
+  return [list, end];
+}

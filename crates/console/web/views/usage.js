@@ -1,0 +1,49 @@
+// The folders with the most keys, bytes and writes. It reads all data, so it waits to be asked.
+
+import { stream } from '../api.js';
+import { button, card, fill, h, load, name, note, row, table } from '../dom.js';
+import { number, size, t } from '../i18n.js';
+import { link, query } from '../route.js';
+import { may } from '../session.js';
+
+const SHOWN = 15;
+
+/** @param {AbortSignal} signal */
+export function usageCard(signal) {
+  if (!may('READ', '', true)) return '';
+  const body = h('div', {}, note(t('Reads all keys once, without holding up clients.')));
+  let running = new AbortController();
+
+  /** @param {string} prefix @param {Record<string, any>[]} folders @param {string} by */
+  const results = (prefix, folders, by) => {
+    const top = folders.toSorted((a, b) => b[by] - a[by]).slice(0, SHOWN);
+    const head = (/** @type {string} */ column, /** @type {string} */ text) => {
+      const sort = button(text, () => fill(body, results(prefix, folders, column)), 'quiet');
+      sort.ariaPressed = String(column === by);
+      return sort;
+    };
+    const rows = top.map((one) => {
+      const folder = atob(one.folder);
+      const title = folder === prefix ? t('all other keys') : h('a', { href: link('keys', { path: folder }) }, name(folder));
+      return row(title, h('meter', { value: one[by], max: top[0][by], 'aria-hidden': 'true' }), number(one.keys), size(one.bytes), number(one.writes), folder !== prefix && button(t('Look inside'), () => measure(folder), 'quiet'));
+    });
+    const heads = [t('Folder'), '', head('keys', t('Keys')), head('bytes', t('Size')), head('writes', t('Writes')), ''];
+    return rows.length ? [table(t('Largest folders'), heads, rows), note(t('Writes are those to the present keys, since each was created.'))] : note(t('There are no keys.'));
+  };
+
+  /** @param {string} prefix */
+  const measure = (prefix) => {
+    running.abort();
+    running = new AbortController();
+    const [ended, progress] = [AbortSignal.any([signal, running.signal]), h('progress', { 'aria-label': t('Progress') })];
+    fill(body, progress, button(t('Stop'), () => (running.abort(), fill(body))));
+    load(body, async () => {
+      for await (const line of stream(`usage?${query({ prefix })}`, null, ended)) {
+        progress.value = line.scanned / (line.total || 1);
+        if (line.end) return results(prefix, line.folders, 'bytes');
+      }
+      return null;
+    });
+  };
+  return card(t('Largest folders'), [button(t('Measure'), () => measure(''))], body);
+}
