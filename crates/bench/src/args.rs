@@ -140,6 +140,8 @@ pub enum Command {
     Takeover(crate::takeover::Settings),
     /// Measure what one program's store reads, writes and takes, and the memory of its start
     Store(crate::store::Settings),
+    /// Measure what the console's folders, searches and graphs cost a member
+    Console(crate::console::Settings),
     /// Draw the JSON of a comparison as SVG, or print it as a Markdown table
     Plot {
         /// File written by `compare --out`
@@ -452,6 +454,7 @@ impl Command {
             | Command::GrpcProxy(_)
             | Command::Takeover(_)
             | Command::Store(_)
+            | Command::Console(_)
             | Command::Plot { .. } => return None,
         })
     }

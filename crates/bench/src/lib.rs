@@ -15,6 +15,7 @@ pub mod args;
 mod batch;
 pub mod cluster;
 pub mod compare;
+pub mod console;
 mod edge;
 pub mod engine;
 pub mod figures;

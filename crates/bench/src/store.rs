@@ -327,7 +327,14 @@ impl Sample {
 /// keys and values.
 fn fill(target: Target, keys: Keyspace, content: Content) -> Result<u64> {
     say(&format!("filling {} keys", keys.count));
-    let options = Options {
+    let report = workload::run(Workload::Preload, &filling(target, keys, content))?;
+    ensure!(report.succeeded(), "filling failed: {:?}", report.errors);
+    Ok(report.put_bytes)
+}
+
+/// The options that put each key once.
+pub(crate) fn filling(target: Target, keys: Keyspace, content: Content) -> Options {
+    Options {
         target,
         clients: 256,
         connections: 1,
@@ -342,10 +349,7 @@ fn fill(target: Target, keys: Keyspace, content: Content) -> Result<u64> {
         pids: Vec::new(),
         fill: false,
         user: None,
-    };
-    let report = workload::run(Workload::Preload, &options)?;
-    ensure!(report.succeeded(), "filling failed: {:?}", report.errors);
-    Ok(report.put_bytes)
+    }
 }
 
 fn compact(server: &Server, revision: i64) -> Result<()> {

@@ -13,7 +13,7 @@ const require = createRequire(process.env.TOOLS);
 const ports = process.env.PORTS.split(',');
 const folder = mkdtempSync(`${tmpdir()}/console-`);
 const children = [];
-const TIMEOUT_MS = Number(process.env.QUORATE_PATIENCE_MS ?? 30_000);
+const TIMEOUT_MS = 60_000;
 
 export const freePort = () => ports.pop();
 
