@@ -35,7 +35,7 @@ for (const [name, program, graphs] of [['etcd', process.env.ETCD, 'This server d
     const nextLink = async () => /http\S+/.exec((await lines.next()).value)[0];
     const link = await nextLink();
     const { page, sees, press, confirm, closed, write, go, downloaded } = await open(t, link);
-    await sees('The cluster is well');
+    await sees('1 of 1 members answer');
     await sees(graphs);
     assert.doesNotMatch(page.url(), /enter/);
     await press('Download a snapshot');
@@ -46,7 +46,7 @@ for (const [name, program, graphs] of [['etcd', process.env.ETCD, 'This server d
     const answer = await fetch(new URL('api/v3/kv/range', link), { method: 'POST', body: '{"key":"YQ=="}', headers: { 'x-quorate-console': '1' } });
     assert.equal(answer.status, 410);
     const second = await open(t, await nextLink());
-    await second.sees('The cluster is well');
+    await second.sees('1 of 1 members answer');
     await second.go('live');
     await second.sees('watching');
 

@@ -155,6 +155,36 @@ test('folders and selections are copied, renamed, exported, imported and deleted
   assert.match(String(await downloaded(() => confirm('Export'))), /"\/two\/0\/3","'=3"/);
 });
 
+test('an action stops when its dialog is closed, and says how far it has come', async (t) => {
+  await member.putMany(['a', 'b', 'c'].map((name) => [`/stop/${name}`, name]));
+  const { page, sees, press, confirm, closed } = await open(t, at('keys?path=/stop/'));
+  await page.getByLabel('Select all that are shown').check();
+  await press('Delete');
+  const held = new Promise((resolve) => page.route('**/kv/txn', resolve, { times: 1 }));
+  await sees('Delete 3 keys');
+  await confirm('Delete 3 keys');
+  const call = await held;
+  await confirm('Cancel');
+  await closed();
+  await call.continue();
+  await sees('Stopped after 1 of 3 keys.');
+  assert.deepEqual(await member.all('/stop/'), { '/stop/b': 'b', '/stop/c': 'c' });
+});
+
+test('a rename in the v2 API leaves both keys alone if the source has changed', async (t) => {
+  const v2 = async (key, value) => (await (await fetch(`${member.url}/v2/keys/${key}`, value && { method: 'PUT', body: new URLSearchParams({ value }) })).json()).node.value;
+  await Promise.all([v2('from', 'old'), v2('to', 'precious')]);
+  const { sees, press, confirm, write } = await open(t, at('keys?api=v2&key=/from'));
+  await press('Rename');
+  await write('New name', 'dir/../to');
+  await confirm('Preview');
+  await sees('0 new, 1 replaced');
+  await v2('from', 'new');
+  await confirm('Rename');
+  await sees('were left as they are');
+  assert.deepEqual([await v2('from'), await v2('to')], ['new', 'precious']);
+});
+
 test('names and values stay text, whatever they are', async (t) => {
   const markup = '<img src=x onerror=document.title=1>';
   const large = 'x'.repeat(10_000_000);

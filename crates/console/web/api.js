@@ -6,8 +6,6 @@ import { t } from './i18n.js';
 const NEEDS_USER = /user name is empty|invalid auth token|revision of auth store is old/;
 
 export const credentials = {
-  /** For `quorate console`. A member takes any. */
-  secret: localStorage.getItem('secret') ?? '1',
   token: sessionStorage.getItem('token'),
   /** @type {() => Promise<boolean>} */
   renew: async () => false,
@@ -16,11 +14,12 @@ export const credentials = {
 /** @param {string} path @param {RequestInit} init */
 export async function send(path, init = {}) {
   const headers = new Headers(init.headers);
-  headers.set('X-Quorate-Console', credentials.secret);
+  // The secret is for `quorate console`. Another tab may have got a new one.
+  if (!headers.has('X-Quorate-Console')) headers.set('X-Quorate-Console', localStorage.getItem('secret') ?? '1');
   const isAnonymous = path.startsWith('v2/') || path.endsWith('/authenticate');
   if (credentials.token && !isAnonymous) headers.set('Authorization', credentials.token);
   const response = await fetch(`api/${path}`, { ...init, headers }).catch((error) => broken(error, init.signal));
-  if (response.status === 410) throw new Error(t('This link was used before. Open the newest one that "quorate console" has printed.'));
+  if (response.status === 410) throw new Error(t('This link was used before, or "quorate console" has started anew. Open its newest link in another tab, and try again.'));
   return response;
 }
 

@@ -5,6 +5,7 @@ import { commands } from './commands.js';
 import { diff } from './diff.js';
 import { ask, badge, download, field, fill, h, input, name, note, select, toast } from './dom.js';
 import { t } from './i18n.js';
+import { V2 } from './stores.js';
 import { WRITERS, parse } from './transfer.js';
 
 /** @typedef {import('./stores.js').Store} Store */
@@ -38,9 +39,15 @@ async function read(store, entries, progress, signal) {
 /** @param {HTMLElement[]} items @param {number} count */
 const list = (items, count) => h('ul', { class: 'preview', tabindex: 0 }, items, count > items.length && h('li', {}, t('… and {0} more', count - items.length)));
 
+/** @param {string} text */
+const warning = (text) => h('p', { class: 'problem warn' }, text);
+
+/** @param {Store} store @param {Entry[]} entries */
+const isV2Folder = (store, entries) => store instanceof V2 && entries.some((entry) => entry.isFolder);
+
 /** @param {string[]} keys */
 async function tellSkipped(keys) {
-  const content = [note(t('These have changed since the preview, and were left as they are.')), list(keys.slice(0, LISTED).map((key) => h('li', {}, name(key))), keys.length)];
+  const content = [note(t('These are no longer as in the preview, and were left as they are.')), list(keys.slice(0, LISTED).map((key) => h('li', {}, name(key))), keys.length)];
   await (keys.length ? ask({ title: t('Not everything was done'), content }) : toast(t('Done')));
 }
 
@@ -61,7 +68,8 @@ async function review(store, title, all) {
   const skipped = [];
   let done = 0;
   const act = async (/** @type {AbortSignal} */ signal) => {
-    while (done < changes.length && !signal.aborted) {
+    while (done < changes.length) {
+      signal.throwIfAborted();
       for (const isMade of await store.apply(changes.slice(done, done + LISTED))) {
         if (!isMade) skipped.push(changes[done].key);
         progress.value = ++done;
@@ -69,7 +77,8 @@ async function review(store, title, all) {
     }
   };
   const summary = note(t('{0} new, {1} replaced, {2} the same.', changes.length - replaced, replaced, all.length - changes.length));
-  const content = [summary, list(changes.slice(0, LISTED).map(item), changes.length), commands(...store.changeCommands(changes)), progress];
+  const emptied = changes.filter(({ before, value }) => before && !value).length;
+  const content = [summary, emptied > 0 && warning(t('{0} value would become empty.|{0} values would become empty.', emptied)), list(changes.slice(0, LISTED).map(item), changes.length), commands(...store.changeCommands(changes)), progress];
   if (await ask({ title, content, action: title, act })) await tellSkipped(skipped);
   else if (done) toast(t('Stopped after {0} of {1} keys.', done, changes.length));
   return done > 0;
@@ -103,16 +112,19 @@ export async function remove(store, entries) {
   const scripts = lines[0].map((_, at) => (lines.every((line) => line[at]) ? lines.map((line) => line[at]).join('\n') : null));
   /** @type {string[]} */
   const skipped = [];
-  const act = async () => {
+  const act = async (/** @type {AbortSignal} */ signal) => {
     for (; looked.length; looked.shift()) {
+      signal.throwIfAborted();
       const [{ key, isFolder, revision, before }] = looked;
       const isMade = isFolder ? await store.removeFolder(key, revision) : !before || (await store.apply([{ key, before, value: null }]))[0];
       if (!isMade) skipped.push(key);
     }
   };
+  const hidden = isV2Folder(store, entries) && warning(t('Hidden keys, whose names begin with _, are deleted too. The v2 API cannot list them.'));
   const title = t('Delete {0} key|Delete {0} keys', count);
-  const isDone = await ask({ title, content: [list(first.map((key) => h('li', {}, name(key))), count), commands(...scripts)], action: title, isDangerous: true, act });
+  const isDone = await ask({ title, content: [list(first.map((key) => h('li', {}, name(key))), count), hidden, commands(...scripts)], action: title, isDangerous: true, act });
   if (isDone) await tellSkipped(skipped);
+  else if (looked.length < entries.length) toast(t('Stopped after {0} of {1} keys.', count - looked.reduce((sum, one) => sum + one.count, 0), count));
   return looked.length < entries.length;
 }
 
@@ -126,14 +138,17 @@ export async function copy(store, entries, from, isMove) {
   let changes = [];
   const act = async (/** @type {AbortSignal} */ signal) => {
     let target = typed(to.value);
-    if (from.endsWith(store.separator) && !target.endsWith(store.separator)) target += store.separator;
+    const isOneKey = entries[0].key === from && !entries[0].isFolder;
+    if (!isOneKey && from.endsWith(store.separator) && !target.endsWith(store.separator)) target += store.separator;
+    target = store.clean(target);
     const pairs = await read(store, entries, progress, signal);
     const wanted = pairs.map((pair) => ({ ...pair, key: target + pair.key.slice(from.length), source: isMove ? pair : undefined }));
     const sources = new Set(pairs.map((pair) => pair.key));
     if (wanted.some(({ key }) => sources.has(key))) throw new Error(t('The new names overlap the old ones. Choose another name.'));
     changes = await compared(store, wanted, progress, signal);
   };
-  return (await ask({ title, content: [field(t('New name'), to), progress], action: t('Preview'), act })) && review(store, title, changes);
+  const partly = isV2Folder(store, entries) && warning(t('Only keys are taken. The folders with their TTLs, and hidden keys, stay where they are.'));
+  return (await ask({ title, content: [field(t('New name'), to), partly, progress], action: t('Preview'), act })) && review(store, title, changes);
 }
 
 /** @param {Store} store @param {Entry[]} entries */

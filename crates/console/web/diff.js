@@ -44,8 +44,11 @@ export function diff(before, after) {
     const shown = lines.flatMap(([mark, line], at) => (isNear(at) ? [[mark, line]] : isNear(at - 1) || isNear(at + 1) ? [[' ', '…']] : []));
     // A change of blanks alone shows only in the next format.
     if (!shown.length) continue;
-    const element = (/** @type {string[]} */ [mark, line]) => h(mark === '+' ? 'ins' : mark === '-' ? 'del' : 'span', {}, `${mark} ${line.slice(0, 2000)}\n`);
-    return h('pre', { class: 'diff', tabindex: 0 }, shown.slice(0, LINES_MAX).map(element), shown.length > LINES_MAX && t('… and {0} more', shown.length - LINES_MAX));
+    const element = (/** @type {string[]} */ [mark, line]) => h(mark === '+' ? 'ins' : mark === '-' ? 'del' : 'span', {}, `${mark} ${line}\n`);
+    const sizes = [before?.length ?? 0, after?.length ?? 0];
+    return h('div', {},
+      h('pre', { class: 'diff', tabindex: 0 }, shown.slice(0, LINES_MAX).map(element), shown.length > LINES_MAX && t('… and {0} more', shown.length - LINES_MAX)),
+      Math.max(...sizes) > SHOWN_BYTES && h('p', { class: 'problem warn' }, t('Only the first {0} bytes are compared. There were {1}, and there are now {2}.', SHOWN_BYTES, ...sizes)));
   }
   return note(t('The values differ only after their first {0} bytes.', SHOWN_BYTES));
 }

@@ -96,6 +96,7 @@ export const isAbort = (error) => error instanceof DOMException && error.name ==
 export function explain(error) {
   const text = error instanceof Error ? error.message : String(error);
   if (text.includes('has been compacted')) return t('A compaction has removed this revision. Choose a later one.');
+  if (text.includes('future revision')) return t('The cluster has not reached this revision.');
   if (text.includes('permission denied')) return t('Your user may not do this. The page Access says why.');
   if (/too large|larger than max/.test(text)) return t('This is larger than the cluster accepts (--max-request-bytes).');
   if (/no leader|timed out/.test(text)) return t('The cluster did not answer in time. The page Cluster says why. ({0})', text);
@@ -132,12 +133,15 @@ export function toast(text) {
 export function ask({ title, content, action, isDangerous, act }) {
   const [problem, ended] = [h('div'), new AbortController()];
   const submit = h('button', { class: isDangerous ? 'danger' : 'primary' }, action);
+  /** @type {Promise<unknown>} */
+  let acting = Promise.resolve();
+  let wasStarted = false;
   const onsubmit = async (/** @type {Event} */ event) => {
     event.preventDefault();
-    submit.disabled = true;
+    submit.disabled = wasStarted = true;
     try {
-      await act?.(ended.signal);
-      dialog.close('done');
+      await (acting = (async () => act?.(ended.signal))());
+      dialog.close();
     } catch (error) {
       fill(problem, !isAbort(error) && failure(error));
     }
@@ -147,10 +151,12 @@ export function ask({ title, content, action, isDangerous, act }) {
   /** @type {HTMLDialogElement} */
   const dialog = h('dialog', { 'aria-label': title }, h('form', { onsubmit }, h('h2', {}, title), ...content, problem, buttons));
   document.body.appendChild(dialog).showModal();
+  addEventListener('hashchange', () => dialog.close(), { signal: ended.signal });
   return new Promise((resolve) => dialog.addEventListener('close', () => {
     ended.abort();
     dialog.remove();
-    resolve(dialog.returnValue === 'done');
+    // A call that is under way can't be taken back, so its outcome counts.
+    acting.then(() => resolve(wasStarted), () => resolve(false));
   }));
 }
 

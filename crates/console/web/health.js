@@ -19,7 +19,7 @@ import { duration, size, t } from './i18n.js';
 const LAG_MAX = 5000;
 const SYNC_SECONDS_MAX = 0.1;
 const ROUND_TRIP_SECONDS_MAX = 0.1;
-const CERTIFICATE_SECONDS_MIN = 30 * 86400;
+const CERTIFICATE_SECONDS_MIN = 14 * 86400;
 
 /** @param {Member} member */
 export const nameOf = (member) => member.name || member.id;
@@ -34,7 +34,7 @@ export function spare(members) {
 function problemsOf(member, applied, now) {
   const [who, { report }] = [nameOf(member), member];
   if (!report && !member.clientURLs.length) return [{ kind: 'warn', what: t('{0} was added, but has not started.', who), advice: t('Start it, or remove it.') }];
-  if (!report) return [{ kind: 'bad', what: t('{0} does not answer.', who), advice: t('Start it, or check the network to it. If its data is lost, run "quorate rejoin" there.') }];
+  if (!report) return [{ kind: 'bad', what: t('{0} does not answer.', who), advice: t('Start it, or check the network to it. If its data is lost, replace it.') }];
   const { quota = 0, memory = 0, memoryLimit = Infinity, syncSeconds, roundTripSeconds, damagedFiles = 0 } = report;
   const [lag, left] = [applied - (report.applied ?? applied), (report.certificatesEnd ?? Infinity) - now];
   /** @type {[unknown, Problem['kind'], string, string][]} */

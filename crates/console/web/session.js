@@ -56,10 +56,8 @@ async function enter() {
   const [, link] = /^#enter=(\w+)$/.exec(location.hash) ?? [];
   if (!link) return;
   history.replaceState(null, '', '#/cluster');
-  const { secret } = credentials;
-  credentials.secret = link;
-  credentials.secret = await send('enter', { method: 'POST' }).then(async (answer) => (await answer.json()).secret).catch(() => secret);
-  localStorage.setItem('secret', credentials.secret);
+  const answer = await send('enter', { method: 'POST', headers: { 'X-Quorate-Console': link } }).catch(() => null);
+  if (answer?.ok) localStorage.setItem('secret', (await answer.json()).secret);
 }
 
 export async function begin() {

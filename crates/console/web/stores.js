@@ -3,6 +3,7 @@
 import { get, keysOf, send, stream, v3 } from './api.js';
 import { escape, fromText } from './bytes.js';
 import { curl, curlV2, etcdctl } from './commands.js';
+import { t } from './i18n.js';
 import { prefixOf } from './permissions.js';
 import { query } from './route.js';
 import { may, session } from './session.js';
@@ -44,6 +45,9 @@ export class V3 {
     this.separator = separator;
     this.revision = revision;
   }
+
+  /** The name under which a key is stored. @param {string} key */
+  clean = (key) => key;
 
   /** @param {string} key */
   mayRead = (key, isFolder = false) => may('READ', key, isFolder);
@@ -88,13 +92,17 @@ export class V3 {
   async* all(prefix, signal) {
     const request = { ...keysOf(prefix, true), revision: this.revision, limit: 8 };
     for (;;) {
-      const page = await this.#range(request, signal);
+      const page = await this.#range(request, signal).catch((error) => (request.limit > 1 && /larger than max/.test(error.message) ? null : Promise.reject(error)));
+      if (!page) {
+        request.limit = 1;
+        continue;
+      }
       /** @type {Pair[]} */
       const pairs = (page.kvs ?? []).map(pairOf);
       yield* pairs;
       if (!page.more) return;
       const bytes = pairs.reduce((sum, pair) => sum + pair.key.length + pair.value.length, 0);
-      request.limit = Math.min(500, Math.ceil((pairs.length * 1e6) / bytes));
+      request.limit = Math.min(100, 2 * request.limit, Math.ceil((pairs.length * 1e6) / bytes));
       request.revision ||= Number(page.header.revision);
       request.key = btoa(`${pairs[pairs.length - 1].key}\0`);
     }
@@ -113,7 +121,9 @@ export class V3 {
     let bytes = 0;
     const fits = (/** @type {Change} */ change, /** @type {number} */ at) => (bytes += 4 * change.key.length + (change.value?.length ?? 0)) < TXN_BYTES || at === 0;
     const batch = changes.slice(0, TXN_CHANGES).filter(fits);
-    const isMade = !!(await v3('kv/txn', txnOf(batch))).succeeded;
+    // A key whose lease has ended is gone, and so has changed.
+    const answer = await v3('kv/txn', txnOf(batch)).catch((error) => (error.message.includes('lease not found') ? {} : Promise.reject(error)));
+    const isMade = !!answer.succeeded;
     if (isMade || batch.length === 1) return batch.map(() => isMade);
     const made = [];
     for (const change of batch) made.push(...(await this.apply([change])));
@@ -160,6 +170,7 @@ export async function v2(verb, key, asked, init) {
   const text = await response.text();
   const answer = text.startsWith('{') ? JSON.parse(text) : { message: text.trim() };
   if (response.ok) return { ...answer, index: Number(response.headers.get('X-Etcd-Index')) };
+  if (response.status === 404 && !answer.errorCode) throw new Error(t('This cluster does not serve the v2 API.'));
   if (V2_MISMATCHES.includes(answer.errorCode)) return null;
   throw new Error([answer.message, answer.cause].filter(Boolean).join(': '), { cause: answer });
 }
@@ -173,6 +184,12 @@ export class V2 {
   revision = 0;
   mayRead = () => true;
   mayWrite = () => true;
+
+  /** @param {string} key */
+  clean(key) {
+    const names = key.split('/').reduce((path, name) => (name === '..' ? path.slice(0, -1) : name && name !== '.' ? [...path, name] : path), ['']);
+    return `/${names.filter(Boolean).join('/')}${key.endsWith('/') && names.length > 1 ? '/' : ''}`;
+  }
 
   /** @param {string} prefix @param {string} [from] @returns {Promise<{ entries: Entry[], next?: string }>} */
   async level(prefix, from = '') {
@@ -222,8 +239,13 @@ export class V2 {
   /** @param {Change[]} changes */
   async apply([change]) {
     const { key, value, source } = change;
-    const made = value === null ? await v2('DELETE', key, conditionOf(change)) : await v2('PUT', key, conditionOf(change), { body: `value=${escape(value)}` });
-    return [!!made && (!source || !!(await v2('DELETE', source.key, `prevIndex=${source.modified}`)))];
+    if (value === null) return [!!(await v2('DELETE', key, conditionOf(change)))];
+    // Without transactions, a look at the source is the nearest to a condition on it.
+    const timed = source || change.ttl ? await this.get(source?.key ?? key) : null;
+    if (source && timed?.modified !== source.modified) return [false];
+    const made = await v2('PUT', key, conditionOf({ ...change, ttl: timed?.ttl ?? change.ttl }), { body: `value=${escape(value)}` });
+    if (made && source) await v2('DELETE', source.key, `prevIndex=${source.modified}`);
+    return [!!made];
   }
 
   /** @param {string} prefix @param {number} revision */

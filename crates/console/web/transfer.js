@@ -25,6 +25,7 @@ export function parse(bytes) {
   } catch (error) {
     throw new Error(t('This file is not complete JSON. It may be cut off. Nothing was changed. ({0})', String(error)), { cause: error });
   }
+  if (file?.kvs && file.more) throw new Error(t('This file has only the first page of its keys. Nothing was changed.'));
   const wrong = new Error(t('This file has no keys as an export has them, nor as an object of names and texts. Nothing was changed.'));
   let pairs;
   try {

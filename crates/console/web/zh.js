@@ -1,12 +1,12 @@
 // The console in simplified Chinese, by the English text.
 
 export default {
-  'This link was used before. Open the newest one that "quorate console" has printed.': '此链接已被使用。请打开“quorate console”最新输出的链接。',
+  'This link was used before, or "quorate console" has started anew. Open its newest link in another tab, and try again.': '此链接已被使用，或“quorate console”已重新启动。请在另一个标签页打开它最新输出的链接，然后重试。',
   'The server does not answer. If it stays down, open the console of another member.': '服务器没有响应。如果它一直无法恢复，请打开另一个成员的控制台。',
   'This is too much for the browser: more than {0} keys or 200 MB. Take smaller folders, or use etcdctl.': '数据量超出浏览器的处理范围：多于 {0} 个键或 200 MB。请选择较小的目录，或使用 etcdctl。',
   '{0} key read|{0} keys read': '已读取 {0} 个键',
   '… and {0} more': '…… 另有 {0} 项',
-  'These have changed since the preview, and were left as they are.': '以下各项在预览之后发生了变化，因此保持原样。',
+  'These are no longer as in the preview, and were left as they are.': '以下各项已与预览时不同，因此保持原样。',
   'Not everything was done': '部分操作未完成',
   'Done': '已完成',
   'Nothing would change.': '不会有任何变化。',
@@ -49,7 +49,7 @@ export default {
   '{0} was added, but has not started.': '{0} 已添加，但尚未启动。',
   'Start it, or remove it.': '请启动它，或将其移除。',
   '{0} does not answer.': '{0} 没有响应。',
-  'Start it, or check the network to it. If its data is lost, run "quorate rejoin" there.': '请启动它，或检查到它的网络。如果数据已丢失，请在该机器上运行“quorate rejoin”。',
+  'Start it, or check the network to it. If its data is lost, replace it.': '请启动它，或检查到它的网络。如果数据已丢失，请替换此成员。',
   'The data of {0} differs from that of the others.': '{0} 的数据与其他成员不一致。',
   'Replace it with "quorate rejoin --set-aside".': '请用“quorate rejoin --set-aside”替换它。',
   '{0} is short of memory, and refuses puts.': '{0} 内存不足，正在拒绝写入。',
@@ -308,4 +308,12 @@ export default {
   'Writes are those to the present keys, since each was created.': '写入次数是现有各键自创建以来的写入总和。',
   'There are no keys.': '没有键。',
   'Measure': '统计',
+  'The cluster has not reached this revision.': '集群尚未达到此修订版本。',
+  'Hidden keys, whose names begin with _, are deleted too. The v2 API cannot list them.': '名称以 _ 开头的隐藏键也会被删除。v2 API 无法列出它们。',
+  'Only keys are taken. The folders with their TTLs, and hidden keys, stay where they are.': '只处理键。目录及其 TTL，以及隐藏键，都留在原处。',
+  '{0} value would become empty.|{0} values would become empty.': '{0} 个值将变为空。',
+  'This file has only the first page of its keys. Nothing was changed.': '此文件只包含第一页的键。未做任何更改。',
+  'This cluster does not serve the v2 API.': '此集群不提供 v2 API。',
+  'Only the first {0} bytes are compared. There were {1}, and there are now {2}.': '只比较了前 {0} 个字节。原有 {1} 个字节，现为 {2} 个。',
+  'This key is gone, so nothing was saved. Save again to create it anew; it will then not expire.': '此键已不存在，因此未保存。再次保存将重新创建它，且不会过期。',
 };

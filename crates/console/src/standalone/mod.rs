@@ -58,7 +58,7 @@ pub fn run(options: client::Options, port: u16, announce: fn(&str)) -> Result<In
     let runtime = runtime.map_err(|why| format!("no event loop: {why}"))?;
     runtime.block_on(async {
         let checked = Cluster::new(options.clone())?.check().await;
-        checked.map_err(|why| why.message)?;
+        checked.map_err(|why| why.message.replace("the proxy", "the console"))?;
         let url = Url::parse(&format!("http://127.0.0.1:{port}"))?;
         let listener = Listener::bind(&url, SocketOptions::default()).await?;
         let limits = transport::Options {

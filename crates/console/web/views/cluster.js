@@ -77,7 +77,7 @@ export function show(element, _, signal) {
         const verdict = judge(overview);
         // A graph stays while somebody points at it.
         const hour = state.querySelector('.card:has(svg:hover)') ?? hourCard(overview);
-        update(state, [summary(overview, verdict), membersCard(overview, verdict), hour, slowCard(overview), clusterActions(overview)]);
+        update(state, [summary(overview, verdict), membersCard(overview, verdict), hour, slowCard(overview), clusterActions(overview, !!verdict.leader)]);
         if (isFirst) element.append(usageCard(signal));
         isFirst = false;
         fill(problem);

@@ -59,6 +59,6 @@ export async function folder(place, prefix) {
   ];
   const content = boxes.size
     ? [actions, h('div', { class: 'entries' }, table(t('Entries'), [all, t('Name'), isV2 ? '' : t('Keys')], rows)), more]
-    : [mayRead ? empty(t('There are no keys here.'), mayWrite && t('Create one, or import a file.')) : empty(t('Your user may read no folder.'), t('The page Access lists your permissions.'))];
+    : [isV2 && actions, mayRead ? empty(t('There are no keys here.'), mayWrite && t('Create one, or import a file.')) : empty(t('Your user may read no folder.'), t('The page Access lists your permissions.'))];
   return card(title(prefix, true), head, content, mayRead && commands(...store.readCommands(prefix, true)));
 }

@@ -45,6 +45,7 @@ export function save(store, key, before, value) {
     if ((await store.apply([change()]))[0]) return toast(t('Saved'));
     before = await store.get(key);
     describe();
+    if (!before) throw new Error(t('This key is gone, so nothing was saved. Save again to create it anew; it will then not expire.'));
     throw new Error(t('Somebody has changed this key meanwhile, so nothing was saved. You now see the difference to their value. Save again to replace it.'));
   };
   describe();
@@ -55,6 +56,7 @@ export function save(store, key, before, value) {
 export async function create({ store, href, refresh }, prefix) {
   const [key, value, id] = [input({ value: show(prefix), required: true }), editor('', t('Value')), href({ path: prefix })];
   value.value = drafts.get(id)?.text ?? '';
+  value.addEventListener('input', () => drafts.set(id, { text: value.value, before: null }));
   const act = async () => {
     const [isMade] = await store.apply([{ key: typed(key.value), before: null, value: fromText(value.value) }]);
     if (!isMade) throw new Error(t('This key exists already.'));
@@ -62,9 +64,8 @@ export async function create({ store, href, refresh }, prefix) {
   const closed = ask({ title: t('New key'), content: [field(t('Name'), key), field(t('Value'), value)], action: t('Create'), act });
   key.setSelectionRange(key.value.length, key.value.length);
   const isMade = await closed;
-  drafts.delete(id);
-  if (isMade) refresh({ key: typed(key.value) });
-  else if (value.value) drafts.set(id, { text: value.value, before: null });
+  if (isMade || !value.value) drafts.delete(id);
+  if (isMade) refresh({ key: store.clean(typed(key.value)) });
 }
 
 /** @param {string} value */
@@ -117,6 +118,7 @@ export async function key(place, key, tab) {
   const leave = () => refresh({ path: store.mayRead(parent, true) ? parent : '' });
   const edit = () => {
     fill(body, editing(place, pair, key));
+    changers.forEach((changer) => changer && changer.remove());
     body.querySelector('textarea')?.focus();
   };
   /** @param {string} value */
@@ -126,14 +128,15 @@ export async function key(place, key, tab) {
   if (tab === 'history' && !isV2) fill(body, await history(place, key, pair, mayRestore ? restore : null));
   else if (drafts.has(href({ key }))) fill(body, editing(place, pair, key));
   else fill(body, pair ? [facts(pair, isV2), ...viewer(pair.value), commands(...store.readCommands(key, false))] : empty(t('There is no such key.'), !isV2 && t('If it was deleted, its history may still have it.')));
+  const changers = pair && store.mayWrite(key) && !drafts.has(href({ key })) ? [
+    button(t('Duplicate'), async () => (await copy(store, entries, key, false)) && refresh()),
+    button(t('Rename'), async () => (await copy(store, entries, key, true)) && leave()),
+    button(t('Delete'), async () => (await remove(store, entries)) && leave()),
+    tab !== 'history' && button(t('Edit'), edit, 'primary'),
+  ] : [];
   const actions = [
     h('a', { class: 'button', href: link('live', { api: isV2 ? 'v2' : undefined, key }) }, t('Watch')),
-    ...(pair && store.mayWrite(key) ? [
-      button(t('Duplicate'), async () => (await copy(store, entries, key, false)) && refresh()),
-      button(t('Rename'), async () => (await copy(store, entries, key, true)) && leave()),
-      button(t('Delete'), async () => (await remove(store, entries)) && leave()),
-      tab !== 'history' && button(t('Edit'), edit, 'primary'),
-    ] : []),
+    ...changers,
     pair && store.revision > 0 && mayRestore && button(t('Bring back'), () => restore(pair.value), 'primary'),
   ];
   const tabTo = (/** @type {string | undefined} */ to, /** @type {string} */ text) => h('a', { href: href({ key, tab: to }), 'aria-current': to === tab && 'page' }, text);

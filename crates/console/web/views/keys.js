@@ -68,6 +68,8 @@ export function show(element, first, signal) {
     const href = (/** @type {Params} */ more) => link('keys', { ...scope, ...more });
     const refresh = (to = params) => {
       shownTree = undefined;
+      // The user has gone elsewhere meanwhile.
+      if (place.signal.aborted) return;
       if (href(to) === href(params)) follow(params);
       else location.hash = href(to);
     };

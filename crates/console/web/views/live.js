@@ -69,7 +69,7 @@ function feedV2(key, isPrefix) {
 /** @param {Event} event @param {string | undefined} api */
 function item({ revision, key, before, after, isNew }, api) {
   const kind = after === null ? badge(t('deleted'), 'bad') : isNew ? badge(t('created'), 'good') : badge(t('changed'), 'warn');
-  const values = [before, after].map((value) => value && value.slice(0, KEPT_BYTES));
+  const values = [before, after].map((value) => value && (value.length > KEPT_BYTES ? `${value.slice(0, KEPT_BYTES)}... (${value.length} B)` : value));
   const details = h('details', {}, h('summary', {}, h('time', {}, clock(Date.now() / 1000)), h('small', {}, String(revision)), kind, name(key), after && h('small', { class: 'excerpt' }, shown(after.slice(0, 80)))));
   const open = h('a', { href: link('keys', { api, key, tab: api ? undefined : 'history' }) }, t('Open this key'));
   details.addEventListener('toggle', () => details.append(diff(values[0], values[1]), open), { once: true });

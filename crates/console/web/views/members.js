@@ -119,12 +119,12 @@ function snapshot() {
   return ask({ title: t('Download a snapshot'), content, action: t('Download'), act });
 }
 
-/** @param {Overview} overview */
-export function clusterActions({ members, alarms }) {
+/** @param {Overview} overview @param {boolean} hasLeader */
+export function clusterActions({ members, alarms }, hasLeader) {
   const newest = Math.max(1, ...members.map((member) => Number(member.report?.revision ?? 0)));
   return session.isRoot && card(t('Maintenance'), [
     alarms.length > 0 && button(t('Disarm alarms'), () => disarm(alarms)),
-    button(t('Compact'), () => compact(newest)),
+    hasLeader && button(t('Compact'), () => compact(newest)),
     button(t('Download a snapshot'), snapshot),
   ]);
 }
