@@ -104,10 +104,10 @@ export async function open(test, url, options = {}) {
     await context.close();
     assert.deepEqual(errors, []);
   });
-  const front = async () => ((await page.locator('dialog').count()) ? page.locator('dialog').last() : page.locator('body'));
+  const front = page.locator('dialog:last-of-type, body:not(:has(dialog))');
   const steps = {
     sees: (text) => page.getByText(text).filter({ visible: true }).first().waitFor(),
-    press: async (name) => (await front()).getByRole('button', { name, exact: true }).first().click(),
+    press: (name) => front.getByRole('button', { name, exact: true }).first().click(),
     /** Presses a button of the dialog that is about to open. */
     confirm: (name) => page.locator('dialog').getByRole('button', { name, exact: true }).last().click(),
     closed: () => page.locator('dialog').waitFor({ state: 'detached' }),

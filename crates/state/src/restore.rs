@@ -372,12 +372,12 @@ impl Importer {
     /// As [`State::open`].
     pub fn finish(mut self) -> Result<(State, CheckpointJob), Fault> {
         let mut take = |table| {
-            let rows = self
-                .rows
-                .extract_if((table, Vec::new()).., |row, _| row.0 == table);
-            rows.map(|((_, key), value)| (key, value))
-                .collect::<Vec<_>>()
-                .into_iter()
+            let mut rows = self.rows.split_off(&(table, Vec::new()));
+            let later = rows.keys().map(|row| row.0).find(|other| *other != table);
+            if let Some(later) = later {
+                self.rows.append(&mut rows.split_off(&(later, Vec::new())));
+            }
+            rows.into_iter().map(|((_, key), value)| (key, value))
         };
         let bulk = (leases_of(take(Table::Lease))?, v2_of(take(Table::V2))?);
         let rows = self.rows.iter();

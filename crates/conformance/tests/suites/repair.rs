@@ -179,7 +179,8 @@ fn a_start_repairs_what_it_would_have_to_reject() {
     let mut scene = Scene::new(&need!(SUITE, programs::quorate()), SMALL, &[]);
     let file = |scene: &Scene, part| scene.file(2, part).expect("a file");
     let remove = |path| std::fs::remove_file(path).expect("removed");
-    let damages: [(&str, &dyn Fn(&Scene)); 7] = [
+    type Damage<'a> = &'a dyn Fn(&Scene);
+    let damages: [(&str, Damage); 7] = [
         ("old entry", &|scene| scene.damage_value(2, ".wal", 20)),
         ("short log", &|scene| {
             let log = File::options().write(true).open(file(scene, ".wal"));

@@ -64,9 +64,8 @@ pub use scrub::Scrubbed;
 pub use verify::{Verified, verify};
 pub use view::SegmentsView;
 
-/// A segment is sealed early when its keys have so many bytes beyond the first of each.
-const LONG_KEY_BYTES_MAX: u64 = 4 << 20;
-const SHORT_KEY_BYTES: u64 = 100;
+/// A segment is sealed early when its keys have so many bytes.
+const KEY_BYTES_MAX: u64 = 4 << 20;
 
 /// A revision of the store: `main` counts transactions, `sub` the changes within one, as in etcd.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -243,8 +242,8 @@ pub struct Segments {
     packed_below: u64,
     /// See [`Segments::spill`].
     unspilled_bytes: u64,
-    /// Bytes of the long keys in the unsealed segment. Its footer has them all, and is made in memory.
-    long_key_bytes: u64,
+    /// Bytes of the keys in the unsealed segment. Its footer has them all, and is made in memory.
+    key_bytes: u64,
     /// The first fault of any job or reader. Nothing is written after it.
     poison: Arc<OnceLock<Fault>>,
 }
@@ -323,7 +322,7 @@ impl Segments {
         {
             self.freeze();
         }
-        self.long_key_bytes += format::key_bytes(&kv).saturating_sub(SHORT_KEY_BYTES);
+        self.key_bytes += format::key_bytes(&kv);
         let record = Record {
             revision,
             tombstone,
@@ -337,7 +336,7 @@ impl Segments {
         self.last = Some(revision);
         if self.unsealed().end() + self.open_bytes as u64
             >= HEADER_BYTES + self.options.segment_bytes
-            || self.long_key_bytes > LONG_KEY_BYTES_MAX
+            || self.key_bytes > KEY_BYTES_MAX
         {
             self.seal();
         }
@@ -577,7 +576,7 @@ impl Segments {
     /// Seals the last segment and begins the next one.
     fn seal(&mut self) {
         self.freeze();
-        self.long_key_bytes = 0;
+        self.key_bytes = 0;
         assert!(
             self.unsealed().records() > 0,
             "an empty segment is not sealed"

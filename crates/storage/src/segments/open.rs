@@ -62,7 +62,7 @@ pub(super) fn open(
         settled: None,
         packed_below: 0,
         unspilled_bytes: 0,
-        long_key_bytes: 0,
+        key_bytes: 0,
         poison: Arc::new(OnceLock::new()),
     };
     let mut frozen = Vec::with_capacity(ends.len() + 1);
