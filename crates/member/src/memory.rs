@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use tokio::sync::watch;
 
 /// Memory that the deletion of a key needs for a moment. One request may delete all keys, and it is never
-/// refused, so this much is kept free for each. It may take half of the last eighth.
-const DELETION_BYTES: u64 = 44;
+/// refused, so this much is kept free for each. It may take three quarters of the last eighth.
+const DELETION_BYTES: u64 = 58;
 
 /// How near the program is to its limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -73,7 +73,7 @@ impl Memory {
     }
 
     fn reserve(&self) -> u64 {
-        (self.keys.load(Ordering::Relaxed) * DELETION_BYTES).saturating_sub(self.limit() / 16)
+        (self.keys.load(Ordering::Relaxed) * DELETION_BYTES).saturating_sub(self.limit() / 32 * 3)
     }
 
     /// Notifies the receiver of each new limit.

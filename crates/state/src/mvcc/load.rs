@@ -52,8 +52,9 @@ impl Loader {
     /// then.
     pub(crate) fn excess(&self) -> Option<u64> {
         let room = self.room?;
-        // Nodes of the tree are not full.
-        let needed = |key_bytes: u64| self.beside_keys(key_bytes + key_bytes / 4);
+        // Nodes of the tree are not full. With very long keys that weighs little.
+        let slack = |key_bytes: u64| (key_bytes / 4).min(self.records * 256);
+        let needed = |key_bytes: u64| self.beside_keys(key_bytes + slack(key_bytes));
         let at_most = needed(self.runs.key_bytes_at_most());
         let packed = self.beside_keys(self.runs.packed_bytes());
         if self.overflows() {

@@ -82,13 +82,14 @@ fn all_keys_are_deleted_at_once() {
 }
 
 #[test]
-fn as_many_long_keys_as_fit_are_deleted_at_once() {
+fn long_keys_that_take_half_of_the_memory_are_deleted_at_once() {
     let mut capped = Capped::start(&need!(SUITE, programs::quorate()));
     let member = capped.server.socket();
     let key = |number| format!("/small/{number:05}{}", ".".repeat(60_000));
-    let refused = (0..5_000).find(|number| put(member, &key(*number), 1).is_err());
-    let keys = refused.expect("300 MB do not fit");
-    assert!(keys > 2_000, "{keys} keys");
+    let keys = 2_300;
+    for number in 0..keys {
+        put(member, &key(number), 1).expect("it fits");
+    }
     check_deletion(&mut capped, keys);
 }
 
