@@ -193,6 +193,17 @@ impl Several {
     pub fn signal(&self, member: usize, signal: Signal) {
         let child = self.members[member].child.as_ref().expect("it runs");
         kill_process(Pid::from_child(child), signal).expect("it is ours");
+        // The other threads run on until one of them has had its turn and taken the signal.
+        let runs = |thread: std::fs::DirEntry| {
+            let stat = std::fs::read_to_string(thread.path().join("stat"));
+            stat.is_ok_and(|stat| !stat.contains(") T ") && !stat.contains(") Z "))
+        };
+        if signal == Signal::STOP {
+            crate::wait::until(TIMEOUT, "all threads stop", || {
+                let threads = std::fs::read_dir(format!("/proc/{}/task", child.id()));
+                !threads.into_iter().flatten().flatten().any(runs)
+            });
+        }
     }
 
     /// The most resident memory that a running member has had, in KiB.
