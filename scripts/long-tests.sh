@@ -18,7 +18,8 @@ suite() {
     cargo test --locked --workspace --test "$1" "$2" -- --nocapture ${3:+"$3"}
 }
 
-for part in ${*:-v2 v3 lost overload large decoders simulator packages}; do
+[ $# -gt 0 ] || set -- v2 v3 lost overload large decoders simulator packages
+for part in "$@"; do
     case $part in
         v2)
             for reference in etcd-3.4 etcd-3.5.1; do
