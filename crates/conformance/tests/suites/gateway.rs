@@ -55,9 +55,12 @@ const REQUESTS: &[&str] = &[
     r#"/v3/lease/revoke {"ID":"77"}"#,
     r#"/v3/kv/lease/revoke {"ID":"77"}"#,
     r#"/v3/lease/keepalive {"ID":"77"}{"ID":"78"}"#,
-    // The cluster.
+    // The cluster. etcd answers a change of members before its raft counts it as applied, and drops
+    // one that comes in between. The list of alarms passes through the log, and closes that gap.
     r#"/v3/cluster/member/remove {"ID":"77"}"#,
+    r#"/v3/maintenance/alarm {"action":"GET"}"#,
     r#"/v3/cluster/member/update {"ID":"77","peerURLs":["http://127.0.0.1:1"]}"#,
+    r#"/v3/maintenance/alarm {"action":"GET"}"#,
     r#"/v3/cluster/member/promote {"ID":"77"}"#,
     r#"/v3/maintenance/alarm {"action":"GET"}"#,
     r#"/v3/maintenance/alarm {"action":"ACTIVATE","memberID":"7","alarm":"NOSPACE"}"#,
@@ -116,7 +119,8 @@ fn post(server: &Server, request: &str) -> HttpReply {
         _ => ("POST", request),
     };
     let (path, body) = rest.split_once(' ').expect("a path and a body");
-    http(server.socket(), method, path, body).expect("an answer")
+    http(server.socket(), method, path, body)
+        .unwrap_or_else(|why| panic!("no answer of {} to {method} {path}: {why}", server.name()))
 }
 
 /// The answer as values, one for each line, without what differs between two servers.
