@@ -16,6 +16,9 @@ use crate::mvcc::history::Stamp;
 const RUN_BYTES: usize = if cfg!(test) { 1 << 10 } else { 4 << 20 };
 /// Bytes of a run that are freed at once.
 const CHUNK_BYTES: usize = if cfg!(test) { 200 } else { 32 << 10 };
+/// The same for long keys. The allocator frees a chunk of this size by itself; smaller ones share their
+/// pages with neighbours that are passed much later.
+const LARGE_CHUNK_BYTES: usize = if cfg!(test) { 400 } else { 1 << 20 };
 /// Runs are merged while they are collected if their items have more than this on average. The index
 /// has each key once, and each run would have it again.
 const ITEM_BYTES_SHORT: u64 = 80;
@@ -145,7 +148,12 @@ impl Packer {
         let (suffix, stamp) = (&key[shared..], item.stamp);
         let room = NUMBERS_BYTES_MAX + suffix.len();
         if self.chunk.capacity() - self.chunk.len() < room {
-            self.end_chunk(room.max(CHUNK_BYTES));
+            let is_long = room > CHUNK_BYTES / 4;
+            self.end_chunk(room.max(if is_long {
+                LARGE_CHUNK_BYTES
+            } else {
+                CHUNK_BYTES
+            }));
         }
         let capacity = self.chunk.capacity();
         for number in [
