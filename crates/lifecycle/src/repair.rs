@@ -54,6 +54,13 @@ impl Opener<'_> {
             repaired.push(damage);
             booted = self.boot_when_there_is_room(had_member)?;
         }
+        if damage_of(&booted).is_some() {
+            let mended = repair::mend_segments(&self.disk, &self.params).unwrap_or_default();
+            if !mended.is_empty() {
+                repaired.extend(mended);
+                booted = self.boot_when_there_is_room(had_member)?;
+            }
+        }
         if let Some(damage) = damage_of(&booted)
             && self.copy_store(&damage)?
         {

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! the log is damaged where the store covers it --> mend_log: its sound end becomes a new log
-//! the store is damaged                         --> Repair: a copy of another member's state
+//! a segment's header or footer is damaged      --> mend_segments: made again from its records
+//! the store is damaged otherwise               --> Repair: a copy of another member's state
 //! the log has lost what it promised            --> Repair: a copy from behind a barrier, and an empty log
 //! ```
 //!
@@ -63,6 +64,17 @@ pub fn mend_log(disk: &Arc<dyn Disk>, params: &Params) -> Result<bool, Fault> {
         (&log.hard_state, &marker, &log.entries),
     )?;
     Ok(true)
+}
+
+/// Writes damaged headers and footers of segments again. Returns the damage that is gone.
+///
+/// # Errors
+/// The directory can't be locked or written, or its catalog is damaged.
+pub fn mend_segments(disk: &Arc<dyn Disk>, params: &Params) -> Result<Vec<Fault>, Fault> {
+    let _held = DataDir::acquire(disk.clone(), params.layout.clone(), params.permissions)?;
+    let ends = checkpoint(&**disk, params)?.map_or_else(Vec::new, |store| store.segments);
+    let dir = params.layout.store_dir();
+    storage::segments::mend(disk, &dir, &ends, params.segments.salt)
 }
 
 /// The members as of the last checkpoint. Empty if the catalog is damaged.

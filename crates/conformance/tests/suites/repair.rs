@@ -139,6 +139,25 @@ fn a_flipped_byte_on_every_member_stops_none() {
 }
 
 #[test]
+fn headers_and_footers_need_no_other_member() {
+    let mut scene = Scene::new(&need!(SUITE, programs::quorate()), LARGE, &[]);
+    for member in 0..3 {
+        scene.stop(member);
+        let sealed = scene.file(member, "/seg-").expect("a segment");
+        let length = std::fs::metadata(&sealed).expect("a file").len();
+        flip(&sealed, [9, length - 1, length - 200][member]);
+        assert_eq!(scene.verify(member), Some(1));
+    }
+    (0..3).for_each(|member| scene.start(member));
+    for member in 0..3 {
+        scene.several.wait_ready(member);
+        scene.has_all(member);
+        scene.wait_repaired(member, 1);
+        assert!(!scene.several.log(member).contains("copied the store"));
+    }
+}
+
+#[test]
 fn a_record_without_a_sound_copy_stops_the_member_that_needs_it() {
     let mut scene = Scene::new(&need!(SUITE, programs::quorate()), LARGE, &[]);
     for member in 0..3 {

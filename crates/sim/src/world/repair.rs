@@ -161,6 +161,12 @@ impl World {
             self.links.count("log mended");
             booted = start();
         }
+        if booted.as_ref().is_err_and(Fault::is_damage)
+            && repair::mend_segments(&disk, params).is_ok_and(|mended| !mended.is_empty())
+        {
+            self.links.count("segment mended");
+            booted = start();
+        }
         if booted.as_ref().is_err_and(Fault::is_damage) && self.copy_store(member, &disk, params)? {
             booted = start();
         }

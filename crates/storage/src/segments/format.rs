@@ -79,9 +79,13 @@ pub(super) struct Header {
 impl Header {
     /// The header of a new file.
     pub(super) fn new(id: SegmentId, salt: u32) -> Header {
+        Header::of_version(id, salt, VERSION)
+    }
+
+    pub(super) fn of_version(id: SegmentId, salt: u32, version: u32) -> Header {
         let header = Header {
             id,
-            version: VERSION,
+            version,
             salt,
             seed: 0,
         };

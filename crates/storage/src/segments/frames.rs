@@ -8,12 +8,13 @@
 //! Everything else works with the offsets that records have without compression. A [`Frames`] leads from
 //! those to the file. Decision 0016 has the measurements behind the sizes.
 
-use std::io;
+use std::io::{self, Read as _};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use bytes::Bytes;
 use zstd::bulk::{Compressor, Decompressor};
 
-use super::format::HEADER_BYTES;
+use super::format::{HEADER_BYTES, PAYLOAD_BYTES_MAX};
 use crate::disk::{self, File};
 use crate::fault::Fault;
 use crate::paced::PacedFile;
@@ -131,6 +132,28 @@ fn is_plain(borders: &[Place]) -> bool {
     borders[1].plain - borders[0].plain == borders[1].stored - borders[0].stored
 }
 
+/// Notes the plain and the stored size of the next frame.
+pub(super) fn add_size(sizes: &mut Vec<(u64, u64)>, (plain, stored): (u64, u64)) {
+    match sizes.last_mut() {
+        // Any part of a plain frame can be read, so neighbours need only one entry.
+        Some(last) if last.0 == last.1 && plain == stored => {
+            *last = (last.0 + plain, last.1 + stored);
+        }
+        _ => sizes.push((plain, stored)),
+    }
+}
+
+/// The content and the stored size of the compressed frame with which `stored` begins.
+pub(super) fn unpack_first(stored: &[u8]) -> Option<(Bytes, usize)> {
+    let bytes = zstd::zstd_safe::find_frame_compressed_size(stored).ok()?;
+    // As a stream, because the size that a damaged frame claims may be any.
+    let frame = zstd::stream::read::Decoder::with_buffer(&stored[..bytes]).ok()?;
+    let mut plain = Vec::new();
+    let most = (FRAME_BYTES + PAYLOAD_BYTES_MAX) as u64;
+    frame.take(most).read_to_end(&mut plain).ok()?;
+    (plain.len() > bytes).then(|| (plain.into(), bytes))
+}
+
 /// Decompressors for all readers of a store. Making one costs more than a frame does.
 #[derive(Default)]
 pub(super) struct Unpackers(Mutex<Vec<Decompressor<'static>>>);
@@ -234,14 +257,8 @@ impl<'a> FrameWriter<'a> {
         let packed = packed.flatten();
         let stored = packed.as_ref().unwrap_or(&self.frame);
         self.pending.extend_from_slice(stored);
-        let sizes = (self.frame.len() as u64, stored.len() as u64);
-        match self.sizes.last_mut() {
-            // Any part of a plain frame can be read, so neighbours need only one entry.
-            Some(last) if last.0 == last.1 && packed.is_none() => {
-                *last = (last.0 + sizes.0, last.1 + sizes.1);
-            }
-            _ => self.sizes.push(sizes),
-        }
+        let size = (self.frame.len() as u64, stored.len() as u64);
+        add_size(&mut self.sizes, size);
         self.frame.clear();
         self.records = 0;
     }

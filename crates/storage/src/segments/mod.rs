@@ -25,6 +25,7 @@ mod flush;
 mod format;
 mod frames;
 mod ledger;
+mod mend;
 mod open;
 mod record_set;
 mod repair;
@@ -57,6 +58,7 @@ use segment::Segment;
 use view::OpenBlock;
 
 pub use flush::{FlushJob, Flushed};
+pub use mend::mend;
 pub use record_set::RecordSet;
 pub use repair::Donor;
 pub use rewrite_job::{RewriteJob, Rewritten};

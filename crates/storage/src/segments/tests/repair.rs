@@ -150,3 +150,47 @@ fn a_damaged_record_that_is_dead_needs_no_copy() {
     let ends = flush(&disk, &mut segments);
     assert_eq!(verified(&disk, &ends, 0).damage, []);
 }
+
+/// The bytes of a file.
+fn content(disk: &MemDisk, path: &Path) -> Vec<u8> {
+    let file = disk.open(path, Open::Read).unwrap();
+    let mut bytes = vec![0; file.len().unwrap() as usize];
+    crate::disk::read_exact_at(&*file, 0, &mut bytes).unwrap();
+    bytes
+}
+
+#[test]
+fn headers_and_footers_are_made_again_from_sound_records_only() {
+    let disk = MemDisk::new();
+    let (mut segments, _, paths) = store(&disk);
+    let ends = flush(&disk, &mut segments);
+    let mended = |disk: &MemDisk, salt| {
+        let disk: Arc<dyn Disk> = Arc::new(disk.clone());
+        mend(&disk, Path::new(DIR), &ends, salt).unwrap().len()
+    };
+    assert_eq!(mended(&disk, 7), 0);
+    for (path, end) in paths.iter().zip(&ends) {
+        let sound = content(&disk, path);
+        let footer = [end.end, end.end + 17, sound.len() as u64 - 1];
+        for at in (0..32)
+            .step_by(5)
+            .chain(footer.into_iter().filter(|_| end.sealed))
+        {
+            let damaged = disk.fork();
+            assert!(damaged.flip_bit(path, at, 2));
+            assert_eq!(mended(&damaged, 8), 0, "the records of another member");
+            let beyond_repair = damaged.fork();
+            assert!(beyond_repair.flip_bit(path, end.end / 2, 0));
+            let before = content(&beyond_repair, path);
+            assert_eq!(mended(&beyond_repair, 7), 0);
+            assert!(content(&beyond_repair, path) == before);
+            assert_eq!(mended(&damaged, 7), 1, "byte {at} of {path:?}");
+            assert!(content(&damaged, path) == sound, "byte {at} of {path:?}");
+        }
+        let cut = disk.fork();
+        let file = cut.open(path, Open::Write).unwrap();
+        file.set_len(end.end).unwrap();
+        assert_eq!(mended(&cut, 7), usize::from(end.sealed));
+        assert!(content(&cut, path) == sound);
+    }
+}

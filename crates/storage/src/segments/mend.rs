@@ -1,0 +1,105 @@
+//! Writes a damaged header or footer again, for a store that is not open.
+//!
+//! Both only describe the records, so no other member is needed. A header is right if the records have the
+//! checksums that follow from it. Only damaged bytes are replaced, so a crash does no harm.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message as _;
+
+use super::format::{self, FooterWriter, HEADER_BYTES, Header, KeyMeta, RECORD_HEADER_BYTES};
+use super::open::{Reader, id_of};
+use super::{SegmentEnd, SegmentsOptions, Shared, frames};
+use crate::disk::{self, Disk, Open};
+use crate::fault::Fault;
+
+/// Mends the files that `ends` name, where all their records are sound. Returns the damage that is gone.
+///
+/// # Errors
+/// A file can't be written.
+pub fn mend(
+    disk: &Arc<dyn Disk>,
+    dir: &Path,
+    ends: &[SegmentEnd],
+    salt: u32,
+) -> Result<Vec<Fault>, Fault> {
+    let shared = Shared::new(disk.clone(), &SegmentsOptions::default());
+    let mut mended = Vec::new();
+    for end in ends {
+        let opened = Reader::open(&shared, dir, end).and_then(|mut reader| match end.sealed {
+            true => reader.read_sealed(None, &mut |_, _| {}),
+            false => Ok(()),
+        });
+        let Some(damage) = opened.err().filter(Fault::is_damage) else {
+            continue;
+        };
+        let path = dir.join(id_of(end).file_name());
+        let Some((header, footer)) = describe(&**disk, &path, end, salt) else {
+            continue;
+        };
+        let failed = |error| Fault::write_failed(path.display(), &error);
+        let file = disk.open(&path, Open::Write).map_err(failed)?;
+        let footer = end.sealed.then_some((end.end, &footer[..]));
+        for (offset, sound) in [(0, &header.encode()[..])].into_iter().chain(footer) {
+            let mut found = vec![0; sound.len()];
+            if disk::read_exact_at(&*file, offset, &mut found).is_err() || found != sound {
+                file.write_at(offset, sound).map_err(failed)?;
+            }
+        }
+        file.sync()
+            .map_err(|error| Fault::sync_failed(path.display(), &error))?;
+        mended.push(damage);
+    }
+    Ok(mended)
+}
+
+/// The header and the footer that belong to the records of a file.
+fn describe(
+    disk: &dyn Disk,
+    path: &Path,
+    end: &SegmentEnd,
+    salt: u32,
+) -> Option<(Header, Vec<u8>)> {
+    let file = disk.open(path, Open::Read).ok()?;
+    let length = end.end.checked_sub(HEADER_BYTES)?;
+    let mut stored = (end.end <= file.len().ok()?).then(|| vec![0; length as usize])?;
+    disk::read_exact_at(&*file, HEADER_BYTES, &mut stored).ok()?;
+    let stored = Bytes::from(stored);
+    let versions = format::VERSION_FIRST..=format::VERSION;
+    let kinds = versions.flat_map(|version| [(version, salt), (version, 0)]);
+    let mut headers = kinds.map(|(version, salt)| Header::of_version(id_of(end), salt, version));
+    headers.find_map(|header| Some((header, footer_of(stored.clone(), header, end.records)?)))
+}
+
+/// `None` unless `stored` is so many sound records of a file with this header.
+fn footer_of(mut stored: Bytes, header: Header, mut records: u32) -> Option<Vec<u8>> {
+    let (mut footer, mut sizes) = (FooterWriter::new(header), Vec::new());
+    let (mut offset, mut last) = (HEADER_BYTES, None);
+    while !stored.is_empty() {
+        let (mut plain, stored_bytes) = match format::decode_record(&stored, header.seed, offset) {
+            Ok(head) => (stored.slice(..head.record_bytes()), head.record_bytes()),
+            Err(_) if header.version > format::VERSION_FIRST => frames::unpack_first(&stored)?,
+            Err(_) => return None,
+        };
+        frames::add_size(&mut sizes, (plain.len() as u64, stored_bytes as u64));
+        stored = stored.slice(stored_bytes..);
+        while !plain.is_empty() {
+            let head = format::decode_record(&plain, header.seed, offset).ok()?;
+            let kv = (plain.split_to(head.record_bytes())).split_off(RECORD_HEADER_BYTES);
+            if last.replace(head.revision) >= Some(head.revision) {
+                return None;
+            }
+            let meta = KeyMeta::decode(kv.clone()).ok()?;
+            footer.push(
+                &meta.as_meta(head.revision, head.tombstone),
+                format::payload_of(&kv),
+            );
+            offset += head.record_bytes() as u64;
+            records = records.checked_sub(1)?;
+        }
+    }
+    let is_plain = sizes.iter().all(|(plain, stored)| plain == stored);
+    (records == 0).then(|| footer.finish(if is_plain { &[] } else { &sizes }))
+}
