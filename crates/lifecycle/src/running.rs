@@ -10,6 +10,7 @@ use member::peer::Peers;
 use member::threads::Threads;
 use member::threads::metered::MeteredDisk;
 use storage::datadir::DataDir;
+use storage::fault::FaultKind;
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 use transport::{Protocols, Transport};
@@ -37,6 +38,8 @@ pub enum End {
     Removed,
     /// The fault's text for the operator.
     Fault(String),
+    /// A fault that the next start overcomes.
+    Restart(String),
     /// The member's directories were deleted or moved. The text is for the operator.
     DataGone(String),
 }
@@ -90,7 +93,10 @@ impl Running {
             tokio::select! {
                 () = self.control.stop_requested() => End::Requested,
                 () = member.removed.notified() => End::Removed,
-                fault = self.threads.fault() => End::Fault(fault),
+                fault = self.threads.fault() => match fault.kind() {
+                    FaultKind::Reopen => End::Restart(fault.to_string()),
+                    _ => End::Fault(fault.to_string()),
+                },
                 loss = presence.until_lost() => End::DataGone(loss),
                 _ = futures_util::future::join(serve_clients, serve_metrics) => {
                     End::Fault("the listeners ended without an error".to_owned())
@@ -115,7 +121,7 @@ impl Running {
             End::Requested => {}
             End::Removed => log_removed(&config),
             // The data can't be trusted any more. Answer and write nothing more.
-            End::Fault(_) | End::DataGone(_) => {
+            End::Fault(_) | End::Restart(_) | End::DataGone(_) => {
                 threads.abort();
                 member.close_records();
                 return Remains { threads, data };

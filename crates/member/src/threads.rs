@@ -50,7 +50,7 @@ use replica::workers::{
 use replica::{Input, MemberId, Now, Replica};
 use state::{HashJob, ReadView};
 use storage::datadir::Layout;
-use storage::fault::Fault;
+use storage::fault::{Fault, FaultKind};
 use storage::wal::{Spare, SpareJob};
 use tokio::sync::oneshot;
 
@@ -173,8 +173,8 @@ pub struct Threads {
 /// Reports a fault from any thread, which stops the member.
 #[derive(Clone, Default)]
 struct Alarm {
-    /// The text of the first fault. Later ones are not reported.
-    fault: tokio::sync::watch::Sender<Option<String>>,
+    /// The first fault. Later ones are not reported.
+    fault: tokio::sync::watch::Sender<Option<Fault>>,
     stopping: Arc<AtomicBool>,
     ending: Arc<Ending>,
 }
@@ -191,11 +191,11 @@ struct Ending {
 }
 
 impl Alarm {
-    fn raise(&self, fault: impl ToString) {
+    fn raise(&self, fault: Fault) {
         self.stopping.store(true, Ordering::Release);
         let _ = self.ending.no_checkpoint.set(fault.to_string());
         self.fault.send_modify(|first| {
-            first.get_or_insert_with(|| fault.to_string());
+            first.get_or_insert(fault);
         });
     }
 
@@ -328,9 +328,8 @@ impl Threads {
         // Our program aborts at a panic. One that embeds a member may unwind.
         let watched = move || {
             if catch_unwind(AssertUnwindSafe(body)).is_err() {
-                alarm.raise(format_args!(
-                    "the thread {name:?} of the member has panicked"
-                ));
+                let text = format!("the thread {name:?} of the member has panicked");
+                alarm.raise(Fault::new(FaultKind::Panic, text));
             }
         };
         let handle = std::thread::Builder::new()
@@ -340,12 +339,12 @@ impl Threads {
         Ok(())
     }
 
-    /// Waits for a fault that stops the member. Returns its text for the operator.
-    pub async fn fault(&self) -> String {
+    /// Waits for a fault that stops the member.
+    pub async fn fault(&self) -> Fault {
         let mut faults = self.alarm.fault.subscribe();
         let fault = faults.wait_for(Option::is_some).await;
-        let text = fault.ok().and_then(|fault| fault.clone());
-        text.expect("the alarm holds the sender")
+        let fault = fault.ok().and_then(|fault| fault.clone());
+        fault.expect("the alarm holds the sender")
     }
 
     /// Receives snapshots from other members. Stores incomplete ones in the member's directory.

@@ -21,6 +21,20 @@ pub(crate) fn run(config: &Config) -> ExitCode {
         Ok(signals) => signals,
         Err(why) => return fatal(format!("cannot handle signals: {why}")),
     };
+    let mut config = config.clone();
+    loop {
+        if let Some(code) = run_once(&config, &signals) {
+            return code;
+        }
+        // It has had its effect, and would now remove the members that were added since.
+        config.force_new_cluster = false;
+        member::allocator_trim::ask();
+        member::allocator_trim::give();
+    }
+}
+
+/// Returns `None` if the member must start again.
+fn run_once(config: &Config, signals: &Signals) -> Option<ExitCode> {
     let name = || signals::name(signals.first());
     let running = match lifecycle::start(config.clone(), signals.control.clone()) {
         Ok(running) => running,
@@ -29,13 +43,13 @@ pub(crate) fn run(config: &Config) -> ExitCode {
                 signal = name(),
                 "received signal while starting; shutting down"
             );
-            return signals::die_by(signals.first());
+            return Some(signals::die_by(signals.first()));
         }
         Err(StartError::ClusterFull(error)) => {
             tracing::warn!(error, "discovery cluster is full, falling back to proxy");
-            return v2_proxy::run(config);
+            return Some(v2_proxy::run(config));
         }
-        Err(why) => return fatal(why.to_string()),
+        Err(why) => return Some(fatal(why.to_string())),
     };
     signals.serving();
     let end = running.serve(None, || {
@@ -45,18 +59,23 @@ pub(crate) fn run(config: &Config) -> ExitCode {
     if matches!(end, End::Requested) {
         tracing::info!(signal = name(), "received signal; shutting down");
     }
-    running.stop(&end).leave();
+    let remains = running.stop(&end);
+    if let End::Restart(why) = end {
+        tracing::warn!(reason = why, "the member starts again");
+        return None;
+    }
+    remains.leave();
     // After a fault, threads may still hold the sockets.
     signals.control.remove_socket_files();
-    match end {
+    Some(match end {
         End::Requested => signals::die_by(signals.first()),
         End::Removed => ExitCode::SUCCESS,
-        End::Fault(why) => fatal(why),
+        End::Fault(why) | End::Restart(why) => fatal(why),
         End::DataGone(why) => {
             fatal(why);
             ExitCode::from(EXIT_DATA_GONE)
         }
-    }
+    })
 }
 
 /// The address of the console behind a listener, if a browser on this machine gets it there.

@@ -179,7 +179,7 @@ fn run(
     Ok(match end {
         End::Requested => Error::stopped(),
         End::Removed => Error::new(ErrorKind::Removed, lifecycle::REMOVED),
-        End::Fault(why) | End::DataGone(why) => {
+        End::Fault(why) | End::Restart(why) | End::DataGone(why) => {
             tracing::error!("{why}");
             Error::new(ErrorKind::Fault, why)
         }

@@ -401,9 +401,9 @@ impl Importer {
             let size = storage::human::size(bytes);
             let text = format!(
                 "a snapshot from another member is stored, but its index of about {size} does not fit into memory beside the old \
-                 one; this member stops. Start it again: nothing is lost."
+                 one; the member must start again. Nothing is lost."
             );
-            Fault::new(FaultKind::NoMemory, text)
+            Fault::new(FaultKind::Reopen, text)
         });
         let (flush, bulk) = (state.store.segments.flush(), state.bulk());
         Ok((

@@ -50,6 +50,10 @@ pub enum FaultKind {
     ReadOnly,
     /// The data needs more memory than this process may have.
     NoMemory,
+    /// The files are sound, but the member can go on only by opening them anew.
+    Reopen,
+    /// A thread has met a mistake of this program.
+    Panic,
 }
 
 impl Fault {

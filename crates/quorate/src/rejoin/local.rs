@@ -195,7 +195,7 @@ fn serve(
     match end {
         End::Requested => Ok(()),
         End::Removed => Err(format!("member {id:x} was removed meanwhile")),
-        End::Fault(why) | End::DataGone(why) => Err(failed(why)),
+        End::Fault(why) | End::Restart(why) | End::DataGone(why) => Err(failed(why)),
     }
 }
 

@@ -1,6 +1,7 @@
 //! A member under a memory limit.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -114,6 +115,19 @@ impl MemoryHigh {
         let new = self.0.path().join("new");
         fs::write(&new, format!("{bytes}\n")).expect("written");
         fs::rename(new, self.0.path().join("memory.high")).expect("renamed");
+    }
+
+    /// A script that runs the program under this limit.
+    pub fn around(&self, program: &Program) -> Program {
+        let (folder, path) = (self.0.path(), self.0.path().join("limited"));
+        let script = format!(
+            "#!/bin/sh\nexec unshare --mount /bin/sh -c 'mount --bind {folder:?} /sys/fs/cgroup && exec \"$0\" \"$@\"' {:?} \"$@\"\n",
+            program.path
+        );
+        fs::write(&path, script).expect("written");
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("its mode");
+        let name = program.name.clone();
+        Program { name, path }
     }
 }
 

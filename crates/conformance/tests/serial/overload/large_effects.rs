@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 use conformance::cluster::admin;
 use conformance::grpc;
 use conformance::server::{Launch, metric};
-use conformance::{need, programs, suite, wait};
+use conformance::several::Several;
+use conformance::{need, programs, suite, values, wait};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
 use rustix::process::Signal;
@@ -82,14 +83,13 @@ fn all_keys_are_deleted_at_once() {
 }
 
 #[test]
-fn long_keys_that_take_half_of_the_memory_are_deleted_at_once() {
+fn long_keys_that_fill_the_memory_are_deleted_at_once() {
     let mut capped = Capped::start(&need!(SUITE, programs::quorate()));
     let member = capped.server.socket();
     let key = |number| format!("/small/{number:05}{}", ".".repeat(60_000));
-    let keys = 2_300;
-    for number in 0..keys {
-        put(member, &key(number), 1).expect("it fits");
-    }
+    let fitting = (0..5_000).take_while(|number| put(member, &key(*number), 1).is_ok());
+    let keys = fitting.count() as u64;
+    assert!((2_300..5_000).contains(&keys), "{keys} keys");
     check_deletion(&mut capped, keys);
 }
 
@@ -140,4 +140,28 @@ fn a_start_that_cannot_fit_says_how_much_it_needs() {
     assert_eq!(metric(started.socket(), KEYS), keys);
     let of_files = started.memory_kib("RssFile:").expect("it runs");
     assert!(started.peak_kib() - of_files < mib << 10);
+}
+
+#[test]
+fn a_member_takes_a_snapshot_that_does_not_fit_beside_its_index() {
+    let program = need!(SUITE, programs::quorate());
+    let (_, high) = need!(SUITE, capped::memory_high(&program, 72 << 20));
+    let mut several = Several::new(&program, 3);
+    several.found(&["--snapshot-count=10", "--snapshot-catchup-entries=10"]);
+    let [first, _, last] = [0, 1, 2].map(|member| several.members[member].socket());
+    let keys = fill(first, 200_000, 0);
+    admin::revision(last).expect("it has all keys");
+    several.signal(2, Signal::TERM);
+    several.wait_end(2);
+    let put = |number| admin::put(first, "large", values::noise(number, 1 << 20));
+    for number in 0..100 {
+        admin::persist(TIMEOUT, || put(number)).expect("a put");
+    }
+    several.members[2].program = high.around(&program);
+    several.start(2, &[]);
+    several.wait_log(2, "the member starts again");
+    let revision = admin::revision(first).expect("a revision");
+    let hash = |member| admin::persist(TIMEOUT, || admin::hash_kv(member, revision));
+    assert_eq!(hash(last).expect("a hash"), hash(first).expect("a hash"));
+    assert_eq!(metric(last, KEYS), keys + 1);
 }
