@@ -115,6 +115,12 @@ impl Queue {
     /// The versions of the newest block, which is full, with all their links.
     fn linked(&self) -> Arc<Block> {
         let begin = self.next - BLOCK;
+        // In a loop of its own, the processor fetches many of the older versions at once.
+        let older = (self.open.iter().zip(begin..))
+            .filter_map(|(version, place)| Some(version.get()?.unpacked(place).older))
+            .filter(|older| *older < begin)
+            .filter_map(|older| Some(self.get(older)?.depth));
+        std::hint::black_box(older.fold(0, u32::wrapping_add));
         let mut block: Vec<Packed> = Vec::with_capacity(BLOCK as usize);
         for (place, version) in (begin..).zip(self.open.iter()) {
             let Some(version) = version.get() else {

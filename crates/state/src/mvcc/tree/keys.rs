@@ -216,7 +216,7 @@ impl<'a> View<'a> {
     #[inline]
     pub fn search(&self, key: &[u8]) -> Result<usize, usize> {
         let common = self.prefix.len().min(key.len());
-        match key[..common].cmp(&self.prefix[..common]) {
+        match compare(&key[..common], &self.prefix[..common]) {
             Ordering::Less => Err(0),
             Ordering::Greater => Err(self.len()),
             // `key` is shorter than the prefix and equal to its beginning, so it is below every key
@@ -249,7 +249,7 @@ impl<'a> View<'a> {
         let (mut low, mut high) = (below, below + same);
         while low < high {
             let middle = low.midpoint(high);
-            match self.suffix(middle).cmp(suffix) {
+            match compare(self.suffix(middle), suffix) {
                 Ordering::Less => low = middle + 1,
                 Ordering::Greater => high = middle,
                 Ordering::Equal => return Ok(middle),
@@ -280,6 +280,24 @@ impl<'a> View<'a> {
     pub fn parts(self) -> impl Iterator<Item = Parts<'a>> {
         (0..self.len()).map(move |at| self.part(at))
     }
+}
+
+/// As `Ord` does. For keys of the usual sizes, a call of `memcmp` costs more than the comparison.
+#[inline]
+fn compare(a: &[u8], b: &[u8]) -> Ordering {
+    let (mut a, mut b) = (a, b);
+    if a.len() > 128 {
+        return a.cmp(b);
+    }
+    while let (Some((left, a_rest)), Some((right, b_rest))) =
+        (a.split_first_chunk(), b.split_first_chunk())
+    {
+        if left != right {
+            return u64::from_be_bytes(*left).cmp(&u64::from_be_bytes(*right));
+        }
+        (a, b) = (a_rest, b_rest);
+    }
+    a.iter().cmp(b)
 }
 
 impl<'a> Parts<'a> {
