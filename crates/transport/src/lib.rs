@@ -34,6 +34,7 @@ pub mod tls;
 pub mod unread;
 pub mod url;
 
+use std::convert::Infallible;
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
@@ -53,7 +54,7 @@ pub use caller::Caller;
 use connections::{Callers, ConnectionLimit, ConnectionPermit};
 use grpc::body::Body;
 pub use incoming::{Aborted, Incoming};
-use listen::{Accepted, Remote, Stream};
+use listen::{Accepted, Listener, Remote, Stream};
 use sniff::{Opening, Protocol};
 
 /// Protocols that a listener accepts.
@@ -189,6 +190,21 @@ impl Transport {
                 open,
             })
             .map_err(|_| io::Error::other("the server is stopping"))
+    }
+
+    /// Passes on all connections of a listener.
+    ///
+    /// # Errors
+    /// The threads have ended.
+    pub async fn serve(
+        &self,
+        listener: &Listener,
+        protocols: Protocols,
+    ) -> Result<Infallible, String> {
+        loop {
+            let passed = self.accept(listener.next().await, protocols).await;
+            passed.map_err(|why| why.to_string())?;
+        }
     }
 
     /// Number of open connections.

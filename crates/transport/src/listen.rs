@@ -159,6 +159,20 @@ impl Listener {
         }
     }
 
+    /// As [`Listener::accept`], but logs a failure and tries again. If too many files are open,
+    /// clients wait in the kernel's queue.
+    pub async fn next(&self) -> Accepted {
+        loop {
+            match self.accept().await {
+                Ok(accepted) => return accepted,
+                Err(why) => {
+                    tracing::warn!(error = %why, "a connection was not accepted");
+                    tokio::time::sleep(Duration::from_millis(100)).await;
+                }
+            }
+        }
+    }
+
     async fn accept_one(&self) -> io::Result<Option<Accepted>> {
         let acceptor = self.security.acceptor();
         if let Some(acceptor) = acceptor {

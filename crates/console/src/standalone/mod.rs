@@ -85,15 +85,7 @@ pub fn run(options: client::Options, port: u16, announce: fn(&str)) -> Result<In
             (Rc::new(server), std::future::pending::<()>())
         });
         let transport = transport.map_err(|why| format!("cannot start a thread: {why}"))?;
-        loop {
-            match listener.accept().await {
-                Ok(accepted) => {
-                    let passed = transport.accept(accepted, Protocols::Both).await;
-                    passed.map_err(|why| why.to_string())?;
-                }
-                Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
-            }
-        }
+        transport.serve(&listener, Protocols::Both).await
     })
 }
 

@@ -104,21 +104,12 @@ async fn serve(options: Options) -> Result<std::convert::Infallible, String> {
     );
     service_manager::tell_ready();
     loop {
-        match listener.accept().await {
-            Ok(accepted) => {
-                let servers = servers.clone();
-                tokio::spawn(async move {
-                    if let Ok(Some((client, _))) = accepted.open().await {
-                        carry(client, &servers).await;
-                    }
-                });
+        let (accepted, servers) = (listener.next().await, servers.clone());
+        tokio::spawn(async move {
+            if let Ok(Some((client, _))) = accepted.open().await {
+                carry(client, &servers).await;
             }
-            Err(why) => {
-                // Too many files are open, or the client has gone.
-                tracing::warn!(error = %why, "a connection was not accepted");
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
-        }
+        });
     }
 }
 

@@ -209,20 +209,8 @@ async fn accept_all(
     protocols: Protocols,
     transport: &Transport,
 ) -> Result<Infallible, String> {
-    let Some(listener) = listener else {
-        return std::future::pending().await;
-    };
-    loop {
-        match listener.accept().await {
-            Ok(accepted) => {
-                let passed = transport.accept(accepted, protocols).await;
-                passed.map_err(|why| why.to_string())?;
-            }
-            Err(why) => {
-                // Too many files are open, or the client has gone.
-                tracing::warn!(error = %why, "a connection was not accepted");
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
-        }
+    match listener {
+        Some(listener) => transport.serve(&listener, protocols).await,
+        None => std::future::pending().await,
     }
 }

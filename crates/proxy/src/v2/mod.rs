@@ -158,24 +158,16 @@ async fn bind(url: &Url, reuse_port: bool, tls: &TlsIdentities) -> Result<(Url, 
     Ok((url.clone(), listener))
 }
 
-/// Accepts for ever. If too many files are open, clients wait in the kernel's queue.
+/// Accepts for ever.
 async fn accept_all(listener: &Listener, forwarder: &Arc<Forwarder>) {
     loop {
-        match listener.accept().await {
-            Ok(accepted) => {
-                let forwarder = forwarder.clone();
-                tokio::spawn(async move {
-                    // On the heap, so that an open connection keeps no place for its handshake. A
-                    // failure was logged where it matters.
-                    if let Ok(Some((stream, remote))) = Box::pin(accepted.open()).await {
-                        forwarder.serve(stream, &remote).await;
-                    }
-                });
+        let (accepted, forwarder) = (listener.next().await, forwarder.clone());
+        tokio::spawn(async move {
+            // On the heap, so that an open connection keeps no place for its handshake. A failure
+            // was logged where it matters.
+            if let Ok(Some((stream, remote))) = Box::pin(accepted.open()).await {
+                forwarder.serve(stream, &remote).await;
             }
-            Err(why) => {
-                tracing::warn!(error = %why, "a connection was not accepted");
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
-        }
+        });
     }
 }
