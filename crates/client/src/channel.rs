@@ -226,6 +226,18 @@ impl Channel {
         Ok(channel)
     }
 
+    /// The same channel with another limit for answers.
+    pub fn with_answers_up_to(mut self, bytes: usize) -> Self {
+        self.options.message_bytes_max.1 = bytes;
+        self
+    }
+
+    /// The endpoint of the present connection, or the one that is tried next.
+    pub async fn endpoint(&self) -> Endpoint {
+        let endpoints = &self.options.endpoints;
+        endpoints[self.state.lock().await.next % endpoints.len()].clone()
+    }
+
     /// Gets a token for the user, if one is given. Later calls use it, and renew it when it has
     /// expired.
     ///
@@ -342,7 +354,7 @@ impl Channel {
     }
 
     /// Gives up the present connection: the next call uses the next endpoint.
-    pub(crate) async fn leave(&self) {
+    pub async fn leave(&self) {
         let mut state = self.state.lock().await;
         state.connected = None;
         state.next += 1;

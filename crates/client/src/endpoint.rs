@@ -107,6 +107,12 @@ impl Endpoint {
         })
     }
 
+    /// `host:port`. `None` for a Unix socket, and if it is no address.
+    pub fn host_port(&self) -> Option<&str> {
+        let is_socket = split_scheme(&self.text).0.starts_with("unix");
+        Some(self.authority()).filter(|authority| !is_socket && !authority.is_empty())
+    }
+
     /// The reason why this endpoint is no address.
     pub fn mistake(&self) -> Option<&str> {
         self.address.as_ref().err().map(String::as_str)

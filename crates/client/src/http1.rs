@@ -1,10 +1,12 @@
 //! Requests to an [`Endpoint`] with `transport`'s HTTP/1 client, for the v2 API.
 
 use std::io::ErrorKind;
+use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, Response};
+use tokio::sync::mpsc;
 use transport::go_errors;
 use transport::http_client::Connection;
 use transport::tls::ToolOptions;
@@ -42,6 +44,32 @@ impl Http {
         Ok(Http { connections })
     }
 
+    /// For a server in this process; see [`crate::Channel::local`].
+    ///
+    /// # Errors
+    /// As [`Http::new`].
+    pub fn local(server: mpsc::Sender<UnixStream>) -> Result<Self, String> {
+        let mut connections = Connections::new(None, &[b"http/1.1"], None)?;
+        connections.local = Some(server);
+        Ok(Http { connections })
+    }
+
+    /// Opens a connection for several requests, or for an answer that is read as it comes.
+    ///
+    /// # Errors
+    /// The connection failed; the text is Go's.
+    pub async fn connect(&self, endpoint: &Endpoint) -> Result<Connection, Error> {
+        let stream = self.connections.connect(endpoint).await;
+        let stream = stream.map_err(|why| Error {
+            text: go_errors::of_io(&why),
+            // These kinds are an objection of TLS, and an endpoint that is no address.
+            is_connection: !matches!(why.kind(), ErrorKind::InvalidData | ErrorKind::Unsupported),
+            may_have_arrived: false,
+        })?;
+        let connection = Connection::new(stream, endpoint.authority()).await;
+        connection.map_err(|why| failed(why.to_string()))
+    }
+
     /// Sends a request, whose URI is a path, and receives the whole answer. Callers limit the time.
     ///
     /// # Errors
@@ -51,28 +79,22 @@ impl Http {
         endpoint: &Endpoint,
         mut request: Request<Bytes>,
     ) -> Result<Response<Bytes>, Error> {
-        let failed = |text| Error {
-            text,
-            is_connection: true,
-            may_have_arrived: true,
-        };
-        let stream = self.connections.connect(endpoint).await;
-        let stream = stream.map_err(|why| Error {
-            text: go_errors::of_io(&why),
-            // These kinds are an objection of TLS, and an endpoint that is no address.
-            is_connection: !matches!(why.kind(), ErrorKind::InvalidData | ErrorKind::Unsupported),
-            may_have_arrived: false,
-        })?;
+        let mut connection = self.connect(endpoint).await?;
         if !endpoint.path().is_empty() {
             let path = format!("{}{}", endpoint.path(), request.uri());
             *request.uri_mut() = path
                 .parse()
                 .map_err(|why| failed(format!("{path}: {why}")))?;
         }
-        let answer = async {
-            let mut connection = Connection::new(stream, endpoint.authority()).await?;
-            connection.fetch(request, ANSWER_BYTES_MAX).await
-        };
-        answer.await.map_err(|why| failed(why.to_string()))
+        let answer = connection.fetch(request, ANSWER_BYTES_MAX).await;
+        answer.map_err(|why| failed(why.to_string()))
+    }
+}
+
+fn failed(text: String) -> Error {
+    Error {
+        text,
+        is_connection: true,
+        may_have_arrived: true,
     }
 }

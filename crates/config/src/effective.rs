@@ -65,6 +65,8 @@ pub struct Config {
     pub nospace_heals: bool,
     /// To whom the console is served.
     pub console: Console,
+    /// DNS and the catalog.
+    pub services: Services,
     /// Keepalive of client connections.
     pub keepalive: Keepalive,
     /// Options of listening sockets. `SO_REUSEADDR` is always set.
@@ -318,6 +320,31 @@ impl Default for Config {
     }
 }
 
+/// The options of DNS and the catalog as they were given. The start checks them.
+#[derive(Clone)]
+pub struct Services {
+    pub listen_dns: Vec<String>,
+    pub dns_domain: String,
+    pub dns_ttl: Duration,
+    pub dns_skydns_zone: Vec<String>,
+    pub listen_catalog: String,
+    pub enable_consul_catalog: bool,
+    pub datacenter: String,
+    pub prefix: String,
+    /// It may have the password behind a colon.
+    pub user: String,
+    pub password: String,
+}
+
+impl std::fmt::Debug for Services {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Services")
+            .field("listen_dns", &self.listen_dns)
+            .field("listen_catalog", &self.listen_catalog)
+            .finish_non_exhaustive()
+    }
+}
+
 impl Config {
     /// Makes a configuration from the given options. Adds notes for the log to `report`, and all
     /// mistakes if there is no result.
@@ -355,6 +382,7 @@ impl Config {
                 choice if choice == "off" => Console::Off,
                 _ => Console::Auto,
             },
+            services: services(&given),
             nospace_heals: given.text("nospace-alarm") == "auto",
             keepalive: keepalive(&given),
             socket: SocketOptions {
@@ -613,6 +641,21 @@ fn quota(given: &Given, notes: &mut Vec<Note>) -> Option<u64> {
     } else {
         quota
     })
+}
+
+fn services(given: &Given) -> Services {
+    Services {
+        listen_dns: given.list("listen-dns"),
+        dns_domain: given.text("dns-domain"),
+        dns_ttl: positive(given, "dns-ttl").unwrap_or_default(),
+        dns_skydns_zone: given.list("dns-skydns-zone"),
+        listen_catalog: given.text("listen-catalog"),
+        enable_consul_catalog: given.flag("enable-consul-catalog"),
+        datacenter: given.text("services-datacenter"),
+        prefix: given.text("services-prefix"),
+        user: given.text("services-user"),
+        password: given.text("services-password"),
+    }
 }
 
 fn keepalive(given: &Given) -> Keepalive {

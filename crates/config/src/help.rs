@@ -34,6 +34,12 @@ pub(super) const USAGE: &str = "Usage:
   quorate console [flags]
     Show a cluster of Quorate or etcd in the browser. See quorate console --help.
 
+  quorate service register | list [flags]
+    Register an instance of a service and check its health, or list all. See quorate service --help.
+
+  quorate agent [flags]
+    Serve DNS, the catalog of services and the TCP gateway on each host. See quorate agent --help.
+
   quorate rejoin [flags]
     Bring back a member whose data is lost. See quorate rejoin --help.
 

@@ -41,7 +41,7 @@ pub use cluster::same_urls;
 pub use discovery::{Discovery, Proxy, ProxyMode, V3};
 pub use effective::{
     Auth, AutoCompaction, Bootstrap, Checks, Config, Console, InitialCheck, Keepalive, Limits,
-    Monitoring, QUOTA_BYTES_DEFAULT, Raft, SocketOptions, Tracing, Urls,
+    Monitoring, QUOTA_BYTES_DEFAULT, Raft, Services, SocketOptions, Tracing, Urls,
 };
 pub use embedded::read_embedded;
 pub use finding::{Finding, Report};
@@ -49,6 +49,7 @@ pub use gates::FeatureGates;
 pub use help::{VERSION_ETCD, current_options};
 pub use logging::{Level, Note};
 pub use shell_file::{Assignment, assignments};
+pub use yaml::read_documents;
 
 use std::io;
 use std::net::UdpSocket;

@@ -81,6 +81,10 @@ pub(crate) const SECTIONS: &[Section] = &[
         rows: security::AUTH,
     },
     Section {
+        title: "Services by name",
+        rows: serving::SERVICES,
+    },
+    Section {
         title: "Profiling and Monitoring",
         rows: serving::MONITORING,
     },

@@ -14,9 +14,11 @@
 mod document;
 mod events;
 mod keys;
+mod plain;
 mod values;
 
 pub(super) use document::decode;
+pub use plain::read_documents;
 
 use std::collections::BTreeMap;
 

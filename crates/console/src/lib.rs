@@ -26,7 +26,12 @@ pub const API: &str = "/console/api/";
 
 /// An answer in JSON that no cache keeps.
 pub fn json(value: &serde_json::Value) -> Response<Body> {
-    answer(StatusCode::OK, "application/json", value.to_string())
+    json_text(value.to_string())
+}
+
+/// The same, of its text.
+pub fn json_text(text: impl Into<Bytes>) -> Response<Body> {
+    answer(StatusCode::OK, "application/json", text)
 }
 
 /// Sends the browser to the first page.

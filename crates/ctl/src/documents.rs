@@ -67,6 +67,7 @@ pub(crate) fn manual(args: &[String], server: &[ServerOption]) -> Result<(), Com
         let table = if program == "quorate" {
             server_table(program, server)
                 .subcommand(online::console::command())
+                .subcommands(service_commands())
                 .subcommand(online::rejoin::command())
                 .disable_help_subcommand(true)
         } else {
@@ -85,11 +86,16 @@ fn table(program: &str, server: &[ServerOption]) -> Result<Command, CommandError
         "etcd" => server_table("etcd", server),
         "quorate" => server_table("quorate", server)
             .subcommand(online::console::command())
+            .subcommands(service_commands())
             .subcommand(online::rejoin::command())
             .subcommand(online::whole_table())
             .subcommand(offline::etcdutl::table()),
         other => return Err(format!("no program {other:?}").into()),
     })
+}
+
+fn service_commands() -> [Command; 2] {
+    [online::service::command(), online::agent::command()].map(online::service::with_cluster_flags)
 }
 
 fn server_table(name: &'static str, options: &[ServerOption]) -> Command {

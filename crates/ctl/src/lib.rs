@@ -39,6 +39,10 @@ pub enum Persona {
     Migrate,
     /// `quorate console`: the arguments after that word.
     Console,
+    /// `quorate service`: the arguments after that word.
+    Service,
+    /// `quorate agent`: the arguments after that word.
+    Agent,
 }
 
 impl Persona {
@@ -50,6 +54,8 @@ impl Persona {
             "verify" => Some(Persona::Verify),
             "migrate" => Some(Persona::Migrate),
             "console" => Some(Persona::Console),
+            "service" => Some(Persona::Service),
+            "agent" => Some(Persona::Agent),
             _ => None,
         }
     }
@@ -67,6 +73,8 @@ pub fn run(persona: Persona, args: &[impl AsRef<OsStr>]) -> ExitCode {
         Persona::Etcdctl => etcdctl::run(&args),
         Persona::Etcdutl => offline::etcdutl::run(&args),
         Persona::Console => online::console::run(&args),
+        Persona::Service => online::service::run(&args),
+        Persona::Agent => online::agent::run(&args),
         Persona::Verify => offline::verify::run(&texts()),
         Persona::Migrate => offline::migrate::run(&texts()),
     };

@@ -11,6 +11,7 @@
 
 #![warn(unreachable_pub)]
 
+mod by_name;
 mod certificates;
 mod control;
 mod leadership;

@@ -180,13 +180,14 @@ pub(super) async fn accept_all(listeners: &[&Listening], transport: &Transport) 
 }
 
 /// Accepts connections from this process while a sender is left.
-pub(super) async fn accept_local(local: Option<mpsc::Receiver<UnixStream>>, transport: &Transport) {
-    let Some(mut local) = local else { return };
+pub(super) async fn accept_local(
+    local: &mut mpsc::Receiver<UnixStream>,
+    protocols: Protocols,
+    transport: &Transport,
+) {
     while let Some(stream) = local.recv().await {
         // The client sees the end of the connection.
-        let _ = transport
-            .accept(Accepted::local(stream), Protocols::Grpc)
-            .await;
+        let _ = transport.accept(Accepted::local(stream), protocols).await;
     }
 }
 

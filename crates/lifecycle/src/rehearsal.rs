@@ -12,6 +12,7 @@ use config::{Config, Finding, Report};
 use logging::{Level, Output};
 use member::auth::TokenKind;
 use member::traces::Traces;
+use services::Mistake;
 use storage::datadir::{DataDir, Layout, Permissions, State, switch};
 use storage::disk::Disk as _;
 use storage::etcd;
@@ -83,6 +84,27 @@ impl Rehearsal<'_> {
         }
         for (option, urls) in config.urls.listening() {
             self.listen(option, urls, self.disk.is_in_use());
+        }
+        self.by_name();
+    }
+
+    fn by_name(&mut self) {
+        let settings = match super::by_name::settings(self.config) {
+            Ok(Some(settings)) => settings,
+            Ok(None) => return,
+            Err(Mistake(option, why)) => return self.stop(Finding::new(option, why)),
+        };
+        let bound =
+            runtime().map(|runtime| runtime.block_on(services::Ports::bind(&settings)).map(drop));
+        match self.check("listen-dns", bound) {
+            Some(Err(Mistake(_, why)))
+                if self.disk.is_in_use() && why.ends_with("already in use") =>
+            {
+                self.report
+                    .warn(format!("{why}, presumably by the running member"));
+            }
+            Some(Err(Mistake(option, why))) => self.stop(Finding::new(option, why)),
+            _ => {}
         }
     }
 
@@ -247,13 +269,16 @@ impl Rehearsal<'_> {
     }
 }
 
-/// Never shares the port, which would take connections from the running member.
-fn bind(url: &Url) -> Result<(), String> {
+fn runtime() -> Result<tokio::runtime::Runtime, String> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
-    let runtime = runtime.map_err(|why| format!("no event loop: {why}"))?;
-    runtime.block_on(async {
+    runtime.map_err(|why| format!("no event loop: {why}"))
+}
+
+/// Never shares the port, which would take connections from the running member.
+fn bind(url: &Url) -> Result<(), String> {
+    runtime()?.block_on(async {
         Listener::bind(url, SocketOptions::default())
             .await
             .map(drop)

@@ -15,6 +15,7 @@ use tokio::sync::mpsc;
 use transport::{Protocols, Transport};
 
 use super::Control;
+use super::by_name::ByName;
 use super::leadership::{hand_over, until_published};
 use super::lines::{log_closing, log_ready, log_removed, urls};
 use super::listeners::{Listening, accept_all, accept_local};
@@ -43,6 +44,7 @@ pub enum End {
 
 /// A member that has started. The fields are dropped in their order, the data last.
 pub struct Running {
+    pub(super) by_name: Option<ByName>,
     pub(super) config: Config,
     pub(super) control: Arc<Control>,
     pub(super) runtime: Runtime,
@@ -80,10 +82,16 @@ impl Running {
             until_published(member, &config.name, &urls(&config.urls.advertise_client)).await;
             log_ready(clients.iter().chain(&metrics).copied());
             ready();
-            tokio::join!(
-                accept_all(&clients, transport),
-                accept_local(local, transport)
-            );
+            tokio::join!(accept_all(&clients, transport), async {
+                if let Some(mut local) = local {
+                    accept_local(&mut local, Protocols::Grpc, transport).await;
+                }
+            });
+        };
+        // So is DNS: after a restart without a quorum, it answers from the member's own data.
+        let serve_names = async {
+            self.by_name.as_ref()?.serve(transport).await;
+            Some(())
         };
         let mut presence = Presence::new(config);
         let end = self.runtime.block_on(async {
@@ -95,6 +103,7 @@ impl Running {
                 _ = futures_util::future::join(serve_clients, serve_metrics) => {
                     End::Fault("the listeners ended without an error".to_owned())
                 }
+                Some(()) = serve_names => End::Fault("the thread of DNS and the catalog has ended".to_owned()),
                 () = member.tls.watch() => {
                     End::Fault("the task that reloads TLS files has ended".to_owned())
                 }
@@ -111,6 +120,7 @@ impl Running {
     pub fn stop(self, end: &End) -> Remains {
         let (config, threads, data) = (self.config, self.threads, self.data);
         let member = data.member();
+        drop(self.by_name);
         match end {
             End::Requested => {}
             End::Removed => log_removed(&config),

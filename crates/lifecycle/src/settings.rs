@@ -133,6 +133,7 @@ pub(super) fn settings(config: &Config, tokens: TokenKind, memory: Arc<Memory>) 
         host_whitelist: config.host_whitelist.clone(),
         cors: config.cors.clone(),
         console: config.console,
+        services_prefix: config.services.prefix.clone(),
         pprof: config.monitoring.pprof,
         extensive: config.monitoring.extensive,
         warning_apply: config.monitoring.warning_apply,

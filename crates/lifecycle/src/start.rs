@@ -31,11 +31,12 @@ use storage::disk::{OsDisk, OsDiskUnsynced};
 use storage::fault::Fault;
 use tokio::runtime::Runtime;
 
+use super::by_name::{self, ByName};
 use super::leadership::elect_early;
 use super::lines::{log_identity, log_start};
 use super::listeners::Sockets;
 use super::repair::Opener;
-use super::running::{Data, Running};
+use super::running::{Data, End, Running};
 use super::settings::{boot_params, file_limit, settings, transport_options, watch_limits};
 use super::{Control, takeover};
 
@@ -80,6 +81,7 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
     let files = file_limit().map_err(StartError::System)?;
     let tokens = TokenKind::read(&config.auth.token, config.auth.token_ttl_s);
     let tokens = tokens.map_err(StartError::Config)?;
+    let names = by_name::settings(&config).map_err(|why| StartError::Config(why.to_string()))?;
     if config.monitoring.pprof {
         heap::start();
     }
@@ -91,6 +93,10 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
         .build();
     let runtime = runtime.map_err(|why| StartError::System(format!("no event loop: {why}")))?;
     let mut sockets = Sockets::bind(&config, &runtime, &control)?;
+    let name_ports = names.as_ref().map(services::Ports::bind);
+    let name_ports = name_ports.map(|bind| control.unless_stopped(&runtime, bind));
+    let name_ports = name_ports.transpose()?.transpose();
+    let name_ports = name_ports.map_err(|why| StartError::Listen(why.to_string()))?;
     if config.names_bound_ports {
         sockets.name_ports(&mut config);
     }
@@ -142,7 +148,8 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
     let transport = api.start(&options, queues.answers, queues.deliveries);
     let transport = transport.map_err(no_thread)?;
     spawn_tasks(&runtime, &config, member, is_new, beginning.remotes);
-    Ok(Running {
+    let mut running = Running {
+        by_name: None,
         config,
         control,
         runtime,
@@ -151,7 +158,17 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
         peers,
         threads,
         data,
-    })
+    };
+    if let Some((names, ports)) = names.zip(name_ports) {
+        match ByName::start(&running.config, names, ports) {
+            Ok(by_name) => running.by_name = Some(by_name),
+            Err(why) => {
+                drop(running.stop(&End::Fault(why.clone())));
+                return Err(StartError::System(why));
+            }
+        }
+    }
+    Ok(running)
 }
 
 fn no_thread(why: io::Error) -> StartError {

@@ -84,6 +84,8 @@ pub struct Settings {
     /// Whether profiles are served, and the level of the log may be changed.
     pub pprof: bool,
     pub console: config::Console,
+    /// What the keys of services begin with, for the console.
+    pub services_prefix: String,
     /// Whether the duration of calls is recorded for each method.
     pub extensive: bool,
     /// Batches and ranges that take longer than this are logged.
@@ -119,6 +121,7 @@ impl Default for Settings {
             cors: Vec::new(),
             pprof: false,
             console: config::Console::Auto,
+            services_prefix: "services".to_owned(),
             extensive: false,
             warning_apply: Duration::from_millis(100),
             warning_unary_request: Duration::from_millis(300),

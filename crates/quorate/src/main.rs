@@ -37,6 +37,9 @@ fn main() -> ExitCode {
     let name = args.next().unwrap_or_default();
     let mut args: Vec<OsString> = args.collect();
     if let Some(persona) = tool(&name.to_string_lossy(), &mut args) {
+        if persona == ctl::Persona::Agent {
+            use_small_pages();
+        }
         return ctl::run(persona, &args);
     }
     if let Some(code) = ctl::write_documents(&args, &options()) {

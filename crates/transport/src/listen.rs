@@ -20,6 +20,7 @@ use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
 use tokio_rustls::TlsStream;
 
+use crate::client_id::Network;
 use crate::go_errors;
 use crate::tls::{Acceptor, Names, PendingHandshake, TIMEOUT};
 use crate::url::Url;
@@ -242,6 +243,11 @@ impl Listener {
 }
 
 impl Accepted {
+    /// The network of the client.
+    pub fn network(&self) -> Network {
+        Network::of(self.from.map(|from| from.ip()))
+    }
+
     /// A connection from this process: one end of a pair of sockets that do not block.
     pub fn local(stream: std::os::unix::net::UnixStream) -> Self {
         Accepted {

@@ -7,12 +7,15 @@ use config::Console;
 use console::keys::{PAGE_BYTES, Ranges};
 use console::{API, HOME, files, guard};
 use futures_util::StreamExt as _;
-use http::Response;
+use http::{Request, Response};
+use http_body_util::{BodyExt as _, Limited};
 use member::Error;
-use prost::Message as _;
+use prost::Message;
+use proto::error::Code;
 use proto::etcdserverpb as pb;
 use proto::methods::Method;
 use serde_json::{Value, json};
+use services::{Calls, Listing, Prefix};
 use transport::Caller;
 use transport::grpc::body::Body;
 use transport::grpc::metadata::Metadata;
@@ -21,9 +24,13 @@ use transport::url::Url;
 
 use super::routes::Exchange;
 use super::{not_found, v2, v3};
+use crate::admission::{Cost, admit};
 use crate::call::Call;
 use crate::shard::Shard;
 use crate::{grpc, invoke, message};
+
+/// Most bytes of services in the v2 API that are listed.
+const V2_BYTES_MAX: usize = 32 << 20;
 
 /// Sends a browser from `/` to the console. For other clients there is nothing, as in etcd.
 pub(super) fn welcome(exchange: &Exchange) -> Response<Body> {
@@ -98,12 +105,51 @@ pub(super) async fn answer(exchange: Exchange<'_>) -> Response<Body> {
     let answer = match name {
         "session" => Ok(visitor.session()),
         "overview" => visitor.overview().await,
+        "services" => {
+            return Box::pin(list_services(exchange, visitor))
+                .await
+                .unwrap_or_else(|why| transport::json::refuse(&why));
+        }
         _ => {
             let answer = console::keys::answer(visitor, name, request.uri().query());
             return answer.await.unwrap_or_else(not_found);
         }
     };
     answer.map_or_else(|why| v3::refuse(&why), |value| console::json(&value))
+}
+
+/// The services that the visitor may read, as `quorate service list -w json` prints them.
+async fn list_services(exchange: Exchange<'_>, visitor: Visitor) -> Result<Response<Body>, Status> {
+    let client = exchange.client;
+    let prefix = Prefix::in_query(
+        exchange.request.uri().query(),
+        &client.shard.member.settings().services_prefix,
+    );
+    let prefix = prefix.map_err(|why| Status::new(Code::InvalidArgument, why))?;
+    let request = Request::get(prefix.v2_target()).body(());
+    let mut request = request.map_err(|why| Status::internal(why.to_string()))?;
+    request.headers_mut().clone_from(exchange.request.headers());
+    let path = go::url::path_unescape(request.uri().path().as_bytes()).map_err(Status::internal)?;
+    let of_v2 = v2::answer(Exchange {
+        request: &request,
+        path: &path,
+        client,
+        body: exchange.body,
+    })
+    .await;
+    let of_v2 = Limited::new(of_v2.into_body(), V2_BYTES_MAX)
+        .collect()
+        .await;
+    let of_v2 = of_v2
+        .map_err(|why| Status::internal(format!("the services of the v2 API: {why}")))?
+        .to_bytes();
+    let text = Listing::read(&visitor, &prefix, &of_v2).await?.to_json();
+    let (bytes, kept) = (text.len(), text.len());
+    let permit = admit(client, Cost::Response { bytes, kept }).await;
+    let permit = permit.map_err(|why| grpc::status(why.into()))?;
+    Ok(console::json_text(
+        permit.into_hold().attach(text.into_bytes()),
+    ))
 }
 
 /// The client behind a page.
@@ -121,9 +167,7 @@ impl Visitor {
 
     fn session(&self) -> Value {
         let view = self.shard.member.view.load();
-        let user = self.begin(Method::Status).user(&view).ok().flatten();
-        let name = user.as_ref().map(|user| user.at(view.auth()).user);
-        json!({ "hasUsers": view.auth().is_enabled(), "user": name })
+        json!({ "hasUsers": view.auth().is_enabled(), "user": self.user() })
     }
 
     /// For those who may ask for a member's status.
@@ -155,5 +199,31 @@ impl Visitor {
 impl Ranges for Visitor {
     async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
         self.page(&request).await.map_err(grpc::status)
+    }
+}
+
+impl Calls for Visitor {
+    async fn call<R: Message + Default>(
+        &self,
+        method: Method,
+        request: &impl Message,
+    ) -> Result<R, client::Error> {
+        let answer = async {
+            if method == Method::Range {
+                // It reads no more than a page of a large answer.
+                let page = self
+                    .page(&message::decode(request.encode_to_vec().into())?)
+                    .await?;
+                return message::decode(page.encode_to_vec().into());
+            }
+            invoke::typed(&self.begin(method), request).await
+        };
+        answer.await.map_err(|why| grpc::status(why).into())
+    }
+
+    fn user(&self) -> Option<String> {
+        let view = self.shard.member.view.load();
+        let user = self.begin(Method::Status).user(&view).ok().flatten()?;
+        Some(user.at(view.auth()).user.to_owned())
     }
 }

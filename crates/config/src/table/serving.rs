@@ -134,6 +134,30 @@ pub(super) const CLUSTERING: &[Row] = &[
 ];
 
 #[rustfmt::skip]
+pub(super) const SERVICES: &[Row] = &[
+    Row::new("listen-dns", Strings, "", "", Works,
+        "Addresses on which to answer DNS queries for services over UDP and TCP, such as 127.0.0.1:8600."),
+    Row::new("dns-domain", Text, "quorate", "", Works,
+        "Domain of the services: NAME.service.DOMAIN."),
+    Row::new("dns-ttl", Duration, "5s", "", Works,
+        "Longest TTL of the records of services; a lease that ends sooner shortens it."),
+    Row::new("dns-skydns-zone", Strings, "", "", Works,
+        "Zones whose records are below /skydns, as for CoreDNS's etcd plugin."),
+    Row::new("listen-catalog", Text, "", "", Works,
+        "Address on which to list services over HTTP, for Prometheus's http_sd, such as 127.0.0.1:8500."),
+    Row::new("enable-consul-catalog", Bool, "false", "", Works,
+        "Serve the read-only paths of Consul's catalog at --listen-catalog, too."),
+    Row::new("services-datacenter", Text, "dc1", "", Works,
+        "Datacenter in Consul's forms of names, and in its catalog."),
+    Row::new("services-prefix", Text, "services", "", Works,
+        "What the keys of services begin with: PREFIX/NAME/ID."),
+    Row::new("services-user", Text, "", "", Works,
+        "With authentication, DNS and the catalog show what this user may read: NAME or NAME:PASSWORD.").secret(),
+    Row::new("services-password", Text, "", "", Works,
+        "Password of that user.").secret(),
+];
+
+#[rustfmt::skip]
 pub(super) const MONITORING: &[Row] = &[
     Row::new("console", Choice(&["auto", "on", "off"]), "auto", "", Works,
         "Serve the console at /console/ on the client URLs; auto serves it only over loopback or with TLS."),

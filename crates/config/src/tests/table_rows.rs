@@ -43,6 +43,16 @@ const OURS: &[&str] = &[
     "memory-limit",
     "scrub-interval",
     "client-cert-allowed-cn",
+    "listen-dns",
+    "dns-domain",
+    "dns-ttl",
+    "dns-skydns-zone",
+    "listen-catalog",
+    "enable-consul-catalog",
+    "services-datacenter",
+    "services-prefix",
+    "services-user",
+    "services-password",
 ];
 
 #[test]

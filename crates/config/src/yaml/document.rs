@@ -90,7 +90,17 @@ pub(crate) fn decode(bytes: &[u8]) -> String {
 
 /// The documents of a text. Only the first must be valid, because etcd reads no other.
 pub(super) fn parse(text: &str) -> Result<Vec<Rc<Node>>, Invalid> {
-    refuse_controls(text)?;
+    match parse_all(text) {
+        (documents, Some(invalid)) if documents.is_empty() => Err(invalid),
+        (documents, _) => Ok(documents),
+    }
+}
+
+/// The documents of a text up to the first that is not valid.
+pub(super) fn parse_all(text: &str) -> (Vec<Rc<Node>>, Option<Invalid>) {
+    if let Err(invalid) = refuse_controls(text) {
+        return (Vec::new(), Some(invalid));
+    }
     let mut builder = Builder {
         parser: Parser::new(text),
         anchors: BTreeMap::new(),
@@ -99,8 +109,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Rc<Node>>, Invalid> {
     loop {
         match builder.document() {
             Ok(Some(root)) => documents.push(root),
-            Err(invalid) if documents.is_empty() => return Err(invalid),
-            Ok(None) | Err(_) => return Ok(documents),
+            end => return (documents, end.err()),
         }
     }
 }

@@ -6,6 +6,7 @@
 
 mod cluster;
 mod overview;
+mod services;
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -164,6 +165,7 @@ impl Server {
         match name {
             "session" => Ok(crate::json(&visitor.session().await?)),
             "overview" => Ok(crate::json(&overview::overview(&visitor).await?)),
+            "services" => services::list(&visitor, head.uri.query()).await,
             _ if name.starts_with("v2/keys/") => v2(&visitor, head, body).await,
             _ => keys::answer(visitor, name, head.uri.query())
                 .await

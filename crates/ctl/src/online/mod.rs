@@ -6,6 +6,7 @@
 //!
 //! Start with [`table`]. Source: upstream `etcdctl/ctlv3/`.
 
+pub(crate) mod agent;
 mod alarm;
 mod auth;
 mod check;
@@ -27,6 +28,7 @@ mod put;
 mod quorum;
 pub mod rejoin;
 mod role;
+pub(crate) mod service;
 pub(crate) mod session;
 mod snapshot;
 mod turn;

@@ -7,6 +7,7 @@
 mod options;
 mod servers;
 
+use std::convert::Infallible;
 use std::io::{Write as _, stdout};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -27,6 +28,9 @@ use servers::{Server, Servers};
 /// Time limit for connecting to a server. etcd waits for the kernel, which takes minutes when a
 /// host is gone.
 pub(crate) const CONNECT_MAX: Duration = Duration::from_secs(5);
+
+/// Rest of a server that has failed, where no option says it.
+const RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// Runs the gateway until a signal ends the process. `args` are those after the word `gateway`.
 pub fn run(args: &[String]) -> ExitCode {
@@ -65,7 +69,7 @@ pub fn run(args: &[String]) -> ExitCode {
 }
 
 /// Serves for ever.
-async fn serve(options: Options) -> Result<std::convert::Infallible, String> {
+async fn serve(options: Options) -> Result<Infallible, String> {
     let records = if options.discovery_srv.is_empty() {
         Vec::new()
     } else {
@@ -91,25 +95,68 @@ async fn serve(options: Options) -> Result<std::convert::Infallible, String> {
     if records.is_empty() {
         return Err("no endpoints found".to_owned());
     }
-    let url = Url::parse(&format!("http://{}", options.listen_addr))?;
-    let listener = Listener::bind(&url, SocketOptions::default()).await?;
-    let servers: Vec<_> = records.into_iter().map(Server::new).collect();
-    let addresses: Vec<_> = servers
-        .iter()
-        .map(|server| server.address.clone())
-        .collect();
-    let servers = Arc::new(Servers::new(servers, options.retry_delay));
-    logging::note(
-        &Note::new(Level::Info, "ready to proxy client requests").with("endpoints", addresses),
-    );
+    let gateway = Gateway::listen(&options.listen_addr, records, options.retry_delay).await?;
     service_manager::tell_ready();
-    loop {
-        let (accepted, servers) = (listener.next().await, servers.clone());
-        tokio::spawn(async move {
-            if let Ok(Some((client, _))) = accepted.open().await {
-                carry(client, &servers).await;
-            }
-        });
+    Ok(gateway.serve().await)
+}
+
+/// A gateway whose port is bound.
+pub struct Gateway {
+    listener: Listener,
+    servers: Arc<Servers>,
+}
+
+impl Gateway {
+    /// A gateway within another program. Its start does not depend on the names of the servers, whose
+    /// resolver may be away.
+    ///
+    /// # Errors
+    /// The address can't be bound or is that of a server, or there is no server.
+    pub async fn bind(address: &str, servers: &[&str]) -> Result<Gateway, String> {
+        if servers.is_empty() {
+            return Err("the gateway needs an endpoint with a host and a port".to_owned());
+        }
+        let records = servers.iter().map(|server| record_of(server));
+        let mut records = records.collect::<Result<Vec<_>, _>>()?;
+        // Only a server with the same port can be the gateway itself.
+        let port = address
+            .rsplit_once(':')
+            .and_then(|(_, port)| port.parse().ok());
+        records.sort_by_key(|record| Some(record.port) != port);
+        let same = records.partition_point(|record| Some(record.port) == port);
+        check_addresses(address, &records[..same]).await?;
+        Gateway::listen(&with_host(address), records, RETRY_DELAY).await
+    }
+
+    async fn listen(
+        address: &str,
+        records: Vec<Srv>,
+        retry_delay: Duration,
+    ) -> Result<Gateway, String> {
+        let url = Url::parse(&format!("http://{address}"))?;
+        let listener = Listener::bind(&url, SocketOptions::default()).await?;
+        let servers: Vec<_> = records.into_iter().map(Server::new).collect();
+        let addresses: Vec<_> = servers
+            .iter()
+            .map(|server| server.address.clone())
+            .collect();
+        let servers = Arc::new(Servers::new(servers, retry_delay));
+        logging::note(
+            &Note::new(Level::Info, "ready to proxy client requests").with("endpoints", addresses),
+        );
+        Ok(Gateway { listener, servers })
+    }
+
+    /// Carries connections for ever.
+    pub async fn serve(self) -> Infallible {
+        loop {
+            let (accepted, servers) = (self.listener.next().await, self.servers.clone());
+            tokio::spawn(async move {
+                if let Ok(Some((client, _))) = accepted.open().await {
+                    carry(client, &servers).await;
+                }
+            });
+        }
     }
 }
 

@@ -1,0 +1,44 @@
+//! The services of a cluster, as `quorate service list -w json` prints them.
+
+use bytes::Bytes;
+use client::{Credentials, Error};
+use http::Response;
+use prost::Message;
+use proto::error::Code;
+use proto::methods::Method;
+use services::{Calls, Listing, Prefix};
+use transport::grpc::body::Body;
+use transport::grpc::status::Status;
+
+use super::cluster::Visitor;
+
+pub(super) async fn list(visitor: &Visitor, query: Option<&str>) -> Result<Response<Body>, Status> {
+    let prefix = Prefix::in_query(query, services::PREFIX)
+        .map_err(|why| Status::new(Code::InvalidArgument, why))?;
+    // A port that has only gRPC closes the connection.
+    let of_v2 = visitor
+        .http(&http::Method::GET, &prefix.v2_target(), Bytes::new())
+        .await;
+    let of_v2 = of_v2.map(Response::into_body).unwrap_or_default();
+    let listing = Listing::read(visitor, &prefix, &of_v2).await?;
+    Ok(crate::json_text(listing.to_json()))
+}
+
+impl Calls for Visitor {
+    async fn call<R: Message + Default>(
+        &self,
+        method: Method,
+        request: &impl Message,
+    ) -> Result<R, Error> {
+        Ok(Visitor::call(self, method, request).await?)
+    }
+
+    fn user(&self) -> Option<String> {
+        let options = &self.cluster.options;
+        match (&self.token, &options.credentials) {
+            (None, Credentials::User { name, .. }) => Some(name.clone()),
+            (None, Credentials::None) => options.tls.as_ref()?.common_name().ok(),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,213 @@
+//! `quorate service`: the table of commands, and `list`. The flags for the cluster are those of `etcdctl`,
+//! with its variables and defaults.
+
+mod child;
+mod register;
+
+use std::ffi::OsString;
+
+use clap::{Arg, ArgMatches, Command};
+use services::{Listing, Prefix, Source};
+
+use super::session::{self, Session};
+use super::variables;
+use crate::defaults::Defaults;
+use crate::flags::{self, Given as _};
+use crate::line::{Line, Syntax};
+use crate::print::{Format, say};
+use crate::{CommandError, usage};
+
+/// Flags of `etcdctl` that mean nothing here.
+const UNUSED: [&str; 5] = [
+    "command-timeout",
+    "hex",
+    "max-recv-bytes",
+    "max-request-bytes",
+    "write-out",
+];
+
+/// The commands, for completion and the manual page too.
+pub(crate) fn command() -> Command {
+    let list = Command::new("list")
+        .about("Lists the instances, their health, and the keys that were left out")
+        .override_usage("quorate service list [NAME] [flags]")
+        .arg(flags::rest())
+        .arg(prefix_flag())
+        .arg(flags::switch("watch", "list them again after each change"))
+        .after_help("-w json prints each list as one line of JSON.");
+    Command::new("service")
+        .about("Registers and lists services")
+        .subcommands([list, register::command()])
+}
+
+pub(super) fn prefix_flag() -> Arg {
+    flags::text("services-prefix", "what the keys of services begin with")
+        .default_value(services::PREFIX)
+}
+
+fn prefix(given: &ArgMatches) -> Result<Prefix, CommandError> {
+    let prefix = Prefix::parse(given.text("services-prefix"));
+    prefix.map_err(|why| CommandError::bad_args(format!("--services-prefix: {why}")))
+}
+
+/// A command of `quorate` with the flags that reach a cluster.
+pub(crate) fn with_cluster_flags(command: Command) -> Command {
+    let flags = session::flags().into_iter();
+    command.args(flags.map(|flag| {
+        let is_unused = UNUSED.contains(&flag.get_id().as_str());
+        flag.hide(is_unused)
+    }))
+}
+
+/// Reads the arguments behind the name of a command of `quorate`. `None`: the help was printed.
+pub(super) fn read(
+    command: Command,
+    args: &[OsString],
+) -> Result<Option<ArgMatches>, CommandError> {
+    let words = [&[command.get_name().into()], args].concat();
+    let table = with_cluster_flags(Command::new("quorate")).subcommand(command);
+    let mut line = Line::read(table, Syntax::Cobra, &words);
+    Defaults::read()?.apply(&mut line);
+    for warning in variables::apply(&mut line, std::env::vars_os())? {
+        eprintln!("warning: {warning}");
+    }
+    let given = usage::parse(&mut line, &[])?;
+    Ok(given.map(|given| super::chosen(&given).1.clone()))
+}
+
+/// Runs a command that may last, with a log on standard error.
+pub(super) fn with_log(
+    work: impl Future<Output = Result<(), CommandError>>,
+) -> Result<(), CommandError> {
+    let log = logging::Logger::open(&logging::LogConfig::default());
+    log.map_err(|why| format!("cannot open the log: {why}"))?
+        .install();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    runtime
+        .map_err(|why| format!("no event loop: {why}"))?
+        .block_on(work)
+}
+
+pub(crate) fn run(args: &[OsString]) -> Result<(), CommandError> {
+    let Some(given) = read(command(), args)? else {
+        return Ok(());
+    };
+    match super::chosen(&given) {
+        ("list", given) => with_log(list(given)),
+        (_, given) => with_log(register::run(given, args)),
+    }
+}
+
+async fn list(given: &ArgMatches) -> Result<(), CommandError> {
+    let (session, prefix, args) = (Session::new(given)?, prefix(given)?, given.args());
+    let name = match &args[..] {
+        [] => None,
+        [name] => Some(String::from_utf8_lossy(name)),
+        _ => {
+            return Err(CommandError::bad_args(
+                "service list takes at most one name",
+            ));
+        }
+    };
+    let is_json = match session.printer.format {
+        Format::Json => true,
+        Format::Simple | Format::Table => false,
+        _ => {
+            return Err(CommandError::bad_feature(
+                "service list writes simple, table or json",
+            ));
+        }
+    };
+    let text_of = |mut listing: Listing| {
+        name.iter().for_each(|name| listing.keep(&prefix, name));
+        if is_json {
+            listing.to_json()
+        } else {
+            table(&listing)
+        }
+    };
+    let source = Source::new(session.options)?;
+    let mut shown = text_of(source.list(&prefix).await?);
+    say!("{shown}");
+    if !given.is_on("watch") {
+        return Ok(());
+    }
+    let show = |listing| {
+        let text = text_of(listing);
+        if text != shown {
+            say!("{}{text}", if is_json { "" } else { "\n" });
+            shown = text;
+        }
+    };
+    match services::watch_listing(&source, prefix.clone(), show).await {}
+}
+
+fn table(listing: &Listing) -> String {
+    let mut rows =
+        vec![["SERVICE", "ID", "ADDRESS", "WEIGHT", "TAGS", "HEALTH"].map(str::to_owned)];
+    for service in &listing.services {
+        rows.extend(service.instances.iter().map(|instance| {
+            let health = match instance.reason.as_str() {
+                "" => instance.health.to_owned(),
+                reason => format!("{}: {reason}", instance.health),
+            };
+            let tags = if instance.tags.is_empty() {
+                "-".to_owned()
+            } else {
+                instance.tags.join(",")
+            };
+            let weight = instance.weight.to_string();
+            [
+                &service.name,
+                &instance.id,
+                &instance.address,
+                &weight,
+                &tags,
+                &health,
+            ]
+            .map(|text| harmless(text))
+        }));
+    }
+    // One long cell must not make all rows long.
+    let width = |column: usize| {
+        rows.iter()
+            .map(|row| row[column].chars().count())
+            .filter(|width| *width <= 48)
+            .max()
+    };
+    let widths: Vec<usize> = (0..rows[0].len())
+        .map(|column| width(column).unwrap_or(0))
+        .collect();
+    let lines = rows.iter().map(|row| {
+        let cells = row
+            .iter()
+            .zip(&widths)
+            .map(|(cell, width)| format!("{cell:width$}  "));
+        cells.collect::<String>().trim_end().to_owned()
+    });
+    let left_out = listing.left_out.iter().map(|left_out| {
+        format!(
+            "left out: {}: {}",
+            harmless(&left_out.key),
+            harmless(&left_out.reason)
+        )
+    });
+    lines.chain(left_out).collect::<Vec<_>>().join("\n")
+}
+
+/// Anybody who may write a key chooses these texts, so none may steer the terminal.
+fn harmless(text: &str) -> String {
+    let steers = |letter: char| {
+        letter.is_control() || matches!(letter, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    };
+    let escaped = |letter: char| {
+        if steers(letter) {
+            letter.escape_default().to_string()
+        } else {
+            letter.to_string()
+        }
+    };
+    text.chars().map(escaped).collect()
+}

@@ -1,0 +1,85 @@
+//! DNS and the catalog of a member. They are its clients, over pairs of sockets.
+
+use std::os::unix::net::UnixStream;
+
+use client::Credentials;
+use config::Config;
+use services::{Given, Mistake, Ports, Server, Settings, Source};
+use tokio::sync::{Mutex, mpsc};
+use transport::{Protocols, Transport};
+
+use super::listeners::accept_local;
+
+/// The checked options. `None`: neither is asked for.
+pub(super) fn settings(config: &Config) -> Result<Option<Settings>, Mistake> {
+    let given = config.services.clone();
+    let settings = Settings::new(&Given {
+        listen_dns: given.listen_dns,
+        listen_catalog: given.listen_catalog,
+        dns_domain: given.dns_domain,
+        dns_ttl: given.dns_ttl,
+        dns_skydns_zone: given.dns_skydns_zone,
+        enable_consul_catalog: given.enable_consul_catalog,
+        services_datacenter: given.datacenter,
+        services_prefix: given.prefix,
+    })?;
+    credentials(config)?;
+    Ok(settings.listens().then_some(settings))
+}
+
+fn credentials(config: &Config) -> Result<Credentials, Mistake> {
+    let (user, password) = (&*config.services.user, &*config.services.password);
+    let (name, password) = match (user, password) {
+        ("", "") => return Ok(Credentials::None),
+        ("", _) => {
+            return Err(Mistake(
+                "services-password",
+                "it needs --services-user".to_owned(),
+            ));
+        }
+        (_, "") => user.split_once(':').ok_or_else(|| {
+            Mistake(
+                "services-user",
+                "write NAME:PASSWORD, or add --services-password".to_owned(),
+            )
+        })?,
+        both => both,
+    };
+    Ok(Credentials::User {
+        name: name.to_owned(),
+        password: password.to_owned(),
+    })
+}
+
+/// The running server. Dropping it ends its thread.
+pub(super) struct ByName {
+    server: Server,
+    connections: Mutex<mpsc::Receiver<UnixStream>>,
+}
+
+impl ByName {
+    pub(super) fn start(config: &Config, settings: Settings, ports: Ports) -> Result<Self, String> {
+        // When it is full, the client waits.
+        let (sender, connections) = mpsc::channel(4);
+        let host = config.host_whitelist.first().filter(|host| *host != "*");
+        let credentials = credentials(config).map_err(|why| why.to_string())?;
+        let source = Source::local(
+            sender,
+            host.map_or("localhost", String::as_str),
+            credentials,
+        )?;
+        Ok(ByName {
+            server: Server::start(settings, ports, source)?,
+            connections: connections.into(),
+        })
+    }
+
+    /// Accepts the server's connections to the member, and those of the catalog's clients.
+    pub(super) async fn serve(&self, transport: &Transport) {
+        let mut connections = self.connections.lock().await;
+        tokio::select! {
+            () = accept_local(&mut connections, Protocols::Both, transport) => {}
+            _ = self.server.accept() => {}
+        }
+    }
+}

@@ -1,0 +1,235 @@
+//! Registers the services that the files of a folder describe, and follows changes of the files.
+//!
+//! A file has one service or a list of them, with the flags of `service register` as keys. A file with a
+//! mistake spoils only itself, and what it had registered before stays.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use serde_json::Value;
+use tokio::sync::oneshot;
+
+use crate::follow::Source;
+use crate::layout::Prefix;
+use crate::register::{Registrar, Registration};
+
+const READ_EVERY: Duration = Duration::from_secs(1);
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// Reads the documents in a file of YAML or JSON, given its name and its bytes. Scalars become texts.
+pub type ReadDocuments = fn(&str, &[u8]) -> Result<Vec<Value>, String>;
+
+/// The keys and values of one service.
+type Pairs = Vec<(String, String)>;
+/// The bytes of each file, or why it is not read.
+type Contents = BTreeMap<PathBuf, Result<Vec<u8>, String>>;
+
+/// How a registration is to end.
+enum End {
+    Removed,
+    /// Another one takes over the key.
+    Replaced,
+}
+
+pub(super) async fn register(
+    source: &Source,
+    prefix: &Prefix,
+    folder: &Path,
+    read: ReadDocuments,
+) -> Infallible {
+    let mut files = Files {
+        read,
+        contents: Contents::new(),
+        services: BTreeMap::new(),
+    };
+    let mut running = BTreeMap::<String, (Pairs, oneshot::Sender<End>)>::new();
+    let mut tasks = FuturesUnordered::new();
+    let mut ticks = tokio::time::interval(READ_EVERY);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            Some(()) = tasks.next() => continue,
+            _ = ticks.tick() => {}
+        }
+        if !files.update(folder) {
+            continue;
+        }
+        let wanted = files.by_key(prefix);
+        for (key, (pairs, end)) in std::mem::take(&mut running) {
+            match wanted.get(&key) {
+                Some((same, _)) if *same == pairs => _ = running.insert(key, (pairs, end)),
+                Some(_) => _ = end.send(End::Replaced),
+                None => _ = end.send(End::Removed),
+            }
+        }
+        for (key, (pairs, registration)) in wanted {
+            running.entry(key).or_insert_with(|| {
+                let (end, ended) = oneshot::channel();
+                let registrar = Registrar::new(source, prefix, registration.clone());
+                tasks.push(async move {
+                    tokio::select! {
+                        never = registrar.run() => match never {},
+                        end = ended => if let Ok(End::Removed) = end {
+                            registrar.end().await;
+                        },
+                    }
+                });
+                (pairs.clone(), end)
+            });
+        }
+    }
+}
+
+struct Files {
+    read: ReadDocuments,
+    contents: Contents,
+    /// What each file had when it last was right.
+    services: BTreeMap<PathBuf, Vec<(Pairs, Registration)>>,
+}
+
+impl Files {
+    /// Reads the folder. Returns whether anything differs from the last time.
+    fn update(&mut self, folder: &Path) -> bool {
+        let contents = contents_of(folder).unwrap_or_else(|why| {
+            let mut contents = self.contents.clone();
+            contents.insert(folder.to_owned(), Err(why.to_string()));
+            contents
+        });
+        if contents == self.contents {
+            return false;
+        }
+        self.services.retain(|path, _| contents.contains_key(path));
+        for (path, content) in &contents {
+            if self.contents.get(path) == Some(content) {
+                continue;
+            }
+            let file = path.display().to_string();
+            let documents = content.clone().and_then(|bytes| (self.read)(&file, &bytes));
+            match documents.and_then(|documents| services_in(&documents)) {
+                Ok(services) => _ = self.services.insert(path.clone(), services),
+                Err(reason) if self.services.contains_key(path) => {
+                    tracing::warn!(
+                        file,
+                        reason,
+                        "left a file of services out; its last version stays registered"
+                    );
+                }
+                Err(reason) => tracing::warn!(file, reason, "left a file of services out"),
+            }
+        }
+        self.contents = contents;
+        true
+    }
+
+    fn by_key(&self, prefix: &Prefix) -> BTreeMap<String, &(Pairs, Registration)> {
+        let (mut wanted, mut twice) = (BTreeMap::new(), BTreeSet::new());
+        for (path, services) in &self.services {
+            for service @ (_, Registration { name, id, .. }) in services {
+                let key = prefix.key(name, id);
+                if wanted.contains_key(&key) {
+                    twice.insert((path.display().to_string(), key));
+                } else {
+                    wanted.insert(key, service);
+                }
+            }
+        }
+        for (file, key) in twice {
+            tracing::warn!(
+                file,
+                key,
+                "left a service out, because an earlier one has its name and id"
+            );
+        }
+        wanted
+    }
+}
+
+fn contents_of(folder: &Path) -> io::Result<Contents> {
+    let mut contents = Contents::new();
+    for entry in std::fs::read_dir(folder)? {
+        let path = entry?.path();
+        let name = path
+            .file_name()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .to_ascii_lowercase();
+        // Those of editors and of Kubernetes' volumes.
+        if name.starts_with(['.', '#']) || name.ends_with('~') || !path.is_file() {
+            continue;
+        }
+        let content = match name.rsplit_once('.') {
+            Some((_, "yaml" | "yml" | "json")) => read_file(&path).map_err(|why| why.to_string()),
+            _ => Err("its name does not end in .yaml, .yml or .json".to_owned()),
+        };
+        contents.insert(path, content);
+    }
+    Ok(contents)
+}
+
+fn read_file(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    std::fs::File::open(path)?
+        .take(FILE_BYTES_MAX + 1)
+        .read_to_end(&mut bytes)?;
+    match bytes.len() as u64 {
+        // An editor empties a file before it writes it.
+        0 => Err(io::Error::other("it is empty")),
+        1..=FILE_BYTES_MAX => Ok(bytes),
+        _ => Err(io::Error::other("it is larger than 1 MiB")),
+    }
+}
+
+fn services_in(documents: &[Value]) -> Result<Vec<(Pairs, Registration)>, String> {
+    let services = documents.iter().flat_map(|document| match document {
+        Value::Array(services) => &services[..],
+        Value::Null => &[],
+        service => std::slice::from_ref(service),
+    });
+    let services = (1..).zip(services).map(|(number, service)| {
+        let read =
+            pairs_of(service).and_then(|pairs| Ok((pairs.clone(), Registration::new(&pairs)?)));
+        read.map_err(|why| format!("service {number}: {why}"))
+    });
+    services.collect()
+}
+
+fn pairs_of(service: &Value) -> Result<Pairs, String> {
+    let fields = service
+        .as_object()
+        .ok_or("write `name: NAME` and `address: HOST:PORT`")?;
+    let mut pairs = Pairs::new();
+    for (name, value) in fields {
+        let name = name.to_ascii_lowercase().replace('_', "-");
+        let name = match name.as_str() {
+            "tags" => "tag",
+            "checks" => "check",
+            "metadata" => "meta",
+            name => name,
+        };
+        let text = |value: &Value| {
+            let wrong = || {
+                format!(
+                    "{} has a text or a list of texts",
+                    crate::names::quoted(name)
+                )
+            };
+            value.as_str().map(str::to_owned).ok_or_else(wrong)
+        };
+        let values: Result<Vec<_>, _> = match value {
+            Value::Null => continue,
+            Value::Array(values) => values.iter().map(text).collect(),
+            Value::Object(values) if name == "meta" => values
+                .iter()
+                .map(|(name, value)| Ok(format!("{name}={}", text(value)?)))
+                .collect(),
+            value => text(value).map(|text| vec![text]),
+        };
+        pairs.extend(values?.into_iter().map(|value| (name.to_owned(), value)));
+    }
+    Ok(pairs)
+}

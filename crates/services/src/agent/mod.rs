@@ -1,0 +1,99 @@
+//! `quorate agent`: DNS and the catalog from a copy that outlives the process, and the registration of
+//! the services in a folder of files.
+//!
+//! Start with [`Agent::start`].
+
+pub(crate) mod copy;
+mod files;
+
+use std::convert::Infallible;
+use std::path::PathBuf;
+
+use crate::follow::{Calls as _, Source};
+use crate::layout::Prefix;
+use crate::server::{Ports, Server};
+use crate::settings::Settings;
+use copy::CopyFile;
+pub use files::ReadDocuments;
+
+/// What an agent needs.
+pub struct Options {
+    pub cluster: client::Options,
+    pub settings: Settings,
+    /// The folder of the copy.
+    pub data_dir: PathBuf,
+    /// The folder with the files of services.
+    pub services_dir: Option<PathBuf>,
+    pub read_documents: ReadDocuments,
+}
+
+/// An agent that has started. When it is dropped, its instances stay until their leases end, so that a
+/// restart takes none away.
+pub struct Agent {
+    server: Option<Server>,
+    /// A connection apart from the server's, which belongs to another thread.
+    source: Source,
+    prefix: Prefix,
+    services_dir: Option<PathBuf>,
+    read_documents: ReadDocuments,
+}
+
+impl Agent {
+    /// Answers DNS from the last copy. It does not wait for the cluster.
+    ///
+    /// # Errors
+    /// A port, a folder or a certificate can't be used.
+    pub async fn start(options: Options) -> Result<Agent, String> {
+        let Options {
+            cluster,
+            settings,
+            data_dir,
+            services_dir,
+            read_documents,
+        } = options;
+        if let Some(folder) = &services_dir {
+            std::fs::read_dir(folder)
+                .map_err(|why| format!("--services-dir {}: {why}", folder.display()))?;
+        }
+        let (source, prefix) = (Source::new(cluster.clone())?, settings.prefix.clone());
+        let mut server = None;
+        if settings.listens() {
+            let ports = Ports::bind(&settings)
+                .await
+                .map_err(|why| why.to_string())?;
+            let copy = CopyFile::open(&data_dir, source.user().unwrap_or_default());
+            let copy = copy.map_err(|why| format!("--data-dir {}: {why}", data_dir.display()))?;
+            server = Some(Server::with_copy(
+                settings,
+                ports,
+                Source::new(cluster)?,
+                Some(copy),
+            )?);
+        }
+        Ok(Agent {
+            server,
+            source,
+            prefix,
+            services_dir,
+            read_documents,
+        })
+    }
+
+    /// Serves the catalog, and keeps the services of the folder registered.
+    ///
+    /// # Errors
+    /// The server's thread has ended.
+    pub async fn run(&self) -> Result<Infallible, String> {
+        transport::service_manager::tell_ready();
+        let accept = async { Some(self.server.as_ref()?.accept().await) };
+        let register = async {
+            let folder = self.services_dir.as_ref()?;
+            Some(files::register(&self.source, &self.prefix, folder, self.read_documents).await)
+        };
+        tokio::select! {
+            Some(ended) = accept => ended,
+            Some(never) = register => match never {},
+            else => std::future::pending().await,
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! The part of Consul's HTTP API that Prometheus and Traefik ask for, with blocking queries.
+//!
+//! Each host is a node, and each instance has one check. Source: the answers of Consul 1.7.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use http::StatusCode;
+use serde_json::{Value, json};
+
+use super::{PATHS, Query, Refusal, json_list};
+use crate::directory::{Directory, Entry, Service};
+
+/// The usual and the longest wait of a blocking query.
+const WAIT: Duration = Duration::from_secs(5 * 60);
+const WAIT_MAX: Duration = Duration::from_secs(10 * 60);
+
+pub(super) struct Call<'a> {
+    path: Path<'a>,
+    query: &'a Query,
+    datacenter: &'a str,
+    /// The index that the client has, and how long it waits for another one.
+    pub blocks: Option<(u64, Duration)>,
+}
+
+enum Path<'a> {
+    Agent,
+    Services,
+    Service(String),
+    State(&'a str),
+}
+
+impl<'a> Call<'a> {
+    pub(super) fn parse(
+        path: &'a str,
+        query: &'a Query,
+        datacenter: &'a str,
+    ) -> Result<Self, Refusal> {
+        let wrong = |why: String| (StatusCode::BAD_REQUEST, why);
+        let path = match path.rsplit_once('/').unwrap_or_default() {
+            ("/v1/agent", "self") => Path::Agent,
+            ("/v1/catalog", "services") => Path::Services,
+            ("/v1/health/service", name) if !name.is_empty() => {
+                Path::Service(name.to_ascii_lowercase())
+            }
+            ("/v1/health/state", state @ ("any" | "passing" | "warning" | "critical")) => {
+                Path::State(state)
+            }
+            _ => return Err((StatusCode::NOT_FOUND, PATHS.to_owned())),
+        };
+        let given = |name| query.get(name).filter(|value| !value.is_empty());
+        // To ignore a filter would send traffic to instances that it leaves out.
+        if let Some(name) = ["filter", "node-meta"]
+            .into_iter()
+            .find(|name| given(name).is_some())
+        {
+            return Err(wrong(format!(
+                "the parameter {name} is not supported; select by tag"
+            )));
+        }
+        if given("dc").is_some_and(|wanted| !wanted.eq_ignore_ascii_case(datacenter)) {
+            let text = format!("No path to datacenter; --services-datacenter is {datacenter}");
+            return Err((StatusCode::INTERNAL_SERVER_ERROR, text));
+        }
+        let index = given("index").map(str::parse::<u64>).transpose();
+        let index = index.map_err(|_| wrong("Invalid index".to_owned()))?;
+        let wait = given("wait").map(go::read_duration).transpose();
+        let wait = match wait.map_err(|_| wrong("Invalid wait time".to_owned()))? {
+            Some(nanos @ 1..) => Duration::from_nanos(nanos.unsigned_abs()).min(WAIT_MAX),
+            _ => WAIT,
+        };
+        Ok(Call {
+            path,
+            query,
+            datacenter,
+            blocks: index.map(|index| (index, wait)),
+        })
+    }
+
+    pub(super) fn index(&self, directory: &Directory) -> u64 {
+        match &self.path {
+            Path::Service(name) => directory.index_of(name),
+            _ => directory.index(),
+        }
+    }
+
+    pub(super) fn answer(&self, directory: &Directory) -> String {
+        match &self.path {
+            Path::Agent => {
+                json!({ "Config": { "Datacenter": self.datacenter, "NodeName": "quorate" } })
+                    .to_string()
+            }
+            Path::Services => {
+                let all = directory.services().map(|(name, service)| {
+                    let tags = service.entries().flat_map(|entry| &entry.instance.tags);
+                    (name, tags.collect::<BTreeSet<_>>())
+                });
+                json!(all.collect::<BTreeMap<_, _>>()).to_string()
+            }
+            Path::Service(name) => {
+                let passing = self.query.get("passing");
+                let only_passing = passing.is_some_and(|value| go::parse_bool(value) != Ok(false));
+                let entries = directory
+                    .service(name)
+                    .into_iter()
+                    .flat_map(Service::entries);
+                let entries = entries.filter(|Entry { instance, .. }| {
+                    !(only_passing && instance.failing.is_some())
+                        && self
+                            .query
+                            .all("tag")
+                            .all(|tag| tag.is_empty() || instance.has_tag(tag))
+                });
+                json_list(entries.map(|entry| self.instance(entry)))
+            }
+            Path::State(state) => {
+                let entries = directory
+                    .services()
+                    .flat_map(|(_, service)| service.entries());
+                json_list(
+                    entries
+                        .filter(|entry| ["any", status(entry)].contains(state))
+                        .map(check),
+                )
+            }
+        }
+    }
+
+    fn instance(&self, entry: &Entry) -> Value {
+        let instance = &entry.instance;
+        let host = instance.address.host.to_string();
+        let metadata: BTreeMap<_, _> = instance.metadata.iter().cloned().collect();
+        json!({
+            "Node": {
+                "ID": host,
+                "Node": host,
+                "Address": host,
+                "Datacenter": self.datacenter,
+                "TaggedAddresses": {},
+                "Meta": {},
+            },
+            "Service": {
+                "ID": id(entry),
+                "Service": &*entry.service,
+                "Tags": instance.tags,
+                "Address": host,
+                "Port": instance.port_for(self.query.get("tag")).unwrap_or(0),
+                "Meta": metadata,
+                "Weights": { "Passing": instance.weight, "Warning": 1 },
+            },
+            "Checks": [check(entry)],
+        })
+    }
+}
+
+/// Consul's ids differ among all services of a node.
+fn id(entry: &Entry) -> String {
+    format!("{}:{}", entry.service, entry.id)
+}
+
+fn status(entry: &Entry) -> &'static str {
+    if entry.instance.failing.is_some() {
+        "critical"
+    } else {
+        "passing"
+    }
+}
+
+fn check(entry: &Entry) -> Value {
+    json!({
+        "Node": entry.instance.address.host.to_string(),
+        "CheckID": format!("service:{}", id(entry)),
+        "Name": format!("Service '{}' check", entry.service),
+        "Status": status(entry),
+        "Output": entry.instance.failing.as_deref().unwrap_or_default(),
+        "ServiceID": id(entry),
+        "ServiceName": &*entry.service,
+        "ServiceTags": entry.instance.tags,
+    })
+}

@@ -1,0 +1,335 @@
+//! The copy in memory: keys go in, and services, records and what was left out can be read.
+//!
+//! It asks no clock and opens nothing. Start with [`Directory::put`].
+
+mod expiry;
+#[cfg(test)]
+pub(crate) mod tests;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::rc::Rc;
+
+use bytes::Bytes;
+
+use crate::layout::{Prefix, SKYDNS, Span};
+use crate::value::{Instance, SkyRecord};
+pub(crate) use expiry::{Expiries, Expiry, Holder, Life};
+
+/// Keys beyond this are counted and not kept.
+const BYTES_MAX: usize = 256 << 20;
+/// Estimate of what a key takes beside its own bytes.
+const KEY_OVERHEAD: usize = 512;
+
+/// The API through which a key was written. Each has keys of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Api {
+    V3,
+    V2,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Key {
+    pub api: Api,
+    pub bytes: Bytes,
+}
+
+/// An instance with its key.
+#[derive(Debug)]
+pub(crate) struct Entry {
+    pub key: Key,
+    /// In small letters.
+    pub service: Rc<str>,
+    pub id: Box<str>,
+    pub instance: Instance,
+    pub expiry: Option<Rc<Expiry>>,
+}
+
+/// A record of SkyDNS with its key.
+#[derive(Debug)]
+pub(crate) struct SkyEntry {
+    /// The key behind `/skydns/`, in small letters.
+    pub path: Box<[u8]>,
+    pub record: SkyRecord,
+    pub expiry: Option<Rc<Expiry>>,
+}
+
+/// The instances with one name. There is at least one.
+#[derive(Debug, Default)]
+pub(crate) struct Service {
+    entries: BTreeMap<Key, Rc<Entry>>,
+    index: u64,
+}
+
+impl Service {
+    pub(crate) fn entries(&self) -> impl Iterator<Item = &Entry> {
+        self.entries.values().map(Rc::as_ref)
+    }
+}
+
+#[derive(Debug)]
+struct Stored {
+    /// Empty if it is left out.
+    value: Bytes,
+    life: Life,
+    content: Content,
+}
+
+#[derive(Debug)]
+enum Content {
+    Instance(Rc<Entry>),
+    Sky,
+    LeftOut(String),
+}
+
+#[derive(Debug)]
+pub(crate) struct Directory {
+    prefix: Prefix,
+    keys: BTreeMap<Key, Stored>,
+    services: BTreeMap<Rc<str>, Service>,
+    /// The passing instances at each address.
+    addresses: BTreeMap<IpAddr, BTreeMap<Key, Rc<Entry>>>,
+    /// By path, a zero byte and the key, because keys may differ only in their case.
+    sky: BTreeMap<Box<[u8]>, SkyEntry>,
+    pub expiries: Expiries,
+    /// Grows with each change.
+    index: u64,
+    /// The index at which a service last lost its last instance.
+    gone_index: u64,
+    bytes: usize,
+    bytes_max: usize,
+    /// Puts that found no room since the last complete read.
+    pub overflow: u64,
+}
+
+impl Directory {
+    /// An empty one whose index counts on from `index`.
+    pub(crate) fn new(prefix: Prefix, index: u64) -> Directory {
+        Directory {
+            prefix,
+            keys: BTreeMap::new(),
+            services: BTreeMap::new(),
+            addresses: BTreeMap::new(),
+            sky: BTreeMap::new(),
+            expiries: Expiries::default(),
+            index,
+            gone_index: index,
+            bytes: 0,
+            bytes_max: BYTES_MAX,
+            overflow: 0,
+        }
+    }
+
+    /// Stores a key. Returns the reason if it is left out, unless it was so before.
+    pub(crate) fn put(&mut self, api: Api, key: &[u8], value: &[u8], life: Life) -> Option<String> {
+        // Copies, because a slice would keep its whole message in memory.
+        let key = Key {
+            api,
+            bytes: Bytes::copy_from_slice(key),
+        };
+        let before = match self.keys.get(&key) {
+            Some(Stored {
+                content: Content::LeftOut(why),
+                ..
+            }) => Some(why.clone()),
+            Some(known) if known.value == value && known.life.is_like(life) => {
+                self.expiries.learn(&key, life);
+                return None;
+            }
+            _ => None,
+        };
+        self.remove(&key);
+        if self.bytes + size_of_key(&key, value) > self.bytes_max {
+            self.overflow += 1;
+            return Some(format!(
+                "the services take more than {} MiB",
+                BYTES_MAX >> 20
+            ));
+        }
+        self.index += 1;
+        let content = self
+            .add(&key, value, life)?
+            .unwrap_or_else(Content::LeftOut);
+        let (value, news) = match &content {
+            Content::LeftOut(why) => (Bytes::new(), Some(why.clone())),
+            _ => (Bytes::copy_from_slice(value), None),
+        };
+        self.bytes += size_of_key(&key, &value);
+        let replaced = self.keys.insert(
+            key,
+            Stored {
+                value,
+                life,
+                content,
+            },
+        );
+        assert!(replaced.is_none(), "the key was removed above");
+        news.filter(|why| Some(why) != before.as_ref())
+    }
+
+    /// Enters a key into the tables. `None`: it is below no prefix.
+    fn add(&mut self, key: &Key, value: &[u8], life: Life) -> Option<Result<Content, String>> {
+        let Some(parts) = self.prefix.split(&key.bytes) else {
+            let place = sky_place(key)?;
+            return Some(SkyRecord::parse(value).map(|record| {
+                let path = key.bytes[SKYDNS.len()..].to_ascii_lowercase().into();
+                let expiry = self.expiries.hold(key, life);
+                self.sky.insert(
+                    place,
+                    SkyEntry {
+                        path,
+                        record,
+                        expiry,
+                    },
+                );
+                Content::Sky
+            }));
+        };
+        Some(parts.and_then(|(name, id)| {
+            let instance = Instance::parse(value)?;
+            let entry = Rc::new(Entry {
+                key: key.clone(),
+                service: name.to_ascii_lowercase().into(),
+                id: id.into(),
+                instance,
+                expiry: self.expiries.hold(key, life),
+            });
+            let service = self.services.entry(entry.service.clone()).or_default();
+            service.entries.insert(key.clone(), entry.clone());
+            service.index = self.index;
+            if let Some(ip) = passing_ip(&entry) {
+                let there = self.addresses.entry(ip).or_default();
+                there.insert(key.clone(), entry.clone());
+            }
+            Ok(Content::Instance(entry))
+        }))
+    }
+
+    pub(crate) fn remove(&mut self, key: &Key) {
+        let Some(stored) = self.keys.remove(key) else {
+            return;
+        };
+        self.index += 1;
+        self.bytes -= size_of_key(key, &stored.value);
+        match stored.content {
+            Content::LeftOut(_) => return,
+            Content::Sky => {
+                let removed = sky_place(key).and_then(|place| self.sky.remove(&place));
+                assert!(removed.is_some(), "each record is in the table");
+            }
+            Content::Instance(entry) => self.remove_instance(&entry),
+        }
+        self.expiries.release(key, stored.life);
+    }
+
+    fn remove_instance(&mut self, entry: &Entry) {
+        let service = self.services.get_mut(&entry.service);
+        let service = service.expect("each instance has its service");
+        service.entries.remove(&entry.key);
+        service.index = self.index;
+        if service.entries.is_empty() {
+            self.services.remove(&entry.service);
+            self.gone_index = self.index;
+        }
+        if let Some(ip) = passing_ip(entry) {
+            let there = self
+                .addresses
+                .get_mut(&ip)
+                .expect("each address is in the table");
+            there.remove(&entry.key);
+            if there.is_empty() {
+                self.addresses.remove(&ip);
+            }
+        }
+    }
+
+    /// Removes the keys of an API, or of a span of it, that `is_kept` does not name.
+    pub(crate) fn retain(
+        &mut self,
+        api: Api,
+        span: Option<&Span>,
+        is_kept: impl Fn(&[u8]) -> bool,
+    ) {
+        let bytes = span.map(|span| span.start.clone()).unwrap_or_default();
+        let keys = self.keys.range(Key { api, bytes }..).map(|(key, _)| key);
+        let keys = keys
+            .take_while(|key| key.api == api && span.is_none_or(|span| span.contains(&key.bytes)));
+        let gone: Vec<Key> = keys.filter(|key| !is_kept(&key.bytes)).cloned().collect();
+        gone.iter().for_each(|key| self.remove(key));
+    }
+
+    /// The index of the last change.
+    pub(crate) fn index(&self) -> u64 {
+        self.index
+    }
+
+    /// An index that grows with each change of one service, also with its end.
+    pub(crate) fn index_of(&self, service: &str) -> u64 {
+        self.service(service)
+            .map_or(self.gone_index, |service| service.index)
+    }
+
+    pub(crate) fn service(&self, name: &str) -> Option<&Service> {
+        self.services.get(name)
+    }
+
+    pub(crate) fn services(&self) -> impl Iterator<Item = (&str, &Service)> {
+        self.services
+            .iter()
+            .map(|(name, service)| (&**name, service))
+    }
+
+    /// The passing instances at an address.
+    pub(crate) fn at(&self, ip: IpAddr) -> impl Iterator<Item = &Entry> {
+        let there = self.addresses.get(&ip).into_iter();
+        there.flat_map(BTreeMap::values).map(Rc::as_ref)
+    }
+
+    /// The records whose paths begin with `start`. With a zero byte at its end: those with this path.
+    pub(crate) fn sky(&self, start: Vec<u8>) -> impl Iterator<Item = &SkyEntry> {
+        let found = self.sky.range(Box::from(&*start)..);
+        let found = found.take_while(move |(place, _)| place.starts_with(&start));
+        found.map(|(_, entry)| entry)
+    }
+
+    pub(crate) fn left_out(&self) -> impl Iterator<Item = (&Key, &str)> {
+        self.keys
+            .iter()
+            .filter_map(|(key, stored)| match &stored.content {
+                Content::LeftOut(why) => Some((key, why.as_str())),
+                _ => None,
+            })
+    }
+
+    /// All that is served, as it was put.
+    pub(crate) fn stored(&self) -> impl Iterator<Item = (Key, Bytes, Life)> {
+        let served = self
+            .keys
+            .iter()
+            .filter(|(_, stored)| !stored.value.is_empty());
+        served.map(|(key, stored)| (key.clone(), stored.value.clone(), stored.life))
+    }
+}
+
+fn size_of_key(key: &Key, value: &[u8]) -> usize {
+    // Both are kept as they came, and as they were read.
+    2 * (key.bytes.len() + value.len()) + KEY_OVERHEAD
+}
+
+fn passing_ip(entry: &Entry) -> Option<IpAddr> {
+    let instance = &entry.instance;
+    instance
+        .address
+        .host
+        .ip()
+        .filter(|_| instance.failing.is_none())
+}
+
+fn sky_place(key: &Key) -> Option<Box<[u8]>> {
+    let path = key
+        .bytes
+        .strip_prefix(SKYDNS)
+        .filter(|_| key.api == Api::V3)?;
+    Some([&path.to_ascii_lowercase()[..], &[0], path].concat().into())
+}

@@ -1,0 +1,251 @@
+//! The sockets of DNS. Queries over UDP wait in the kernel's queue, which drops them when it is full.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::io::{self, IoSlice, IoSliceMut};
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::AsRawFd as _;
+use std::rc::Rc;
+use std::time::Duration;
+
+use nix::sys::socket::{
+    ControlMessage, ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, sendmsg, setsockopt,
+    sockopt,
+};
+use socket2::{Domain, Socket, Type};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, Interest};
+use tokio::net::UdpSocket;
+use tokio::task::{JoinHandle, spawn_local};
+use transport::client_id::Network;
+use transport::go_errors;
+use transport::listen::{Accepted, Listener, SocketOptions};
+use transport::url::Url;
+
+use super::{Now, Responder, Via};
+use crate::follow::Mirror;
+use crate::throttle::Throttle;
+
+/// Longer queries are malformed.
+const QUERY_BYTES_MAX: usize = 4 << 10;
+/// With more, the longest idle connection of the client that has most is closed.
+const CONNECTIONS_MAX: usize = 256;
+/// Time for a client to send a query and read its answer.
+const EXCHANGE_MAX: Duration = Duration::from_secs(10);
+/// Queries between two turns of the other tasks.
+const BATCH: usize = 64;
+/// The kernel may grant less.
+const QUEUE_BYTES: usize = 1 << 20;
+
+/// UDP and TCP on one address.
+pub(crate) struct Port {
+    udp: std::net::UdpSocket,
+    tcp: Listener,
+}
+
+impl Port {
+    pub(crate) async fn bind(url: &Url) -> Result<Port, String> {
+        let tcp = Listener::bind(url, SocketOptions::default()).await?;
+        let address: SocketAddr = tcp.address().parse().map_err(|_| tcp.address())?;
+        let udp = bind_udp(address)
+            .map_err(|why| format!("listen udp {address}: bind: {}", go_errors::of_io(&why)))?;
+        Ok(Port { udp, tcp })
+    }
+
+    pub(crate) fn address(&self) -> String {
+        self.tcp.address()
+    }
+}
+
+fn bind_udp(address: SocketAddr) -> io::Result<std::net::UdpSocket> {
+    let socket = Socket::new(Domain::for_address(address), Type::DGRAM, None)?;
+    // A machine with several addresses must answer from the one that was asked.
+    if address.is_ipv4() {
+        setsockopt(socket.as_raw_fd(), sockopt::Ipv4PacketInfo, &true)?;
+    } else {
+        socket.set_only_v6(false)?;
+        setsockopt(socket.as_raw_fd(), sockopt::Ipv6RecvPacketInfo, &true)?;
+    }
+    socket.set_recv_buffer_size(QUEUE_BYTES)?;
+    socket.set_nonblocking(true)?;
+    socket.bind(&address.into())?;
+    Ok(socket.into())
+}
+
+/// Answers on all ports.
+pub(crate) struct Dns {
+    mirror: Rc<Mirror>,
+    responder: RefCell<Responder>,
+    notes: Throttle,
+    connections: RefCell<BTreeMap<u64, Connection>>,
+}
+
+struct Connection {
+    client: Network,
+    used_ms: u64,
+    task: JoinHandle<()>,
+}
+
+impl Dns {
+    pub(crate) fn new(mirror: Rc<Mirror>, responder: Responder) -> Rc<Dns> {
+        Rc::new(Dns {
+            mirror,
+            responder: responder.into(),
+            notes: Throttle::default(),
+            connections: RefCell::default(),
+        })
+    }
+
+    /// Serves a port until the thread ends.
+    pub(crate) fn serve(self: &Rc<Self>, port: Port) {
+        match UdpSocket::from_std(port.udp) {
+            Ok(socket) => _ = spawn_local(self.clone().serve_udp(socket)),
+            Err(why) => tracing::error!(error = %why, "DNS is not served over UDP"),
+        }
+        spawn_local(self.clone().serve_tcp(port.tcp));
+    }
+
+    fn respond(&self, query: &[u8], via: Via, out: &mut Vec<u8>) {
+        let (mirror, mut responder) = (&self.mirror, self.responder.borrow_mut());
+        let ms = mirror.now_ms();
+        let now = Now {
+            ms,
+            unix_s: ((mirror.started_unix_ms + ms) / 1_000) as u32,
+        };
+        responder.respond(mirror.known().as_deref(), (query, via), now, out);
+        mirror.ask_for_wanted();
+        if let Some(note) = responder.note.take()
+            && self.notes.allows(ms)
+        {
+            tracing::warn!(reason = note, "a DNS answer has left records out");
+        }
+    }
+
+    async fn serve_udp(self: Rc<Self>, socket: UdpSocket) {
+        let (mut query, mut out) = (vec![0; QUERY_BYTES_MAX], Vec::new());
+        let mut control = Vec::with_capacity(64);
+        while socket.readable().await.is_ok() {
+            let mut exchange = || self.exchange(&socket, &mut query, &mut control, &mut out);
+            if (0..BATCH).all(|_| socket.try_io(Interest::READABLE, &mut exchange).is_ok()) {
+                tokio::task::yield_now().await;
+            }
+        }
+    }
+
+    /// Answers one datagram.
+    fn exchange(
+        &self,
+        socket: &UdpSocket,
+        query: &mut [u8],
+        control: &mut Vec<u8>,
+        out: &mut Vec<u8>,
+    ) -> io::Result<()> {
+        let (socket, flags) = (socket.as_raw_fd(), MsgFlags::empty());
+        let mut buffers = [IoSliceMut::new(query)];
+        let received = recvmsg::<SockaddrStorage>(socket, &mut buffers, Some(control), flags)?;
+        let (size, client, mut place) = (received.bytes, received.address, received.cmsgs().next());
+        let Some((client, from)) = client.and_then(|client| Some((client, ip_of(&client)?))) else {
+            return Ok(());
+        };
+        self.respond(&query[..size], Via::Udp { from }, out);
+        // The routes choose the interface.
+        let source = match &mut place {
+            Some(ControlMessageOwned::Ipv4PacketInfo(info)) => {
+                info.ipi_ifindex = 0;
+                Some(ControlMessage::Ipv4PacketInfo(info))
+            }
+            Some(ControlMessageOwned::Ipv6PacketInfo(info)) => {
+                info.ipi6_ifindex = 0;
+                Some(ControlMessage::Ipv6PacketInfo(info))
+            }
+            _ => None,
+        };
+        if !out.is_empty() {
+            // If it is lost, the client asks again.
+            let _ = sendmsg(
+                socket,
+                &[IoSlice::new(out)],
+                source.as_slice(),
+                flags,
+                Some(&client),
+            );
+        }
+        Ok(())
+    }
+
+    async fn serve_tcp(self: Rc<Self>, listener: Listener) {
+        loop {
+            let accepted = listener.next().await;
+            // The last connection may read its query before the next one can push it out.
+            self.admit(accepted);
+            tokio::task::yield_now().await;
+        }
+    }
+
+    fn admit(self: &Rc<Self>, accepted: Accepted) {
+        let mut connections = self.connections.borrow_mut();
+        let number = connections.last_key_value().map_or(0, |(last, _)| last + 1);
+        if connections.len() >= CONNECTIONS_MAX {
+            let mut counts = BTreeMap::<Network, usize>::new();
+            connections
+                .values()
+                .for_each(|open| *counts.entry(open.client).or_default() += 1);
+            let rank = |open: &Connection| (usize::MAX - counts[&open.client], open.used_ms);
+            let (&loser, _) = connections
+                .iter()
+                .min_by_key(|(_, open)| rank(open))
+                .expect("it is full");
+            connections
+                .remove(&loser)
+                .expect("found above")
+                .task
+                .abort();
+        }
+        let (client, dns) = (accepted.network(), self.clone());
+        let task = spawn_local(async move {
+            // The client sees the end of the connection.
+            let _ = dns.converse(number, accepted).await;
+            dns.connections.borrow_mut().remove(&number);
+        });
+        connections.insert(
+            number,
+            Connection {
+                client,
+                used_ms: self.mirror.now_ms(),
+                task,
+            },
+        );
+    }
+
+    async fn converse(&self, number: u64, accepted: Accepted) -> io::Result<()> {
+        let (mut stream, _) = Box::pin(accepted.open())
+            .await?
+            .ok_or(io::ErrorKind::TimedOut)?;
+        loop {
+            let exchange = async {
+                let size = usize::from(stream.read_u16().await?);
+                if size > QUERY_BYTES_MAX {
+                    return Err(io::ErrorKind::InvalidData.into());
+                }
+                let (mut query, mut out) = (vec![0; size], Vec::new());
+                stream.read_exact(&mut query).await?;
+                self.respond(&query, Via::Tcp, &mut out);
+                if out.is_empty() {
+                    return Err(io::ErrorKind::InvalidData.into());
+                }
+                out.splice(..0, (out.len() as u16).to_be_bytes());
+                stream.write_all(&out).await
+            };
+            tokio::time::timeout(EXCHANGE_MAX, exchange).await??;
+            if let Some(open) = self.connections.borrow_mut().get_mut(&number) {
+                open.used_ms = self.mirror.now_ms();
+            }
+        }
+    }
+}
+
+fn ip_of(client: &SockaddrStorage) -> Option<IpAddr> {
+    let v4 = client
+        .as_sockaddr_in()
+        .map(|client| IpAddr::V4(client.ip().into()));
+    v4.or_else(|| Some(client.as_sockaddr_in6()?.ip().into()))
+}

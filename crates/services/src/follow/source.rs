@@ -1,0 +1,158 @@
+//! The way to a cluster, over the network or within a member's process.
+
+use std::os::unix::net::UnixStream;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use client::http1::Http;
+use client::{Channel, Credentials, Endpoint, Error, Options};
+use http::{Request, header};
+use prost::Message;
+use proto::error::{self, Code};
+use proto::methods::Method;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+use super::{Calls, read, v2};
+use crate::layout::Prefix;
+use crate::listing::Listing;
+
+/// Time limit of one call.
+pub(super) const CALL_MAX: Duration = Duration::from_secs(3);
+/// Largest answer. A page of keys that is larger is asked for in smaller ones.
+pub(super) const ANSWER_BYTES_MAX: usize = 32 << 20;
+
+/// A cluster, and the user who reads it.
+pub struct Source {
+    pub(crate) channel: Channel,
+    pub(super) http: Http,
+    /// The name of a server in this process.
+    local: Option<Endpoint>,
+    credentials: Credentials,
+    /// The common name of the client certificate.
+    certified: Option<String>,
+}
+
+impl Source {
+    /// # Errors
+    /// A certificate can't be read, or no endpoint is an address.
+    pub fn new(options: Options) -> Result<Source, String> {
+        let mistakes = options.endpoints.iter().map(Endpoint::mistake);
+        if let Some(mistakes) = mistakes.collect::<Option<Vec<_>>>() {
+            return Err(mistakes.join("; "));
+        }
+        Ok(Source {
+            http: Http::new(options.tls.as_ref(), CALL_MAX)?,
+            local: None,
+            credentials: options.credentials.clone(),
+            certified: options.tls.as_ref().and_then(|tls| tls.common_name().ok()),
+            channel: Channel::new(options)?.with_answers_up_to(ANSWER_BYTES_MAX),
+        })
+    }
+
+    /// A server in this process; see [`Channel::local`]. `host` is a name under which it serves HTTP.
+    ///
+    /// # Errors
+    /// As [`Channel::local`].
+    pub fn local(
+        server: mpsc::Sender<UnixStream>,
+        host: &str,
+        credentials: Credentials,
+    ) -> Result<Source, String> {
+        Ok(Source {
+            http: Http::local(server.clone())?,
+            local: Some(Endpoint::in_list(&format!("http://{host}"))),
+            credentials: credentials.clone(),
+            certified: None,
+            channel: Channel::local(server, credentials)?.with_answers_up_to(ANSWER_BYTES_MAX),
+        })
+    }
+
+    /// The endpoint that the calls of v3 go to.
+    pub(super) async fn endpoint(&self) -> Endpoint {
+        match &self.local {
+            Some(endpoint) => endpoint.clone(),
+            None => self.channel.endpoint().await,
+        }
+    }
+
+    /// Gets a token if a user is named. Without a quorum there is none, and reads go on with the old one.
+    pub(crate) async fn log_in(&self) -> Result<(), Error> {
+        let outcome = tokio::time::timeout(CALL_MAX, self.channel.log_in()).await;
+        match outcome.unwrap_or(Err(Error::DeadlineExceeded { unreachable: None })) {
+            // The certificate's user would stand in for the named one.
+            Err(why) if is_refusal(&why) || self.certified.is_some() => Err(why),
+            _ => Ok(()),
+        }
+    }
+
+    /// All services that the user may read, of both APIs.
+    ///
+    /// # Errors
+    /// As [`Listing::read`].
+    pub async fn list(&self, prefix: &Prefix) -> Result<Listing, Error> {
+        self.log_in().await?;
+        // The first call finds an endpoint that answers.
+        if let Err(why @ Error::DeadlineExceeded { .. }) =
+            read::probe(self, &prefix.spans()[0]).await
+        {
+            return Err(why);
+        }
+        let v2_answer = v2::read_once(self, &prefix.v2_target()).await;
+        Listing::read(self, prefix, &v2_answer.unwrap_or_default()).await
+    }
+
+    /// A GET of the v2 API, which has users of its own. Without them it ignores the password.
+    pub(super) fn v2_request(&self, target: &str) -> Result<Request<Bytes>, String> {
+        let mut request = Request::get(target);
+        if let Credentials::User { name, password } = &self.credentials {
+            let basic = STANDARD.encode(format!("{name}:{password}"));
+            request = request.header(header::AUTHORIZATION, format!("Basic {basic}"));
+        }
+        request.body(Bytes::new()).map_err(|why| why.to_string())
+    }
+}
+
+impl Calls for Source {
+    async fn call<R: Message + Default>(
+        &self,
+        method: Method,
+        request: &impl Message,
+    ) -> Result<R, Error> {
+        self.channel
+            .unary(method, request, Some(Instant::now() + CALL_MAX))
+            .await
+    }
+
+    fn user(&self) -> Option<String> {
+        match &self.credentials {
+            Credentials::User { name, .. } => Some(name.clone()),
+            Credentials::Token(_) => None,
+            Credentials::None => self.certified.clone(),
+        }
+    }
+}
+
+/// Whether the cluster has said that this user may not do it.
+pub(crate) fn is_refusal(why: &Error) -> bool {
+    let refusals = [
+        error::USER_EMPTY,
+        error::USER_NOT_FOUND,
+        error::AUTH_FAILED,
+        error::NO_PASSWORD_USER,
+    ];
+    refusals.iter().any(|refusal| why.is(refusal))
+        || matches!(why, Error::Status(status) if matches!(status.code, Code::PermissionDenied | Code::Unauthenticated))
+}
+
+/// The text of an error, with the cause if no endpoint was reached.
+pub(crate) fn reason(why: &Error) -> String {
+    match why {
+        Error::DeadlineExceeded {
+            unreachable: Some(cause),
+        } => cause.clone(),
+        _ => why.to_string(),
+    }
+}

@@ -1,0 +1,289 @@
+//! Follows the keys of the v2 API, where it is served.
+//!
+//! Each request waits for one event. A stream would be cheaper, but etcd's does not go on after an event
+//! from the past.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Response, StatusCode};
+use serde::Deserialize;
+use tokio::time::timeout;
+use transport::http_client::{Connection, read_body};
+
+use super::source::{ANSWER_BYTES_MAX, CALL_MAX};
+use super::{Mirror, Source};
+use crate::directory::{Api, Key, Life};
+
+/// A request waits this long for an event. The next one shows whether the server is still there, and
+/// whether the user may still read.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(1);
+/// Pause before a server that refuses is asked again.
+const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(10);
+/// Source: etcd 3.4 `etcdserver/api/v2error`.
+const KEY_NOT_FOUND: u32 = 100;
+
+#[derive(Deserialize)]
+struct Event {
+    #[serde(default)]
+    action: String,
+    node: Option<Node>,
+    #[serde(rename = "errorCode")]
+    error_code: Option<u32>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Node {
+    #[serde(default)]
+    key: String,
+    #[serde(default)]
+    value: String,
+    #[serde(default)]
+    dir: bool,
+    ttl: Option<i64>,
+    expiration: Option<serde::de::IgnoredAny>,
+    #[serde(default)]
+    modified_index: u64,
+    #[serde(default)]
+    nodes: Vec<Node>,
+}
+
+impl Node {
+    /// `None` without a TTL. The server rounds it up, and leaves it out when it has passed.
+    fn ends_ms(&self, asked_ms: u64) -> Option<u64> {
+        let left_s = u64::try_from(self.ttl.unwrap_or(0))
+            .unwrap_or(0)
+            .saturating_sub(1);
+        self.expiration
+            .map(|_| asked_ms.saturating_add(left_s.saturating_mul(1_000)))
+    }
+
+    /// A key ends with the folders above it, too.
+    fn collect(self, asked_ms: u64, above_ms: Option<u64>, keys: &mut Vec<(String, String, Life)>) {
+        let ends_ms = above_ms.into_iter().chain(self.ends_ms(asked_ms)).min();
+        if !self.dir {
+            keys.push((
+                self.key,
+                self.value,
+                ends_ms.map_or(Life::Lasting, |ms| Life::Until { ms }),
+            ));
+        }
+        for node in self.nodes {
+            node.collect(asked_ms, ends_ms, keys);
+        }
+    }
+
+    fn has_folder_with_ttl(&self) -> bool {
+        self.dir && self.expiration.is_some() || self.nodes.iter().any(Node::has_folder_with_ttl)
+    }
+}
+
+/// The keys and values in the answer to a GET. `None`: it is a refusal, or not of the v2 API.
+pub(crate) fn keys(answer: &[u8], asked_ms: u64) -> Option<Vec<(String, String, Life)>> {
+    Some(tree(answer, asked_ms)?.0)
+}
+
+/// The same, and whether a folder has a TTL.
+fn tree(answer: &[u8], asked_ms: u64) -> Option<(Vec<(String, String, Life)>, bool)> {
+    let (event, mut keys) = (serde_json::from_slice::<Event>(answer).ok()?, Vec::new());
+    if event.error_code == Some(KEY_NOT_FOUND) {
+        return Some((keys, false));
+    }
+    let root = event.node?;
+    let has_folder_with_ttl = root.has_folder_with_ttl();
+    root.collect(asked_ms, None, &mut keys);
+    Some((keys, has_folder_with_ttl))
+}
+
+/// The body of the answer to a GET.
+pub(super) async fn read_once(source: &Source, target: &str) -> Option<Bytes> {
+    let mut connection = source.http.connect(&source.endpoint().await).await.ok()?;
+    Some(get(source, &mut connection, target).await.ok()?.into_body())
+}
+
+async fn get(
+    source: &Source,
+    connection: &mut Connection,
+    target: &str,
+) -> Result<Response<Bytes>, String> {
+    let answer = connection.fetch(source.v2_request(target)?, ANSWER_BYTES_MAX);
+    let answer = timeout(CALL_MAX, answer)
+        .await
+        .map_err(|why| why.to_string())?;
+    answer.map_err(|why| why.to_string())
+}
+
+/// A time until which a key lives, by its own TTL and that of its folder.
+pub(super) async fn end_of(source: &Source, key: &[u8], asked_ms: u64) -> Option<u64> {
+    let end = async |key: &[u8]| {
+        let answer = read_once(source, &format!("/v2/keys{}", go::url::escaped_path(key))).await?;
+        Some(
+            serde_json::from_slice::<Event>(&answer)
+                .ok()?
+                .node?
+                .ends_ms(asked_ms),
+        )
+    };
+    let folder = &key[..key.iter().rposition(|byte| *byte == b'/')?];
+    end(key).await?.into_iter().chain(end(folder).await?).min()
+}
+
+enum End {
+    ReadAgain,
+    /// The API is not served, or not to this user.
+    Refused,
+}
+
+pub(super) async fn follow(mirror: &Mirror, source: &Source) -> Infallible {
+    loop {
+        let ended = tokio::select! {
+            () = mirror.review.notified() => continue,
+            ended = session(mirror, source) => ended,
+        };
+        let pause = match ended {
+            Ok(End::ReadAgain) => continue,
+            Ok(End::Refused) => {
+                mirror.change(|directory| directory.retain(Api::V2, None, |_| false));
+                mirror.set_known(Api::V2);
+                PAUSE_AFTER_REFUSAL
+            }
+            Err(why) => {
+                tracing::debug!(error = why, "the keys of the v2 API were not read");
+                // The keys of v3 must not wait for ever.
+                mirror.set_known(Api::V2);
+                PAUSE_AFTER_FAILURE
+            }
+        };
+        let _ = timeout(pause, mirror.review.notified()).await;
+    }
+}
+
+async fn session(mirror: &Mirror, source: &Source) -> Result<End, String> {
+    // etcd serves v2 to anyone while v3 refuses.
+    if mirror.is_refused.get() {
+        return Ok(End::Refused);
+    }
+    if !mirror.is_known.get().0 {
+        return std::future::pending().await;
+    }
+    // A watch of v2 is silent at a member that is cut off. That of v3 notices it, and moves on.
+    let endpoint = source.endpoint().await;
+    let connect = async || source.http.connect(&endpoint).await.map_err(|why| why.text);
+    let (mut connection, target) = (connect().await?, mirror.prefix.v2_target());
+    let asked_ms = mirror.now_ms();
+    let answer = get(source, &mut connection, &target).await?;
+    if answer.status().is_server_error() {
+        return Err(answer.status().to_string());
+    }
+    let (Some((all, has_folder_with_ttl)), Some(mut index)) =
+        (tree(answer.body(), asked_ms), index_of(&answer))
+    else {
+        return Ok(End::Refused);
+    };
+    mirror.change(|directory| {
+        let kept: BTreeSet<&[u8]> = all.iter().map(|(key, ..)| key.as_bytes()).collect();
+        directory.retain(Api::V2, None, |key| kept.contains(key));
+        for (key, value, life) in &all {
+            let key = key.as_bytes();
+            mirror.report(key, directory.put(Api::V2, key, value.as_bytes(), *life));
+        }
+    });
+    drop((all, answer));
+    mirror.set_known(Api::V2);
+    loop {
+        let asked_ms = mirror.now_ms();
+        let request = source.v2_request(&format!("{target}&wait=true&waitIndex={}", index + 1))?;
+        let head = timeout(
+            CALL_MAX,
+            connection.send(request.map(http_body_util::Full::new)),
+        )
+        .await;
+        let head = head
+            .map_err(|why| why.to_string())?
+            .map_err(|why| why.to_string())?;
+        if head.status() != StatusCode::OK {
+            return Ok(End::ReadAgain);
+        }
+        let began_at = index_of(&head).unwrap_or(index);
+        let Ok(body) = timeout(WAIT_MAX, read_body(head.into_body(), ANSWER_BYTES_MAX)).await
+        else {
+            // A lower index is that of other data, such as a restored backup.
+            if began_at < index {
+                return Ok(End::ReadAgain);
+            }
+            (index, connection) = (began_at, connect().await?);
+            continue;
+        };
+        let event = serde_json::from_slice(&body.map_err(|why| why.to_string())?);
+        let Event { action, node, .. } = event.map_err(|why| why.to_string())?;
+        // An event tells neither what was in a folder, nor the TTL of the folder above its key.
+        let Some(node) = node.filter(|node| !node.dir && !has_folder_with_ttl) else {
+            return Ok(End::ReadAgain);
+        };
+        index = node.modified_index;
+        mirror.change(|directory| match action.as_str() {
+            "delete" | "compareAndDelete" | "expire" => directory.remove(&Key {
+                api: Api::V2,
+                bytes: node.key.into(),
+            }),
+            _ => {
+                let life = node
+                    .ends_ms(asked_ms)
+                    .map_or(Life::Lasting, |ms| Life::Until { ms });
+                let key = node.key.as_bytes();
+                mirror.report(
+                    key,
+                    directory.put(Api::V2, key, node.value.as_bytes(), life),
+                );
+            }
+        });
+    }
+}
+
+fn index_of<B>(answer: &Response<B>) -> Option<u64> {
+    answer
+        .headers()
+        .get("x-etcd-index")?
+        .to_str()
+        .ok()?
+        .parse()
+        .ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_ends_with_its_folder_and_no_later_than_the_server_says() {
+        let answer = br#"{"action":"get","node":{"key":"/services","dir":true,"nodes":[
+            {"key":"/services/a","dir":true,"expiration":"x","ttl":10,"nodes":[
+                {"key":"/services/a/1","value":"a:1"},
+                {"key":"/services/a/2","value":"a:2","expiration":"x","ttl":3}]},
+            {"key":"/services/b","dir":true,"nodes":[{"key":"/services/b/1","value":"b:1"}]}]}}"#;
+        let lives: Vec<_> = keys(answer, 500)
+            .expect("keys")
+            .into_iter()
+            .map(|(.., life)| life)
+            .collect();
+        assert_eq!(
+            lives,
+            [
+                Life::Until { ms: 9_500 },
+                Life::Until { ms: 2_500 },
+                Life::Lasting
+            ]
+        );
+    }
+
+    #[test]
+    fn a_missing_folder_is_no_refusal() {
+        assert_eq!(keys(br#"{"errorCode":100}"#, 0), Some(Vec::new()));
+        assert_eq!(keys(br#"{"errorCode":110}"#, 0), None);
+        assert_eq!(keys(b"404 page not found", 0), None);
+    }
+}

@@ -1,0 +1,220 @@
+//! Follows the keys of v3.
+//!
+//! The watch is opened before the keys are read, and events up to the revision of the read are skipped.
+//! So it never begins in the past, where a compaction or a restored backup could leave it silent.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use client::{Error, Stream};
+use proto::error::Code;
+use proto::etcdserverpb::watch_request::RequestUnion;
+use proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use proto::methods::Method;
+use proto::mvccpb::event::EventType;
+use tokio::time::{sleep, timeout};
+use transport::grpc::status::Status;
+
+use super::source::CALL_MAX;
+use super::{Mirror, Source, is_refusal, read, reason};
+use crate::directory::{Api, Key};
+use crate::layout::Span;
+
+/// The pause after a failure doubles from the first to the second.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
+/// etcd checks permissions only when a watch is created, so they are probed this often.
+const PROBE_EVERY: Duration = Duration::from_secs(5);
+/// New permissions are looked for at every so many probes. In etcd that writes to the log.
+const PROBES_PER_SEARCH: u32 = 6;
+
+const REFUSED: &str = "the cluster lets this user read no services, so none is shown; name one who may \
+    with --services-user for a member, or --user for an agent";
+
+pub(super) async fn follow(mirror: &Mirror, source: &Source) -> Infallible {
+    let mut follower = Follower {
+        mirror,
+        source,
+        pause: PAUSES.0,
+        trouble: None,
+    };
+    loop {
+        match follower.session().await {
+            Ok(cause) => tracing::info!(cause, "reading the services again"),
+            Err(why) => follower.failed(&why).await,
+        }
+        sleep(follower.pause).await;
+        follower.pause = (2 * follower.pause).min(PAUSES.1);
+    }
+}
+
+struct Follower<'a> {
+    mirror: &'a Mirror,
+    source: &'a Source,
+    pause: Duration,
+    /// The last warning, so that it is logged once.
+    trouble: Option<&'static str>,
+}
+
+impl Follower<'_> {
+    /// Reads and watches until that has to begin again. Returns the cause.
+    async fn session(&mut self) -> Result<String, Error> {
+        let (mirror, source) = (self.mirror, self.source);
+        source.log_in().await?;
+        let spans = read::readable(source, &mirror.spans).await?;
+        let is_readable = |key: &[u8]| spans.iter().any(|span| span.contains(key));
+        mirror.change(|directory| directory.retain(Api::V3, None, is_readable));
+        let opened = timeout(CALL_MAX, watch(source, &spans)).await;
+        let stream = match opened.unwrap_or(Err(Error::DeadlineExceeded { unreachable: None })) {
+            Ok(stream) => stream,
+            Err(why) => {
+                // A learner, or a member without a leader, can still be read. One that has never had
+                // data is at revision 1.
+                if read::probe(source, &spans[0]).await? > mirror.revision.get().max(1) {
+                    self.load(&spans, true).await?;
+                }
+                return Err(why);
+            }
+        };
+        let revision = self.load(&spans, false).await?;
+        if self.trouble.take().is_some() {
+            tracing::info!(revision, "the services follow the cluster again");
+        }
+        self.pause = PAUSES.0;
+        tokio::select! {
+            ended = self.apply(stream, revision) => ended,
+            ended = self.until_other_access(&spans) => ended,
+        }
+    }
+
+    async fn failed(&mut self, why: &Error) {
+        let mirror = self.mirror;
+        let trouble = if is_refusal(why) {
+            mirror.change(|directory| {
+                directory.retain(Api::V3, None, |_| false);
+                directory.retain(Api::V2, None, |_| false);
+            });
+            mirror.revision.set(0);
+            mirror.is_refused.set(true);
+            mirror.review.notify_one();
+            mirror.set_known(Api::V3);
+            mirror.set_known(Api::V2);
+            REFUSED
+        } else {
+            self.source.channel.leave().await;
+            "the services do not follow the cluster; answers come from the last copy"
+        };
+        // A member starts before its first election, and one break of a connection is no trouble.
+        let is_lasting = trouble == REFUSED
+            || self.pause == PAUSES.1
+            || matches!(why, Error::DeadlineExceeded { .. });
+        if is_lasting && self.trouble.replace(trouble) != Some(trouble) {
+            tracing::warn!(error = reason(why), "{trouble}");
+        }
+    }
+
+    /// Makes the directory equal to the keys, a page at a time. Returns their revision.
+    async fn load(&self, spans: &[Span], serializable: bool) -> Result<i64, Error> {
+        let mirror = self.mirror;
+        mirror.change(|directory| directory.overflow = 0);
+        let revision = read::pages(self.source, spans, serializable, |span, page| {
+            mirror.change(|directory| {
+                let is_kept = |key: &[u8]| page.binary_search_by(|kv| kv.key[..].cmp(key)).is_ok();
+                directory.retain(Api::V3, Some(span), is_kept);
+                for kv in page {
+                    mirror.report(&kv.key, read::put(directory, kv));
+                }
+            });
+        });
+        let revision = revision.await?;
+        mirror.revision.set(revision);
+        mirror.is_refused.set(false);
+        mirror.review.notify_one();
+        mirror.set_known(Api::V3);
+        Ok(revision)
+    }
+
+    async fn apply(&self, mut stream: Stream, loaded: i64) -> Result<String, Error> {
+        let mirror = self.mirror;
+        loop {
+            let answer = next(&mut stream).await?;
+            if answer.compact_revision != 0 {
+                return Ok("a compaction has overtaken the watch".to_owned());
+            }
+            if answer.canceled {
+                return Ok(answer.cancel_reason);
+            }
+            mirror.change(|directory| {
+                for event in &answer.events {
+                    let Some(kv) = event.kv.as_ref().filter(|kv| kv.mod_revision > loaded) else {
+                        continue;
+                    };
+                    match event.r#type() {
+                        EventType::Put => mirror.report(&kv.key, read::put(directory, kv)),
+                        EventType::Delete => directory.remove(&Key {
+                            api: Api::V3,
+                            bytes: kv.key.clone(),
+                        }),
+                    }
+                    mirror
+                        .revision
+                        .set(mirror.revision.get().max(kv.mod_revision));
+                }
+            });
+        }
+    }
+
+    async fn until_other_access(&self, spans: &[Span]) -> Result<String, Error> {
+        let (source, wanted) = (self.source, &self.mirror.spans);
+        loop {
+            for _ in 0..PROBES_PER_SEARCH {
+                sleep(PROBE_EVERY).await;
+                for span in spans {
+                    match read::probe(source, span).await {
+                        Err(why) if is_refusal(&why) => return Ok(why.to_string()),
+                        outcome => _ = outcome?,
+                    }
+                }
+            }
+            if spans != wanted && read::readable(source, wanted).await? != spans {
+                return Ok("the permissions have changed".to_owned());
+            }
+        }
+    }
+}
+
+/// Opens a stream with a watcher for each span. Events that come meanwhile are older than the read
+/// that follows.
+async fn watch(source: &Source, spans: &[Span]) -> Result<Stream, Error> {
+    let request = |span: &Span| WatchRequest {
+        request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest {
+            key: span.start.clone(),
+            range_end: span.end.clone(),
+            fragment: true,
+            ..WatchCreateRequest::default()
+        })),
+    };
+    let mut stream = source
+        .channel
+        .stream(Method::Watch, &request(&spans[0]))
+        .await?;
+    for index in 1..=spans.len() {
+        loop {
+            let answer = next(&mut stream).await?;
+            if answer.canceled {
+                return Err(Status::new(Code::Aborted, answer.cancel_reason).into());
+            }
+            if answer.created {
+                break;
+            }
+        }
+        if let Some(span) = spans.get(index) {
+            stream.sender().send(&request(span)).await;
+        }
+    }
+    Ok(stream)
+}
+
+async fn next(stream: &mut Stream) -> Result<WatchResponse, Error> {
+    let ended = || Status::new(Code::Unavailable, "the server has ended the watch").into();
+    stream.next().await?.ok_or_else(ended)
+}

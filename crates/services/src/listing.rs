@@ -1,0 +1,133 @@
+//! What `service list` and the console show: all instances with their health, and what was left out.
+//!
+//! `docs/services.md` describes the JSON. Start with [`Listing::read`].
+
+use std::collections::BTreeMap;
+
+use client::Error;
+use serde::Serialize;
+
+use crate::directory::{Api, Directory, Entry};
+use crate::follow::{Calls, read, v2};
+use crate::layout::Prefix;
+
+/// The services, sorted by name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Listing {
+    pub services: Vec<ListedService>,
+    pub left_out: Vec<LeftOut>,
+}
+
+/// A name and its instances.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct ListedService {
+    pub name: String,
+    pub instances: Vec<ListedInstance>,
+}
+
+/// One key of a service.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct ListedInstance {
+    pub id: String,
+    pub address: String,
+    /// `passing` or `failing`.
+    pub health: &'static str,
+    /// Empty while it passes.
+    pub reason: String,
+    pub tags: Vec<String>,
+    pub weight: u16,
+    pub metadata: BTreeMap<String, String>,
+    pub key: String,
+    api: Api,
+    /// Whether it has a lease or a TTL.
+    pub expires: bool,
+}
+
+/// A key below the prefix that is no instance.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct LeftOut {
+    pub key: String,
+    api: Api,
+    pub reason: String,
+}
+
+impl Listing {
+    /// Reads the services that the user of `calls` may read. It needs no quorum if that is all of
+    /// them. `v2_answer` is the body of the answer to [`Prefix::v2_target`]; a refusal or an empty
+    /// one means that there are none.
+    ///
+    /// # Errors
+    /// The cluster does not answer, or the user may read no service.
+    pub async fn read(
+        calls: &impl Calls,
+        prefix: &Prefix,
+        v2_answer: &[u8],
+    ) -> Result<Listing, Error> {
+        let mut directory = Directory::new(prefix.clone(), 0);
+        let spans = read::readable(calls, &prefix.spans()).await?;
+        read::pages(calls, &spans, true, |_, page| {
+            for kv in page {
+                read::put(&mut directory, kv);
+            }
+        })
+        .await?;
+        for (key, value, life) in v2::keys(v2_answer, 0).unwrap_or_default() {
+            directory.put(Api::V2, key.as_bytes(), value.as_bytes(), life);
+        }
+        Ok(Listing::of(&directory))
+    }
+
+    pub(crate) fn of(directory: &Directory) -> Listing {
+        let services = directory.services().map(|(name, service)| ListedService {
+            name: name.to_owned(),
+            instances: service.entries().map(listed).collect(),
+        });
+        let left_out = directory.left_out().map(|(key, why)| LeftOut {
+            key: String::from_utf8_lossy(&key.bytes).into_owned(),
+            api: key.api,
+            reason: why.to_owned(),
+        });
+        let overflow = (directory.overflow > 0).then(|| LeftOut {
+            key: String::new(),
+            api: Api::V3,
+            reason: format!("{} more keys found no room in memory", directory.overflow),
+        });
+        Listing {
+            services: services.collect(),
+            left_out: left_out.chain(overflow).collect(),
+        }
+    }
+
+    /// Keeps only what concerns one service.
+    pub fn keep(&mut self, prefix: &Prefix, name: &str) {
+        self.services
+            .retain(|service| service.name.eq_ignore_ascii_case(name));
+        let own = prefix.key(name, "").to_ascii_lowercase();
+        let own = own.trim_start_matches('/');
+        self.left_out.retain(|LeftOut { key, .. }| {
+            let key = format!("{}/", key.trim_start_matches('/').to_ascii_lowercase());
+            key.starts_with(own)
+        });
+    }
+
+    /// One line of JSON.
+    pub fn to_json(&self) -> String {
+        serde_json::to_string(self).expect("all keys of maps are texts")
+    }
+}
+
+fn listed(entry: &Entry) -> ListedInstance {
+    let instance = &entry.instance;
+    ListedInstance {
+        id: entry.id.to_string(),
+        address: instance.address.to_string(),
+        health: instance.health(),
+        reason: instance.failing.clone().unwrap_or_default(),
+        tags: instance.tags.clone(),
+        weight: instance.weight,
+        metadata: instance.metadata.iter().cloned().collect(),
+        key: String::from_utf8_lossy(&entry.key.bytes).into_owned(),
+        api: entry.key.api,
+        expires: entry.expiry.is_some(),
+    }
+}

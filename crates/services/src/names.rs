@@ -1,0 +1,194 @@
+//! The names that DNS can carry, and addresses as people write them.
+
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr};
+
+const LABEL_BYTES_MAX: usize = 63;
+const NAME_BYTES_MAX: usize = 253;
+
+/// Whether `text` is one label of letters, digits, `-` and `_`.
+pub(crate) fn is_label(text: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+    (1..=LABEL_BYTES_MAX).contains(&text.len()) && text.bytes().all(is_allowed)
+}
+
+/// Refuses a name that no service can have.
+pub(crate) fn check_service(name: &str) -> Result<(), String> {
+    if is_label(name) {
+        return Ok(());
+    }
+    Err(format!(
+        "the name {} is no DNS label: use 1 to 63 letters, digits, - and _",
+        quoted(name)
+    ))
+}
+
+/// A domain name in small letters, without the dot at its end.
+pub(crate) fn domain(text: &str) -> Option<String> {
+    let text = text.strip_suffix('.').unwrap_or(text);
+    let is_name = text.len() <= NAME_BYTES_MAX && text.split('.').all(is_label);
+    is_name.then(|| text.to_ascii_lowercase())
+}
+
+/// The labels of `name` before `zone`: empty for the zone itself. The root zone is the empty name.
+pub(crate) fn below<'a>(name: &'a str, zone: &str) -> Option<&'a str> {
+    match name.strip_suffix(zone)? {
+        rest if rest.is_empty() || zone.is_empty() => Some(rest),
+        rest => rest.strip_suffix('.'),
+    }
+}
+
+/// The beginning of a user's text in quotes, for a message.
+pub(crate) fn quoted(text: impl AsRef<[u8]>) -> String {
+    match text.as_ref().split_at_checked(80) {
+        Some((head, [_, ..])) => go::quote(head) + "...",
+        _ => go::quote(text),
+    }
+}
+
+/// The machine of an instance.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Host {
+    Ip(IpAddr),
+    /// As [`domain`] returns it.
+    Name(Box<str>),
+}
+
+impl Host {
+    pub(crate) fn parse(text: &str) -> Option<Host> {
+        if let Ok(ip) = text.parse::<IpAddr>() {
+            return Some(Host::Ip(ip.to_canonical()));
+        }
+        let name = domain(text)?;
+        // No top-level domain is a number, so this is a mistyped address.
+        let last = name.rsplit('.').next()?;
+        (!last.bytes().all(|byte| byte.is_ascii_digit())).then(|| Host::Name(name.into()))
+    }
+
+    /// The address, if it needs no lookup. Source of `localhost`: RFC 6761, 6.3.
+    pub(crate) fn ip(&self) -> Option<IpAddr> {
+        match self {
+            Host::Ip(ip) => Some(*ip),
+            Host::Name(name) => (&**name == "localhost").then_some(Ipv4Addr::LOCALHOST.into()),
+        }
+    }
+}
+
+impl fmt::Display for Host {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Host::Ip(ip) => ip.fmt(f),
+            Host::Name(name) => f.write_str(name),
+        }
+    }
+}
+
+/// Where an instance is reached.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Address {
+    pub host: Host,
+    pub port: Option<u16>,
+}
+
+impl Address {
+    /// Reads `host:port`, a URL, or an IP address alone.
+    pub(crate) fn parse(text: &str) -> Result<Address, String> {
+        let wrong = |cause: &str| format!("{} is no address: {cause}", quoted(text));
+        let text = text.trim();
+        let (usual_port, place) = match text.split_once("://") {
+            None => (None, text),
+            Some((scheme, rest)) => {
+                let place = rest.split(['/', '?', '#']).next().unwrap_or_default();
+                match scheme.to_ascii_lowercase().as_str() {
+                    "http" => (Some(80), place),
+                    "https" => (Some(443), place),
+                    _ => (None, place),
+                }
+            }
+        };
+        let is_ip = without_brackets(place).parse::<IpAddr>().is_ok();
+        let (host, port) = match place.rsplit_once(':') {
+            Some((host, port)) if !is_ip => {
+                let port = port.parse().ok().filter(|port| *port != 0);
+                let port = port.ok_or_else(|| wrong("write host:port, with a port up to 65535"))?;
+                (host, Some(port))
+            }
+            _ if is_ip || usual_port.is_some() => (place, usual_port),
+            _ => return Err(wrong("write host:port")),
+        };
+        match Host::parse(without_brackets(host)) {
+            Some(Host::Ip(ip)) if ip.is_unspecified() => {
+                Err(wrong("name the address at which others reach it"))
+            }
+            Some(host) => Ok(Address { host, port }),
+            None => Err(wrong("the host is neither an IP address nor a DNS name")),
+        }
+    }
+}
+
+fn without_brackets(host: &str) -> &str {
+    let inner = host
+        .strip_prefix('[')
+        .and_then(|rest| rest.strip_suffix(']'));
+    inner.unwrap_or(host)
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (&self.host, self.port) {
+            (host, None) => host.fmt(f),
+            (Host::Ip(IpAddr::V6(ip)), Some(port)) => write!(f, "[{ip}]:{port}"),
+            (host, Some(port)) => write!(f, "{host}:{port}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_are_read_as_people_write_them() {
+        for (text, shown) in [
+            ("10.0.0.7:80", "10.0.0.7:80"),
+            (" 10.0.0.7:80\r\n", "10.0.0.7:80"),
+            ("10.0.0.7", "10.0.0.7"),
+            ("[fd00::1]:80", "[fd00::1]:80"),
+            ("fd00::1", "fd00::1"),
+            ("[::ffff:10.0.0.7]:80", "10.0.0.7:80"),
+            ("DB.Example.org.:5432", "db.example.org:5432"),
+            ("HTTPS://a.example/path", "a.example:443"),
+            ("grpc://10.0.0.7:9000?isSecure=false", "10.0.0.7:9000"),
+        ] {
+            let address = Address::parse(text).expect(text);
+            assert_eq!(address.to_string(), shown);
+        }
+    }
+
+    #[test]
+    fn other_texts_are_no_addresses() {
+        for text in [
+            "",
+            "hello",
+            "8080",
+            ":8080",
+            "0.0.0.0:80",
+            "[::]:80",
+            "10.0.0.256:80",
+            "a:0",
+            "a:65536",
+            "a b:80",
+            "http://user@a:80",
+        ] {
+            assert!(Address::parse(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_zone_ends_at_a_label() {
+        assert_eq!(below("a.b.org", "b.org"), Some("a"));
+        assert_eq!(below("b.org", "b.org"), Some(""));
+        assert_eq!(below("ab.org", "b.org"), None);
+        assert_eq!(below("b.org", ""), Some("b.org"));
+    }
+}

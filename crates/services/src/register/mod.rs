@@ -1,0 +1,240 @@
+//! Registers one instance: holds a lease, runs the checks, and keeps the key as they say.
+//!
+//! Start with [`Registrar`].
+
+mod check;
+mod health;
+mod registration;
+
+use std::cell::Cell;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use client::Error;
+use client::lease::KeepAlive;
+use proto::error;
+use proto::etcdserverpb as pb;
+use proto::methods::Method;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use transport::grpc::status::Status;
+
+use crate::follow::{Calls as _, Source, is_refusal, reason};
+use crate::layout::Prefix;
+use health::Health;
+pub use registration::{FIELDS, Field, Registration};
+
+/// The pause after a failure doubles from the first to the second.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
+/// Until its checks have passed once, an instance is checked this often.
+const STARTING_INTERVAL: Duration = Duration::from_millis(250);
+const STARTING: &str = "it is starting";
+
+/// Keeps one instance registered.
+pub struct Registrar<'a> {
+    source: &'a Source,
+    registration: Registration,
+    key: String,
+    /// The reason why the instance fails, if it does.
+    failing: watch::Sender<Option<String>>,
+    /// 0: none.
+    lease: Cell<i64>,
+}
+
+impl<'a> Registrar<'a> {
+    pub fn new(source: &'a Source, prefix: &Prefix, registration: Registration) -> Self {
+        Registrar {
+            source,
+            key: prefix.key(&registration.name, &registration.id),
+            registration,
+            failing: watch::Sender::new(Some(STARTING.to_owned())),
+            lease: Cell::new(0),
+        }
+    }
+
+    /// Stores the instance as starting, to find out whether the user may. A cluster that does not answer
+    /// is no error: [`Registrar::run`] waits for it.
+    ///
+    /// # Errors
+    /// The cluster refuses the user.
+    pub async fn begin(&self) -> Result<(), String> {
+        match self.register().await {
+            Err(why) if is_refusal(&why) => Err(format!("cannot write {}: {why}", self.key)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks the instance and keeps its key, also through outages.
+    pub async fn run(&self) -> Infallible {
+        // The first result is the first to be stored, so that a restart takes no instance away.
+        let mut health = Health::new(self.registration.passes, self.registration.failures);
+        self.check(&mut health).await;
+        let checking = async {
+            loop {
+                let interval = self.registration.interval;
+                let is_starting = health.is_starting();
+                sleep(if is_starting {
+                    interval.min(STARTING_INTERVAL)
+                } else {
+                    interval
+                })
+                .await;
+                self.check(&mut health).await;
+            }
+        };
+        tokio::select! {
+            never = checking => never,
+            never = self.keep() => never,
+        }
+    }
+
+    /// Removes the key. If the cluster is away, the lease ends by itself.
+    pub async fn end(&self) {
+        let request = pb::LeaseRevokeRequest {
+            id: self.lease.take(),
+        };
+        if request.id == 0 {
+            return;
+        }
+        match self.source.call::<()>(Method::LeaseRevoke, &request).await {
+            Err(why) if !why.is(&error::LEASE_NOT_FOUND) => {
+                tracing::warn!(
+                    key = self.key,
+                    error = reason(&why),
+                    "the instance stays until its lease ends"
+                );
+            }
+            _ => tracing::info!(key = self.key, "the instance is no longer registered"),
+        }
+    }
+
+    async fn check(&self, health: &mut Health) {
+        let Registration {
+            checks, timeout, ..
+        } = &self.registration;
+        let results =
+            futures_util::future::join_all(checks.iter().map(|check| check.run(*timeout)));
+        health.note(results.await.into_iter().collect());
+        let failing = health.failing().map(str::to_owned);
+        if *self.failing.borrow() == failing {
+            return;
+        }
+        match &failing {
+            Some(reason) if health.is_starting() => {
+                tracing::info!(
+                    key = self.key,
+                    reason,
+                    "the instance waits for its checks to pass"
+                );
+            }
+            Some(reason) => tracing::warn!(key = self.key, reason, "the instance fails its checks"),
+            None if checks.is_empty() => {}
+            None => tracing::info!(key = self.key, "the instance passes its checks"),
+        }
+        self.failing.send_replace(failing);
+    }
+
+    async fn keep(&self) -> Infallible {
+        let (mut pause, mut has_warned) = (PAUSES.0, false);
+        loop {
+            let mut changes = self.failing.subscribe();
+            let Err(why) = async {
+                self.register().await?;
+                tracing::info!(key = self.key, "the instance is registered");
+                (pause, has_warned) = (PAUSES.0, false);
+                self.hold(&mut changes).await
+            }
+            .await;
+            if !std::mem::replace(&mut has_warned, true) {
+                let text = "the instance may not be registered; trying again";
+                tracing::warn!(key = self.key, error = reason(&why), "{text}");
+            }
+            if matches!(why, Error::DeadlineExceeded { .. }) {
+                self.source.channel.leave().await;
+            }
+            sleep(pause).await;
+            pause = (2 * pause).min(PAUSES.1);
+        }
+    }
+
+    /// Stores the key with the lease, or with a new one if that is gone.
+    async fn register(&self) -> Result<(), Error> {
+        self.source.log_in().await?;
+        if self.lease.get() != 0 {
+            match self.put().await {
+                Err(why) if why.is(&error::LEASE_NOT_FOUND) => self.lease.set(0),
+                outcome => return outcome,
+            }
+        }
+        let request = pb::LeaseGrantRequest {
+            ttl: self.registration.ttl_s,
+            id: 0,
+        };
+        let granted: pb::LeaseGrantResponse =
+            self.source.call(Method::LeaseGrant, &request).await?;
+        self.lease.set(granted.id);
+        self.put().await
+    }
+
+    /// Renews the lease and stores each change of health, until one of them fails.
+    async fn hold(
+        &self,
+        changes: &mut watch::Receiver<Option<String>>,
+    ) -> Result<Infallible, Error> {
+        let renewing = async {
+            let mut lease = KeepAlive::new(&self.source.channel, self.lease.get());
+            while lease.next().await?.is_some() {
+                if self.is_missing().await {
+                    tracing::warn!(key = self.key, "the key was deleted; storing it again");
+                    self.failing.send_modify(|_| {});
+                }
+            }
+            Err(lease
+                .into_failure()
+                .unwrap_or_else(|| Status::from(&error::LEASE_NOT_FOUND).into()))
+        };
+        let storing = async {
+            loop {
+                changes
+                    .changed()
+                    .await
+                    .expect("the registrar has the sender");
+                self.put().await?;
+            }
+        };
+        tokio::select! {
+            ended = renewing => ended,
+            ended = storing => ended,
+        }
+    }
+
+    /// Another process with the same id takes the key along when it ends.
+    async fn is_missing(&self) -> bool {
+        let request = pb::RangeRequest {
+            key: self.key.clone().into(),
+            count_only: true,
+            ..pb::RangeRequest::default()
+        };
+        // It must not delay the next renewal.
+        let limit = Duration::from_secs(self.registration.ttl_s.unsigned_abs()) / 3;
+        let answer = timeout(
+            limit,
+            self.source
+                .call::<pb::RangeResponse>(Method::Range, &request),
+        )
+        .await;
+        matches!(answer, Ok(Ok(answer)) if answer.count == 0)
+    }
+
+    async fn put(&self) -> Result<(), Error> {
+        let mut instance = self.registration.instance.clone();
+        instance.failing.clone_from(&self.failing.borrow());
+        let request = pb::PutRequest {
+            key: self.key.clone().into(),
+            value: instance.to_value().into(),
+            lease: self.lease.get(),
+            ..pb::PutRequest::default()
+        };
+        self.source.call(Method::Put, &request).await
+    }
+}

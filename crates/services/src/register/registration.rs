@@ -1,0 +1,254 @@
+//! What is registered: the flags of `service register`, which are also the keys in an agent's files.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use client::TlsOptions;
+
+use super::check::Check;
+use crate::names::{self, Address, quoted};
+use crate::value::{Instance, VALUE_BYTES_MAX};
+
+/// A flag, and a key of a file.
+#[derive(Debug)]
+pub struct Field {
+    pub name: &'static str,
+    /// The type, as Go's tools name it. A `stringArray` may be given several times.
+    pub kind: &'static str,
+    pub default: &'static str,
+    pub help: &'static str,
+}
+
+const fn field(
+    name: &'static str,
+    kind: &'static str,
+    default: &'static str,
+    help: &'static str,
+) -> Field {
+    Field {
+        name,
+        kind,
+        default,
+        help,
+    }
+}
+
+/// All fields besides `name` and `address`.
+#[rustfmt::skip]
+pub const FIELDS: &[Field] = &[
+    field("id", "string", "", "the last part of the key (default: the address)"),
+    field("tag", "stringArray", "", "a tag to find the instance by; may be repeated"),
+    field("meta", "stringArray", "", "metadata as NAME=VALUE; may be repeated"),
+    field("weight", "uint", "1", "the weight in SRV records, up to 65535"),
+    field("ttl", "string", "10s", "time after which the instance is gone if this process is"),
+    field("check", "stringArray", "", "http[s]://HOST:PORT/PATH, tcp://HOST:PORT or grpc[s]://HOST:PORT[/SERVICE]; all must pass"),
+    field("check-interval", "string", "2s", "time between two checks"),
+    field("check-timeout", "string", "2s", "time after which a check has failed"),
+    field("check-failures", "uint", "3", "failures in a row after which the instance leaves the answers"),
+    field("check-passes", "uint", "2", "passes in a row after which it comes back"),
+    field("check-cacert", "string", "", "file with the authorities for https and grpcs (default: the system's)"),
+    field("check-skip-tls-verify", "bool", "false", "accept any certificate of the service"),
+];
+
+/// One instance, and how it is checked.
+#[derive(Clone, Debug)]
+pub struct Registration {
+    pub(crate) name: String,
+    pub(crate) id: String,
+    pub(super) instance: Instance,
+    pub(super) ttl_s: i64,
+    pub(super) checks: Vec<Check>,
+    pub(super) interval: Duration,
+    pub(super) timeout: Duration,
+    pub(super) failures: u32,
+    pub(super) passes: u32,
+}
+
+impl Registration {
+    /// Reads names and values: `name`, `address`, and those of [`FIELDS`].
+    ///
+    /// # Errors
+    /// The first one that is unknown, missing or wrong.
+    pub fn new(pairs: &[(String, String)]) -> Result<Registration, String> {
+        let given = Pairs(pairs);
+        let known = || {
+            ["name", "address"]
+                .into_iter()
+                .chain(FIELDS.iter().map(|field| field.name))
+        };
+        if let Some((name, _)) = pairs
+            .iter()
+            .find(|(name, _)| !known().any(|known| known == name))
+        {
+            let known = known().collect::<Vec<_>>().join(", ");
+            return Err(format!("{} is not known; there are {known}", quoted(name)));
+        }
+        let name = given.one("name")?;
+        names::check_service(name)?;
+        let address = Address::parse(given.one("address")?)?;
+        if address.port.is_none() {
+            return Err(format!(
+                "the address {address} has no port: write host:port"
+            ));
+        }
+        let tls = TlsOptions {
+            authorities: Some(given.one("check-cacert")?)
+                .filter(|path| !path.is_empty())
+                .map(Into::into),
+            skips_verification: go::read_bool(given.one("check-skip-tls-verify")?)
+                .ok_or("check-skip-tls-verify is true or false")?,
+            ..TlsOptions::default()
+        };
+        let checks = given
+            .all("check")
+            .map(|text| Check::parse(text, &address, &tls));
+        Ok(Registration {
+            name: name.to_owned(),
+            id: match given.one("id")? {
+                "" => address.to_string(),
+                id => id.to_owned(),
+            },
+            checks: checks.collect::<Result<_, _>>()?,
+            instance: given.instance(address)?,
+            ttl_s: given.duration("ttl")?.as_millis().div_ceil(1_000) as i64,
+            interval: given.duration("check-interval")?,
+            timeout: given.duration("check-timeout")?,
+            failures: given.number("check-failures", 1)?.into(),
+            passes: given.number("check-passes", 1)?.into(),
+        })
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Pairs<'a>(&'a [(String, String)]);
+
+impl<'a> Pairs<'a> {
+    fn all(self, name: &str) -> impl Iterator<Item = &'a str> {
+        let given = self.0.iter().filter(move |(own, _)| own == name);
+        given.map(|(_, value)| value.trim())
+    }
+
+    fn one(self, name: &str) -> Result<&'a str, String> {
+        let default = FIELDS
+            .iter()
+            .find(|field| field.name == name)
+            .map(|field| field.default);
+        match self.all(name).collect::<Vec<_>>()[..] {
+            [] => default.ok_or_else(|| format!("the {name} is missing")),
+            [value] => Ok(value),
+            _ => Err(format!("{name} takes one value")),
+        }
+    }
+
+    fn number(self, name: &str, least: u16) -> Result<u16, String> {
+        let text = self.one(name)?;
+        let number = text.parse().ok().filter(|number| *number >= least);
+        number.ok_or_else(|| {
+            format!(
+                "{name}: {} is no number from {least} to 65535",
+                quoted(text)
+            )
+        })
+    }
+
+    /// A number alone means seconds, as the TTLs of `etcdctl` do.
+    fn duration(self, name: &str) -> Result<Duration, String> {
+        let text = self.one(name)?;
+        let nanos = go::read_duration(text).or_else(|_| go::read_duration(&format!("{text}s")));
+        let duration = nanos
+            .ok()
+            .and_then(|nanos| nanos.try_into().ok())
+            .map(Duration::from_nanos);
+        let allowed = Duration::from_millis(10)..=Duration::from_secs(24 * 3_600);
+        let duration = duration.filter(|duration| allowed.contains(duration));
+        duration.ok_or_else(|| {
+            format!(
+                "{name}: {} is no time from 10ms to 24h, such as 10s",
+                quoted(text)
+            )
+        })
+    }
+
+    fn instance(self, address: Address) -> Result<Instance, String> {
+        let metadata = self.all("meta").map(|pair| match pair.split_once('=') {
+            Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
+            _ => Err(format!("meta: {} is not NAME=VALUE", quoted(pair))),
+        });
+        // The rules of Traefik have commas, so only plain words are a list.
+        let tags = self.all("tag").flat_map(|tag| match tag.contains('=') {
+            true => vec![tag],
+            false => tag.split(',').map(str::trim).collect(),
+        });
+        let instance = Instance {
+            tags: tags
+                .filter(|tag| !tag.is_empty())
+                .map(str::to_owned)
+                .collect(),
+            weight: self.number("weight", 0)?,
+            metadata: metadata
+                .collect::<Result<BTreeMap<_, _>, _>>()?
+                .into_iter()
+                .collect(),
+            ..Instance::at(address)
+        };
+        // With room for the reason of a failure.
+        let bytes_max = VALUE_BYTES_MAX - (2 << 10);
+        if instance.to_value().len() > bytes_max {
+            return Err(format!(
+                "the tags and the metadata take more than {bytes_max} bytes"
+            ));
+        }
+        Ok(instance)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(more: &[(&str, &str)]) -> Result<Registration, String> {
+        let usual = [("name", "web"), ("address", "10.0.0.7:80")];
+        let usual = usual
+            .iter()
+            .filter(|(name, _)| more.iter().all(|(other, _)| other != name));
+        let pairs: Vec<_> = usual
+            .chain(more)
+            .map(|(name, value)| (name.to_string(), value.to_string()))
+            .collect();
+        Registration::new(&pairs)
+    }
+
+    #[test]
+    fn values_are_read_as_people_type_them() {
+        let rule = "traefik.http.routers.a.rule=Host(`a`,`b`)";
+        let read = read(&[
+            ("tag", "a, b"),
+            ("tag", rule),
+            ("ttl", "30"),
+            ("meta", "url=a=b"),
+        ])
+        .expect("read");
+        assert_eq!((read.id.as_str(), read.ttl_s), ("10.0.0.7:80", 30));
+        assert_eq!(read.instance.tags, ["a", "b", rule]);
+        assert_eq!(
+            read.instance.metadata,
+            [("url".to_owned(), "a=b".to_owned())]
+        );
+    }
+
+    #[test]
+    fn a_mistake_is_named() {
+        for (name, value, part) in [
+            ("name", "my web", "no DNS label"),
+            ("address", "10.0.0.7", "has no port"),
+            ("weight", "70000", "weight: \"70000\" is no number"),
+            ("ttl", "0", "ttl: \"0\" is no time"),
+            ("check-failures", "0", "from 1 to"),
+            ("meta", "a", "not NAME=VALUE"),
+            ("script", "true", "\"script\" is not known"),
+        ] {
+            let why = read(&[(name, value)]).expect_err(name);
+            assert!(why.contains(part), "{why}");
+        }
+    }
+}
