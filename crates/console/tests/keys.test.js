@@ -314,3 +314,17 @@ test('it speaks Chinese to a browser that does', async (t) => {
   await sees('集群运行正常');
   assert.equal(await page.locator('html').getAttribute('lang'), 'zh');
 });
+
+test('services show their instances as they come and fail, and what was left out', async (t) => {
+  const { page, sees, review } = await open(t, at('services'));
+  await sees('There are no such services.');
+  await member.put('services/web/a', '10.0.0.1:80');
+  await member.put('services/db/a', '{"Addr":"10.0.0.3:5432","tags":["<b>primary</b>"]}');
+  await member.put('services/web/typo', 'hello');
+  await member.put('services/web/b', '{"Failing":{"Addr":"10.0.0.2:80","Reason":"connection refused"}}');
+  for (const words of ['1 of 2 pass', 'connection refused', '<b>primary</b>', 'is no address']) await sees(words);
+  await review('services');
+  await page.getByLabel('Name').fill('DB');
+  await until('only db is left', async () => (await page.getByText('10.0.0.1:80').count()) === 0);
+  await sees('10.0.0.3:5432');
+});

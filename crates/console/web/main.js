@@ -18,6 +18,7 @@ const VIEWS = {
   cluster: [t('Cluster'), () => import('./views/cluster.js')],
   keys: [t('Keys'), () => import('./views/keys.js')],
   live: [t('Live'), () => import('./views/live.js')],
+  services: [t('Services'), () => import('./views/services.js')],
   leases: [t('Leases'), () => import('./views/leases.js')],
   access: [t('Access'), () => import('./views/access.js')],
 };
