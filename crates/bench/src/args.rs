@@ -142,6 +142,8 @@ pub enum Command {
     Store(crate::store::Settings),
     /// Measure what the console's folders, searches and graphs cost a member
     Console(crate::console::Settings),
+    /// Measure DNS for services, beside Consul and CoreDNS; needs dnsperf
+    Services(crate::services::Settings),
     /// Draw the JSON of a comparison as SVG, or print it as a Markdown table
     Plot {
         /// File written by `compare --out`
@@ -455,6 +457,7 @@ impl Command {
             | Command::Takeover(_)
             | Command::Store(_)
             | Command::Console(_)
+            | Command::Services(_)
             | Command::Plot { .. } => return None,
         })
     }

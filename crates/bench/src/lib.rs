@@ -28,6 +28,7 @@ pub mod polls;
 pub mod procfs;
 pub mod report;
 pub mod servers;
+pub mod services;
 pub mod stats;
 pub mod store;
 pub mod table;

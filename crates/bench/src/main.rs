@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 use bench::args::{Cli, Command, Compare};
 use bench::compare::{self, Comparison};
 use bench::workload::{self, Workload};
-use bench::{console, grpc_proxy, plot, report, servers, store, table, takeover};
+use bench::{console, grpc_proxy, plot, report, servers, services, store, table, takeover};
 use clap::Parser;
 use serde::Serialize;
 use std::path::Path;
@@ -37,6 +37,11 @@ fn run(command: &Command) -> Result<ExitCode> {
         Command::Console(settings) => {
             servers::clean_up_on_signal()?;
             print!("{}", console::run(settings)?);
+            return Ok(ExitCode::SUCCESS);
+        }
+        Command::Services(settings) => {
+            servers::clean_up_on_signal()?;
+            print!("{}", services::run(settings)?);
             return Ok(ExitCode::SUCCESS);
         }
         Command::Store(settings) => return run_store(settings),
