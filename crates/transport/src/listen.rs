@@ -20,6 +20,7 @@ use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
 use tokio_rustls::TlsStream;
 
+use crate::client_id::Network;
 use crate::go_errors;
 use crate::tls::{Acceptor, Names, PendingHandshake, TIMEOUT};
 use crate::url::Url;
@@ -159,6 +160,20 @@ impl Listener {
         }
     }
 
+    /// As [`Listener::accept`], but logs a failure and tries again. If too many files are open,
+    /// clients wait in the kernel's queue.
+    pub async fn next(&self) -> Accepted {
+        loop {
+            match self.accept().await {
+                Ok(accepted) => return accepted,
+                Err(why) => {
+                    tracing::warn!(error = %why, "a connection was not accepted");
+                    tokio::time::sleep(Duration::from_millis(100)).await;
+                }
+            }
+        }
+    }
+
     async fn accept_one(&self) -> io::Result<Option<Accepted>> {
         let acceptor = self.security.acceptor();
         if let Some(acceptor) = acceptor {
@@ -228,6 +243,11 @@ impl Listener {
 }
 
 impl Accepted {
+    /// The network of the client.
+    pub fn network(&self) -> Network {
+        Network::of(self.from.map(|from| from.ip()))
+    }
+
     /// A connection from this process: one end of a pair of sockets that do not block.
     pub fn local(stream: std::os::unix::net::UnixStream) -> Self {
         Accepted {

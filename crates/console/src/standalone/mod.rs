@@ -6,6 +6,7 @@
 
 mod cluster;
 mod overview;
+mod services;
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -85,15 +86,7 @@ pub fn run(options: client::Options, port: u16, announce: fn(&str)) -> Result<In
             (Rc::new(server), std::future::pending::<()>())
         });
         let transport = transport.map_err(|why| format!("cannot start a thread: {why}"))?;
-        loop {
-            match listener.accept().await {
-                Ok(accepted) => {
-                    let passed = transport.accept(accepted, Protocols::Both).await;
-                    passed.map_err(|why| why.to_string())?;
-                }
-                Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
-            }
-        }
+        transport.serve(&listener, Protocols::Both).await
     })
 }
 
@@ -172,6 +165,7 @@ impl Server {
         match name {
             "session" => Ok(crate::json(&visitor.session().await?)),
             "overview" => Ok(crate::json(&overview::overview(&visitor).await?)),
+            "services" => services::list(&visitor, head.uri.query()).await,
             _ if name.starts_with("v2/keys/") => v2(&visitor, head, body).await,
             _ => keys::answer(visitor, name, head.uri.query())
                 .await
