@@ -12,7 +12,12 @@ prepare_service() {
         useradd --system --gid etcd --home-dir /var/lib/etcd --no-create-home --shell /usr/sbin/nologin --comment "etcd and Quorate" etcd
     [ -d /var/lib/etcd ] || install -d -m 0700 -o etcd -g etcd /var/lib/etcd
     [ -d /var/log/etcd ] || install -d -m 0750 -o etcd -g etcd /var/log/etcd
+    [ -d /var/lib/quorate-agent ] || install -d -m 0700 -o etcd -g etcd /var/lib/quorate-agent
+    [ -d /etc/etcd/services.d ] || install -d -m 0755 /etc/etcd/services.d
 }
+
+# Only one that runs.
+restart_agent() { systemctl try-restart quorate-agent.service || true; }
 
 # Gives the service the settings of the package that this one replaces. A unit of the operator's own has all that it needs.
 add_drop_ins() {

@@ -32,6 +32,7 @@ cd %{buildroot}
 mv usr/share/zsh/vendor-completions usr/share/zsh/site-functions
 rm usr/share/quorate/etcd.service usr/share/quorate/00-etcd-debian.conf
 install -D -m 0644 %{stage}/etcd.service usr/lib/systemd/system/etcd.service
+install -D -m 0644 %{stage}/quorate-agent.service usr/lib/systemd/system/quorate-agent.service
 install -D -m 0644 %{stage}/etcd.conf etc/etcd/etcd.conf
 install -D -m 0644 %{stage}/LICENSE usr/share/licenses/quorate/LICENSE
 
@@ -40,6 +41,7 @@ install -D -m 0644 %{stage}/LICENSE usr/share/licenses/quorate/LICENSE
 %attr(0755, root, root) /usr/bin/quorate
 /usr/bin/etcd*
 /usr/lib/systemd/system/etcd.service
+/usr/lib/systemd/system/quorate-agent.service
 /usr/share/quorate
 /usr/share/bash-completion/completions/*
 /usr/share/fish/vendor_completions.d/*
@@ -79,6 +81,7 @@ fi
 [ ! -e $found/was-enabled ] || systemctl --quiet enable etcd.service
 if has_systemd; then
     systemctl daemon-reload
+    restart_agent
     [ ! -e $found/was-running ] || restart_service
 fi
 rm -rf $found
@@ -86,7 +89,8 @@ rm -rf $found
 %preun
 if [ "$1" = 0 ]; then
     systemctl --quiet --no-reload disable etcd.service || true
-    [ ! -d /run/systemd/system ] || systemctl stop etcd.service || true
+    systemctl --quiet --no-reload disable quorate-agent.service || true
+    [ ! -d /run/systemd/system ] || systemctl stop etcd.service quorate-agent.service || true
 fi
 
 %postun

@@ -1,6 +1,6 @@
 // A program on etcd's Go client of version 3.5.0, which names the server "#initially=[http://…]" in each call.
 //
-// Usage: client calls|keepalives|keepalives-ahead|watches ENDPOINT [COUNT]. Prints each step; ends with 1 at the first wrong answer.
+// Usage: client calls|keepalives|keepalives-ahead|watches|resolve|lookup ENDPOINT [COUNT]. Prints each step; ends with 1 at the first wrong answer.
 package main
 
 import (
@@ -19,13 +19,17 @@ import (
 
 func main() {
 	if len(os.Args) < 3 {
-		fail("usage: client calls|keepalives|keepalives-ahead|watches ENDPOINT [COUNT]")
+		fail("usage: client calls|keepalives|keepalives-ahead|watches|resolve|lookup ENDPOINT [COUNT]")
 	}
 	endpoint, count := os.Args[2], 0
 	if len(os.Args) > 3 {
 		parsed, err := strconv.Atoi(os.Args[3])
 		check(err, "COUNT")
 		count = parsed
+	}
+	if os.Args[1] == "lookup" {
+		lookup(endpoint)
+		return
 	}
 	config := clientv3.Config{Endpoints: []string{endpoint}, DialTimeout: 10 * time.Second}
 	if strings.HasPrefix(endpoint, "https://") {
@@ -43,6 +47,8 @@ func main() {
 		keepalives(ctx, client, count, false)
 	case "keepalives-ahead":
 		keepalives(ctx, client, count, true)
+	case "resolve":
+		resolve(ctx, client)
 	case "watches":
 		watches(ctx, client, count)
 	default:

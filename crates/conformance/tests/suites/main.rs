@@ -26,6 +26,7 @@ mod proxy;
 mod quota;
 mod rejoin;
 mod repair;
+mod services;
 mod snapshot;
 mod snapshot_restore;
 mod switch;

@@ -3,8 +3,6 @@
 
 mod consul;
 mod prometheus;
-#[cfg(test)]
-mod tests;
 
 use std::net::IpAddr;
 use std::rc::Rc;

@@ -1,1 +1,78 @@
+use rand_chacha::ChaCha8Rng;
+use rand_chacha::rand_core::{Rng as _, SeedableRng as _};
 
+use super::*;
+use crate::listing::Listing;
+
+pub(crate) fn directory(keys: &[(&str, &str)]) -> Directory {
+    let mut directory = Directory::new(Prefix::default(), 1);
+    for (key, value) in keys {
+        directory.put(Api::V3, key.as_bytes(), value.as_bytes(), Life::Lasting);
+    }
+    directory
+}
+
+#[test]
+fn any_history_gives_the_directory_of_its_last_keys() {
+    let mut dice = ChaCha8Rng::seed_from_u64(1);
+    let mut pick = |count: usize| dice.next_u32() as usize % count;
+    let keys = [
+        "services/a/1",
+        "/services/A/1",
+        "services/a/2",
+        "services/b/1",
+        "services/b",
+        "/skydns/a",
+        "/skydns/A",
+    ];
+    let values = [
+        "10.0.0.1:80",
+        r#"{"host":"10.0.0.1"}"#,
+        r#"{"Failing":{"Addr":"10.0.0.1:80"}}"#,
+        "x",
+    ];
+    let (mut changed, mut last) = (directory(&[]), BTreeMap::new());
+    let facts = |directory: &Directory| {
+        let counts = (
+            directory.at([10, 0, 0, 1].into()).count(),
+            directory.sky.len(),
+            directory.expiries.count(),
+        );
+        (Listing::of(directory), directory.bytes, counts)
+    };
+    for _ in 0..1_000 {
+        let key = keys[pick(keys.len())];
+        if pick(3) == 0 {
+            changed.remove(&Key {
+                api: Api::V3,
+                bytes: key.into(),
+            });
+            last.remove(key);
+        } else {
+            let (value, life) = (values[pick(values.len())], Life::of_lease(pick(3) as i64));
+            changed.put(Api::V3, key.as_bytes(), value.as_bytes(), life);
+            last.insert(key, (value, life));
+        }
+        let mut fresh = directory(&[]);
+        for (key, (value, life)) in &last {
+            fresh.put(Api::V3, key.as_bytes(), value.as_bytes(), *life);
+        }
+        assert_eq!(facts(&changed), facts(&fresh));
+    }
+}
+
+#[test]
+fn keys_beyond_the_memory_are_counted_and_the_rest_is_served() {
+    let mut directory = directory(&[("services/a/1", "10.0.0.1:80")]);
+    directory.bytes_max = directory.bytes;
+    assert!(
+        directory
+            .put(Api::V3, b"services/a/2", b"10.0.0.2:80", Life::Lasting)
+            .is_some()
+    );
+    let listing = Listing::of(&directory);
+    assert_eq!(
+        (listing.services[0].instances.len(), listing.left_out.len()),
+        (1, 1)
+    );
+}

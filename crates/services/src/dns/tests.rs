@@ -1,1 +1,262 @@
+use std::collections::BTreeSet;
 
+use hickory_proto::op::{Edns, Query};
+use hickory_proto::rr::RecordType::{A, AAAA, ANY, AXFR, PTR, SRV, TXT};
+
+use super::*;
+use crate::directory::tests::directory;
+use crate::directory::{Api, Life};
+use crate::settings::Settings;
+
+const UDP: Via = Via::Udp {
+    from: IpAddr::V4(std::net::Ipv4Addr::LOCALHOST),
+};
+
+const KEYS: &[(&str, &str)] = &[
+    (
+        "services/web/1",
+        r#"{"Addr":"10.0.0.1:80","Tags":["Blue"],"Weight":3}"#,
+    ),
+    ("/services/Web/2", "[fd00::2]:81"),
+    ("services/web/3", r#"{"Failing":{"Addr":"10.0.0.3:80"}}"#),
+    ("services/web/4", "no address"),
+    ("services/db/1", "db.example.com:5432"),
+    ("services/ping/1", "pong.service.quorate:1"),
+    ("services/pong/1", "ping.service.quorate:1"),
+    ("/skydns/org/example/star/*/1", r#"{"host":"10.1.0.1"}"#),
+    ("/skydns/org/example/star/own", r#"{"host":"10.1.0.2"}"#),
+    (
+        "/skydns/org/example/mixed/1",
+        r#"{"host":"10.1.0.3","ttl":7}"#,
+    ),
+    ("/skydns/org/example/mixed/2", "not JSON"),
+    ("/skydns/org/example/a", r#"{"host":"b.example.org"}"#),
+    ("/skydns/org/example/b", r#"{"host":"a.example.org"}"#),
+];
+
+struct Asked {
+    responder: Responder,
+    directory: Directory,
+    now_ms: u64,
+}
+
+fn query(name: &str, kind: RecordType, payload: Option<u16>) -> Vec<u8> {
+    let mut message = Message::query();
+    message.metadata.id = 7;
+    message.add_query(Query::query(
+        Name::from_ascii(format!("{name}.")).expect("a name"),
+        kind,
+    ));
+    if let Some(payload) = payload {
+        let mut edns = Edns::new();
+        edns.set_max_payload(payload);
+        message.set_edns(edns);
+    }
+    message.to_vec().expect("a query")
+}
+
+impl Asked {
+    fn new(keys: &[(&str, &str)]) -> Asked {
+        let zones = Settings::new(&crate::settings::tests::given())
+            .expect("settings")
+            .zones;
+        Asked {
+            responder: Responder::new(zones),
+            directory: directory(keys),
+            now_ms: 0,
+        }
+    }
+
+    fn with_instances(count: u32) -> Asked {
+        let mut asked = Asked::new(&[]);
+        (0..count).for_each(|number| asked.add(number, Life::Lasting));
+        asked
+    }
+
+    fn add(&mut self, number: u32, life: Life) {
+        let (key, value) = (
+            format!("services/web/{number}"),
+            format!("10.0.{}.{}:80", number / 256, number % 256),
+        );
+        self.directory
+            .put(Api::V3, key.as_bytes(), value.as_bytes(), life);
+    }
+
+    fn bytes(&mut self, query: &[u8], via: Via) -> Vec<u8> {
+        let (mut out, now) = (
+            Vec::new(),
+            Now {
+                ms: self.now_ms,
+                unix_s: 1,
+            },
+        );
+        self.responder
+            .respond(Some(&self.directory), (query, via), now, &mut out);
+        out
+    }
+
+    fn ask(&mut self, name: &str, kind: RecordType, via: Via) -> Message {
+        Message::from_vec(&self.bytes(&query(name, kind, None), via)).expect("hickory reads it")
+    }
+}
+
+#[test]
+fn each_form_of_name_has_its_answer() {
+    let one = "NoError; 1 3 80 0a000001.addr.quorate.";
+    let mut asked = Asked::new(KEYS);
+    for (name, kind, expected) in [
+        ("WeB.Service.QUORATE", A, "NoError; 10.0.0.1"),
+        ("web.service.dc1.quorate", AAAA, "NoError; fd00::2"),
+        ("blue.web.service.quorate", SRV, one),
+        ("_web._blue.service.quorate", SRV, one),
+        ("_web._tcp.service.quorate", A, "NoError; 10.0.0.1"),
+        (
+            "blue.web.service.quorate",
+            TXT,
+            "NoError; id=1address=10.0.0.1:80tag=Blue",
+        ),
+        ("0a000001.addr.quorate", A, "NoError; 10.0.0.1"),
+        (
+            "1.0.0.10.in-addr.arpa",
+            PTR,
+            "NoError; web.service.quorate.",
+        ),
+        ("db.service.quorate", A, "NoError; db.example.com."),
+        ("blue.web.service.quorate", AAAA, "NoError; SOA"),
+        ("service.quorate", A, "NoError; SOA"),
+        ("0a000003.addr.quorate", A, "NXDomain; SOA"),
+        ("red.web.service.quorate", A, "NXDomain; SOA"),
+        ("web.service.dc2.quorate", A, "NXDomain; SOA"),
+        ("example.com", A, "Refused"),
+        ("quorate", AXFR, "Refused"),
+        ("x.y.star.example.org", A, "NoError; 10.1.0.1"),
+        ("own.star.example.org", A, "NoError; 10.1.0.2"),
+        ("x.own.star.example.org", A, "NXDomain; SOA"),
+        ("mixed.example.org", A, "NoError; 10.1.0.3"),
+    ] {
+        let answer = asked.ask(name, kind, UDP);
+        let mut parts = vec![format!("{:?}", answer.metadata.response_code)];
+        parts.extend(answer.answers.iter().map(|record| record.data.to_string()));
+        parts.extend(
+            answer
+                .authorities
+                .iter()
+                .map(|record| record.record_type().to_string()),
+        );
+        assert_eq!(parts.join("; "), expected, "{name} {kind}");
+        assert_eq!(answer.queries[0].name.to_ascii(), format!("{name}."));
+        assert_eq!(answer.metadata.authoritative, expected != "Refused");
+    }
+}
+
+#[test]
+fn a_loop_of_cnames_is_left_out_and_named() {
+    let mut asked = Asked::new(KEYS);
+    for name in ["ping.service.quorate", "a.example.org"] {
+        assert_eq!(asked.ask(name, A, UDP).answers, []);
+        assert!(asked.responder.note.take().expect(name).contains("loop"));
+    }
+}
+
+#[test]
+fn large_answers_rotate_are_cut_over_udp_and_whole_over_tcp() {
+    let (mut asked, name) = (Asked::with_instances(100), "web.service.quorate");
+    let firsts = (0..100).map(|_| asked.ask(name, A, UDP).answers[0].data.to_string());
+    assert_eq!(firsts.collect::<BTreeSet<_>>().len(), 100);
+    for (payload, most) in [(None, 512), (Some(4096), 1232)] {
+        let bytes = asked.bytes(&query(name, A, payload), UDP);
+        assert!((most - 16..=most).contains(&bytes.len()), "{}", bytes.len());
+        assert!(Message::from_vec(&bytes).expect("read").metadata.truncation);
+    }
+    asked.add(100, Life::Lasting);
+    let whole = asked.ask(name, SRV, Via::Tcp);
+    assert_eq!((whole.answers.len(), whole.additionals.len()), (101, 101));
+    assert_eq!(asked.ask(name, A, Via::Tcp).answers.len(), 101);
+    assert_eq!(asked.ask(name, ANY, UDP).answers.len(), 1);
+}
+
+#[test]
+fn ten_thousand_instances_fill_a_message_and_the_log_says_so() {
+    let mut asked = Asked::with_instances(10_000);
+    assert_eq!(
+        asked.ask("web.service.quorate", A, Via::Tcp).answers.len(),
+        4_093
+    );
+    assert!(
+        asked
+            .responder
+            .note
+            .take()
+            .expect("a note")
+            .contains("4093 of 10000")
+    );
+    let kept = || unreachable!("the answer is kept");
+    asked
+        .responder
+        .memo
+        .answer(&asked.directory, "web.service.quorate", A, kept);
+}
+
+#[test]
+fn no_ttl_outlasts_the_lease() {
+    let mut asked = Asked::with_instances(1);
+    asked.add(1, Life::Lease(7));
+    let lease = asked
+        .directory
+        .expiries
+        .next_wanted()
+        .expect("a new lease is wanted");
+    for (ends_ms, now_ms, ttl) in [
+        (0, 0, 0),
+        (10_000, 1_000, 5),
+        (10_000, 7_500, 2),
+        (10_000, 20_000, 0),
+    ] {
+        lease.ends_ms.set(ends_ms);
+        asked.now_ms = now_ms;
+        let answers = asked.ask("web.service.quorate", A, UDP).answers;
+        assert_eq!(
+            answers.iter().map(|record| record.ttl).collect::<Vec<_>>(),
+            [ttl, ttl]
+        );
+        assert_eq!(asked.directory.expiries.next_wanted().is_some(), ttl < 5);
+    }
+}
+
+#[test]
+fn a_flood_from_a_public_address_is_not_amplified() {
+    let (mut asked, query) = (
+        Asked::with_instances(100),
+        query("web.service.quorate", A, Some(4096)),
+    );
+    let via = Via::Udp {
+        from: [192, 0, 2, 1].into(),
+    };
+    let sent: usize = (0..1_000).map(|_| asked.bytes(&query, via).len()).sum();
+    assert!(sent <= 1_000 * query.len() + (16 << 10), "{sent}");
+    asked.now_ms = 1_000;
+    assert!(asked.bytes(&query, via).len() > 1_000);
+}
+
+#[test]
+fn changed_queries_get_a_valid_answer_or_none() {
+    let questions = [
+        ("_web._tcp.service.quorate", SRV),
+        ("*.example.org", A),
+        ("1.0.0.10.in-addr.arpa", PTR),
+    ];
+    let samples = questions.map(|(name, kind)| query(name, kind, Some(1232)));
+    let mut asked = Asked::new(KEYS);
+    fuzz::target(
+        "dns-query",
+        &samples.each_ref().map(Vec::as_slice),
+        |query| {
+            let out = asked.bytes(query, UDP);
+            if !out.is_empty() {
+                let answer = Message::from_vec(&out).expect("hickory reads it");
+                assert!(answer.metadata.authoritative || out.len() <= query.len());
+                assert!(asked.bytes(&out, UDP).is_empty(), "an answer gets none");
+            }
+        },
+    );
+}

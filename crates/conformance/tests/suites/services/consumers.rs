@@ -1,0 +1,292 @@
+//! Programs that find services: resolvers, HAProxy, Traefik and Prometheus; and CoreDNS to compare with.
+
+use std::collections::BTreeSet;
+
+use conformance::server::http;
+use conformance::suite::Dice;
+use serde_json::json;
+
+use super::*;
+
+fn put(server: &Server, key: &str, value: &str) {
+    let reply = http(server.socket(), "PUT", &format!("/v3/text/{key}"), value).expect("an answer");
+    assert!(reply.status < 300, "{reply:?}");
+}
+
+#[test]
+fn kdig_and_the_resolvers_of_go_and_glibc_get_all_of_a_large_answer() {
+    let (quorate, kdig) = (
+        need!("services", programs::quorate()),
+        need!("services", tool("kdig")),
+    );
+    let go = need!("services", programs::peer("go-client", "client"));
+    let may_mount = Command::new("unshare")
+        .args(["--mount", "true"])
+        .status()
+        .is_ok_and(|status| status.success());
+    need!(
+        "services",
+        may_mount
+            .then_some(())
+            .ok_or("a namespace needs root".to_owned())
+    );
+    // glibc asks only port 53.
+    let [.., high, low] = std::process::id().to_be_bytes();
+    let own = format!("127.99.{high}.{}", low.max(1));
+    let (server, dns, _) = member(&quorate, "");
+    let folder = tempfile::tempdir().expect("a folder");
+    let ports = format!("--listen-catalog= --listen-gateway= --listen-dns {own}:53");
+    let path = folder.path().display();
+    let _agent = Process::start(
+        &quorate,
+        &format!(
+            "agent --endpoints {} --data-dir {path} {ports}",
+            server.address()
+        ),
+    );
+    (1..=100).for_each(|number| {
+        put(
+            &server,
+            &format!("services/web/{number}"),
+            &format!("10.0.0.{number}:80"),
+        )
+    });
+    until("kdig has all", || {
+        dig(&kdig, dns, "web.service.quorate A").split(',').count() == 100
+    });
+    assert_eq!(output(&go, &format!("lookup {}", local(dns))), "100 100\n");
+    std::fs::write(
+        folder.path().join("resolv.conf"),
+        format!("nameserver {own}\n"),
+    )
+    .expect("written");
+    let script = format!(
+        "mount --bind {path}/resolv.conf /etc/resolv.conf && getent -s dns hosts web.service.quorate."
+    );
+    until("glibc has all", || {
+        let found = Command::new("unshare")
+            .args(["--mount", "sh", "-c", &script])
+            .output()
+            .expect("it runs");
+        String::from_utf8_lossy(&found.stdout).lines().count() == 100
+    });
+}
+
+#[test]
+fn the_grpc_resolver_of_etcd_reaches_the_instance_that_passes() {
+    let (quorate, go) = (
+        need!("services", programs::quorate()),
+        need!("services", programs::peer("go-client", "client")),
+    );
+    let (server, other) = (Server::start(&quorate), Server::start(&quorate));
+    let (at, failing) = (server.address(), other.address());
+    let register = |rest: String| {
+        Process::start(
+            &quorate,
+            &format!("service register rpc --endpoints {at} {rest}"),
+        )
+    };
+    let _both = [
+        register(format!("{failing} --id a --check /missing")),
+        register(format!("{at} --id b --check grpc")),
+    ];
+    until("both are checked", || {
+        let list = output(&quorate, &format!("service list --endpoints {at}"));
+        list.contains("passing") && list.contains("status 404")
+    });
+    assert_eq!(output(&go, &format!("resolve {at}")), format!("{at}\n"));
+}
+
+#[test]
+fn haproxy_traefik_and_prometheus_follow_instances_that_come_fail_and_go() {
+    let (quorate, haproxy) = (
+        need!("services", programs::quorate()),
+        need!("services", tool("haproxy")),
+    );
+    let traefik = need!("services", programs::peer("consumers", "traefik"));
+    let prometheus = need!("services", programs::peer("consumers", "prometheus"));
+    let (server, dns, catalog) = member(&quorate, "");
+    let (folder, [stats, api, web, one, two]) =
+        (tempfile::tempdir().expect("a folder"), free_ports());
+    let path = folder.path().display();
+    let settings = format!(
+        "defaults\n mode http\n timeout connect 9s\n timeout client 9s\n timeout server 9s\n\
+         resolvers q\n nameserver q 127.0.0.1:{dns}\n timeout resolve 200ms\n hold obsolete 200ms\n hold nx 200ms\n\
+         backend web\n server-template web 3 _web._tcp.service.quorate resolvers q init-addr none resolve-opts allow-dup-ip\n\
+         frontend stats\n bind 127.0.0.1:{stats}\n stats uri /\n stats show-legends\n"
+    );
+    std::fs::write(folder.path().join("haproxy.cfg"), settings).expect("written");
+    let jobs = json!({ "scrape_configs": [
+        { "job_name": "http", "http_sd_configs": [{ "url": format!("http://127.0.0.1:{catalog}/prometheus"), "refresh_interval": "1s" }] },
+        { "job_name": "consul", "consul_sd_configs": [{ "server": local(catalog).to_string(), "refresh_interval": "1s" }],
+          "relabel_configs": [{ "source_labels": ["__meta_consul_health"], "regex": "passing", "action": "keep" }] },
+    ]});
+    std::fs::write(folder.path().join("prometheus.yml"), jobs.to_string()).expect("written");
+    let _programs = [
+        Process::start(&haproxy, &format!("-db -f {path}/haproxy.cfg")),
+        Process::start(
+            &prometheus,
+            &format!(
+                "--config.file {path}/prometheus.yml --storage.tsdb.path {path}/data --web.listen-address 127.0.0.1:{web}"
+            ),
+        ),
+        Process::start(
+            &traefik,
+            &format!(
+                "--global.checknewversion=false --global.sendanonymoususage=false --api.insecure --entrypoints.traefik.address=127.0.0.1:{api} \
+             --providers.providersthrottleduration=100ms --providers.consulcatalog.watch --providers.consulcatalog.endpoint.address=127.0.0.1:{catalog}"
+            ),
+        ),
+    ];
+    // Each page, and how often it names an instance that is in use.
+    let pages = [
+        (stats, "/;csv", ","),
+        (api, "/api/http/services", "\"}"),
+        (
+            web,
+            "/api/v1/targets?state=active",
+            "/metrics\",\"globalUrl",
+        ),
+    ];
+    let all_use = |expected: [usize; 2]| {
+        for ((port, page, behind), times) in pages.into_iter().zip([1, 1, 2]) {
+            until(&format!("{page} has {expected:?}"), || {
+                let text = http_get(local(port), page)
+                    .map(|reply| reply.body)
+                    .unwrap_or_default();
+                let lines = || text.lines().filter(|line| !line.contains("MAINT"));
+                let count = |port| {
+                    lines()
+                        .map(|line| line.matches(&format!("127.0.0.1:{port}{behind}")).count())
+                        .sum::<usize>()
+                };
+                !text.is_empty() && [one, two].map(count) == expected.map(|count| count * times)
+            });
+        }
+    };
+    let checked = TcpListener::bind(local(two)).expect("a port");
+    let register = |rest: String| {
+        Process::start(
+            &quorate,
+            &format!(
+                "service register web --endpoints {} {rest}",
+                server.address()
+            ),
+        )
+    };
+    let mut first = register(local(one).to_string());
+    let _second = register(format!(
+        "{} --check tcp --check-interval 1s --check-failures 1",
+        local(two)
+    ));
+    all_use([1, 1]);
+    drop(checked);
+    all_use([1, 0]);
+    first.stop();
+    all_use([0, 0]);
+}
+
+#[test]
+fn random_skydns_records_get_the_answers_of_coredns() {
+    let (quorate, client) = (
+        need!("services", programs::quorate()),
+        need!("services", tool("dig")),
+    );
+    let coredns = need!("services", programs::peer("consumers", "coredns"));
+    let (server, ours, _) = member(&quorate, "--dns-skydns-zone example.test");
+    let (folder, [theirs], mut dice) = (
+        tempfile::tempdir().expect("a folder"),
+        free_ports(),
+        Dice(28),
+    );
+    let (mut names, path) = (BTreeSet::new(), folder.path().display());
+    for _ in 0..120 {
+        let mut labels: Vec<_> = (0..2 + dice.below(2))
+            .map(|_| format!("n{}", dice.below(6)))
+            .collect();
+        let mut value = match dice.below(8) {
+            0 => json!({ "host": format!("n{}.n{}.example.test", dice.below(6), dice.below(6)) }),
+            1 => json!({ "host": format!("fd00::{}", 1 + dice.below(9)) }),
+            2 => json!({ "text": format!("text{}", dice.below(9)) }),
+            _ => {
+                json!({ "host": format!("10.0.0.{}", dice.below(200)), "targetstrip": dice.below(2) })
+            }
+        };
+        for (field, bound) in [("port", 9_000), ("weight", 50), ("priority", 3), ("ttl", 3)] {
+            value[field] = dice.below(bound).into();
+        }
+        value["mail"] = (dice.below(4) == 0).into();
+        value["group"] = ["", "", "", "a", "b"][dice.below(5) as usize].into();
+        put(
+            &server,
+            &format!("/skydns/test/example/{}", labels.join("/")),
+            &value.to_string(),
+        );
+        labels.reverse();
+        names.extend([
+            labels.join("."),
+            labels[1..].join("."),
+            format!("x.{}", labels.join(".")),
+            format!("*.{}", labels[1..].join(".")),
+        ]);
+    }
+    put(
+        &server,
+        "/skydns/test/example/last",
+        r#"{"host":"10.0.0.1"}"#,
+    );
+    let settings = format!(
+        "example.test:{theirs} {{\n bind 127.0.0.1\n etcd {{\n endpoint http://{}\n }}\n}}\n",
+        server.address()
+    );
+    std::fs::write(folder.path().join("Corefile"), settings).expect("written");
+    let _coredns = Process::start(&coredns, &format!("-conf {path}/Corefile"));
+    until("both have all", || {
+        [ours, theirs]
+            .iter()
+            .all(|port| dig(&client, *port, "last.example.test") == "10.0.0.1")
+    });
+    // CoreDNS 1.8.4 reads only the exact key for TXT, and later releases also its children.
+    let kinds = |name: &str| {
+        if name.len() == "n0.n0.n0".len() {
+            "A AAAA SRV MX CNAME TXT"
+        } else {
+            "A AAAA SRV MX CNAME"
+        }
+    };
+    let questions: Vec<_> = names
+        .iter()
+        .flat_map(|name| {
+            kinds(name)
+                .split(' ')
+                .map(move |kind| format!("{name}.example.test {kind}"))
+        })
+        .collect();
+    std::fs::write(folder.path().join("questions"), questions.join("\n") + "\n").expect("written");
+    let [ours, theirs] = [ours, theirs].map(|port| {
+        let flags = "+tcp +keepopen +noedns +time=30 +noall +comments +answer +additional";
+        let text = output(
+            &client,
+            &format!("@127.0.0.1 -p {port} {flags} -f {path}/questions"),
+        );
+        let answers = text.split("status: ").skip(1).map(|answer| {
+            let records = answer
+                .lines()
+                .skip(1)
+                .filter(|line| !line.is_empty() && !line.starts_with(';'));
+            records
+                .chain(answer.split(',').next())
+                .map(str::to_owned)
+                .collect::<BTreeSet<_>>()
+        });
+        answers.collect::<Vec<_>>()
+    });
+    assert_eq!(
+        (ours.len(), theirs.len()),
+        (questions.len(), questions.len())
+    );
+    assert!(ours.iter().filter(|answer| answer.len() > 1).count() > 200);
+    for ((ours, theirs), question) in ours.iter().zip(&theirs).zip(&questions) {
+        assert_eq!(ours, theirs, "{question}");
+    }
+}
