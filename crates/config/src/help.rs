@@ -12,7 +12,7 @@ pub const VERSION_ETCD: &str = "3.7.1";
 
 /// The options without their old names: each one's name, its help, and whether it takes a value.
 pub fn current_options() -> impl Iterator<Item = (&'static str, &'static str, bool)> {
-    let current = table::rows().filter(|row| row.releases.contains('7'));
+    let current = table::rows().filter(|row| is_current(row));
     current.map(|row| (row.name, row.help, row.kind != Kind::Bool))
 }
 
@@ -215,7 +215,12 @@ fn listed(section: &Section) -> bool {
     section
         .rows
         .iter()
-        .any(|row| row.releases.contains('7') && !matches!(row.status, Status::Ignored(_)))
+        .any(|row| is_current(row) && !matches!(row.status, Status::Ignored(_)))
+}
+
+/// Whether etcd 3.7 has the option, or it is our own.
+fn is_current(row: &table::Row) -> bool {
+    row.releases.contains('7') || row.releases.is_empty()
 }
 
 fn remark(status: Status) -> Option<String> {

@@ -108,6 +108,9 @@ impl Address {
         };
         let is_ip = without_brackets(place).parse::<IpAddr>().is_ok();
         let (host, port) = match place.rsplit_once(':') {
+            Some((host, _)) if !is_ip && host.contains(':') && !host.starts_with('[') => {
+                return Err(wrong("write an address of IPv6 as [host]:port"));
+            }
             Some((host, port)) if !is_ip => {
                 let port = port.parse().ok().filter(|port| *port != 0);
                 let port = port.ok_or_else(|| wrong("write host:port, with a port up to 65535"))?;
@@ -175,6 +178,7 @@ mod tests {
             "0.0.0.0:80",
             "[::]:80",
             "10.0.0.256:80",
+            "::1:43001",
             "a:0",
             "a:65536",
             "a b:80",

@@ -198,8 +198,9 @@ fn dns_goes_on_without_a_quorum() {
         need!("services", tool("dig")),
     );
     let (mut cluster, [dns]) = (Several::new(&quorate, 2), free_ports());
-    cluster.start(0, &["--listen-dns", &local(dns).to_string()]);
-    cluster.start(1, &[]);
+    let founders = format!("--initial-cluster={}", cluster.initial_cluster());
+    cluster.start(0, &[&founders, "--listen-dns", &local(dns).to_string()]);
+    cluster.start(1, &[&founders]);
     cluster.wait_ready(0);
     ctl(
         &quorate,
@@ -209,10 +210,11 @@ fn dns_goes_on_without_a_quorum() {
     until("it is found", || {
         dig(&client, dns, "web.service.quorate") == "10.0.0.1"
     });
+    let before = cluster.log(0).len();
     cluster.kill(1);
     until("the member has noticed", || {
         assert_eq!(dig(&client, dns, "web.service.quorate"), "10.0.0.1");
-        cluster.log(0).contains("answers come from the last copy")
+        cluster.log(0)[before..].contains("answers come from the last copy")
     });
 }
 
@@ -337,4 +339,13 @@ fn an_agent_catches_up_after_a_compaction_of_what_it_has_missed() {
     until("it has caught up", || {
         dig(&client, dns, "web.service.quorate") == "10.0.0.2"
     });
+}
+
+#[test]
+fn the_help_names_the_options() {
+    let help = output(&need!("services", programs::quorate()), "--help");
+    assert!(
+        help.contains("--listen-dns") && help.contains("--services-user"),
+        "{help}"
+    );
 }

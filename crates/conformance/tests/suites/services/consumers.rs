@@ -94,7 +94,11 @@ fn the_grpc_resolver_of_etcd_reaches_the_instance_that_passes() {
         let list = output(&quorate, &format!("service list --endpoints {at}"));
         list.contains("passing") && list.contains("status 404")
     });
-    assert_eq!(output(&go, &format!("resolve {at}")), format!("{at}\n"));
+    // The client logs the end of its watch.
+    assert_eq!(
+        output(&go, &format!("resolve {at}")).lines().next(),
+        Some(&*at)
+    );
 }
 
 #[test]
@@ -287,6 +291,12 @@ fn random_skydns_records_get_the_answers_of_coredns() {
     );
     assert!(ours.iter().filter(|answer| answer.len() > 1).count() > 200);
     for ((ours, theirs), question) in ours.iter().zip(&theirs).zip(&questions) {
+        // With `targetstrip`, CoreDNS gives the address of a mail server a name that is not the target's.
+        let counts = |line: &&String| {
+            !question.ends_with("MX") || line.contains("\tMX\t") || !line.contains('\t')
+        };
+        let [ours, theirs] =
+            [ours, theirs].map(|answer| answer.iter().filter(counts).collect::<Vec<_>>());
         assert_eq!(ours, theirs, "{question}");
     }
 }

@@ -1,9 +1,9 @@
 //! The command behind `--`: starts it, passes signals on to it, and waits for its end.
 
 use std::ffi::OsString;
-use std::os::unix::process::ExitStatusExt as _;
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
 use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 use tokio::sync::mpsc;
@@ -12,7 +12,13 @@ use crate::CommandError;
 
 /// These end a registration without a command.
 const ENDING: [Signal; 4] = [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT];
-const OTHERS: [Signal; 3] = [Signal::USR1, Signal::USR2, Signal::CHILD];
+const OTHERS: [Signal; 5] = [
+    Signal::USR1,
+    Signal::USR2,
+    Signal::WINCH,
+    Signal::ALARM,
+    Signal::CHILD,
+];
 /// `SI_KERNEL`, the origin of the signals of a terminal's keys.
 const FROM_KERNEL: i32 = 0x80;
 
@@ -49,7 +55,15 @@ impl Child {
         let Some((program, args)) = words.split_first() else {
             return Ok(());
         };
-        let started = client::command(program).args(args).spawn().map_err(|why| {
+        let mut command = client::command(program);
+        // If this process is killed, the command must not go on without its registration.
+        let end_with_parent = || Ok(set_parent_process_death_signal(Some(Signal::TERM))?);
+        // SAFETY: between fork and exec this makes one system call, without a lock or an allocation.
+        #[allow(unsafe_code)]
+        unsafe {
+            command.pre_exec(end_with_parent);
+        }
+        let started = command.args(args).spawn().map_err(|why| {
             // As a shell ends.
             let code = if why.kind() == std::io::ErrorKind::NotFound {
                 127
@@ -81,7 +95,8 @@ impl Child {
                 };
             }
             // The terminal has sent it to the command, too, and many programs end at once at a second one.
-            let has_it = origin == FROM_KERNEL && matches!(signal, Signal::INT | Signal::QUIT);
+            let has_it = origin == FROM_KERNEL
+                && matches!(signal, Signal::INT | Signal::QUIT | Signal::WINCH);
             if signal != Signal::CHILD && !has_it {
                 // It may just have ended.
                 let _ = kill_process(Pid::from_child(process), signal);
