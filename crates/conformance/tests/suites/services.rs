@@ -291,6 +291,7 @@ fn an_agent_in_front_of_etcd_registers_its_files_and_answers_after_a_restart_wit
         found() == "10.0.0.1,10.0.0.3"
     });
     assert!(agent.log().contains("bad.yaml"));
+    kill_process(Pid::from_child(&agent.0), Signal::HUP).expect("it runs");
     std::fs::remove_file(folder.path().join("gone.json")).expect("removed");
     put_v2(local(gateway), "services/web/2", "value=10.0.0.2:80");
     until("both changes are seen", || found() == "10.0.0.1,10.0.0.2");

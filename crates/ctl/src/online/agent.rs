@@ -7,6 +7,7 @@ use clap::{ArgMatches, Command};
 use proxy::gateway::Gateway;
 use services::Settings;
 use services::agent::{Agent, Options};
+use tokio::signal::unix::{SignalKind, signal};
 
 use super::service;
 use super::session::Session;
@@ -88,6 +89,8 @@ async fn serve(given: &ArgMatches) -> Result<(), CommandError> {
     let settings = settings.map_err(|why| CommandError::bad_args(why.to_string()))?;
     let cluster = Session::new(given)?.options;
     let mut signals = Signals::catch()?;
+    // People send it after they have changed a file, which the agent notices by itself.
+    let _hangups = signal(SignalKind::hangup()).map_err(|why| why.to_string())?;
     let gateway = match given.text("listen-gateway") {
         "" => None,
         address => {

@@ -3,6 +3,7 @@
 //! A file has one service or a list of them, with the flags of `service register` as keys. A file with a
 //! mistake spoils only itself, and what it had registered before stays.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::io::{self, Read as _};
@@ -130,11 +131,11 @@ impl Files {
         let (mut wanted, mut twice) = (BTreeMap::new(), BTreeSet::new());
         for (path, services) in &self.services {
             for service @ (_, Registration { name, id, .. }) in services {
-                let key = prefix.key(name, id);
-                if wanted.contains_key(&key) {
-                    twice.insert((path.display().to_string(), key));
-                } else {
-                    wanted.insert(key, service);
+                match wanted.entry(prefix.key(name, id)) {
+                    Entry::Vacant(free) => _ = free.insert(service),
+                    Entry::Occupied(taken) => {
+                        _ = twice.insert((path.display().to_string(), taken.key().clone()))
+                    }
                 }
             }
         }

@@ -22,7 +22,7 @@ use crate::listing::Listing;
 
 /// Memory of answers that their clients have not read yet. Further requests wait.
 const UNSENT_BYTES_MAX: u32 = 64 << 20;
-/// Time for which a request waits for that memory, or for the first read of the keys.
+/// Time for which a request waits for that memory.
 const BUSY_MAX: Duration = Duration::from_secs(5);
 
 const PATHS: &str = "the catalog has /services and /prometheus, and with --enable-consul-catalog \
@@ -148,10 +148,11 @@ impl Catalog {
         &self,
         mut write: impl FnMut(&Directory) -> String,
     ) -> Result<Response<Body>, Refusal> {
-        let mut cause = "the services have not been read yet";
+        let unavailable = |why: &str| (StatusCode::SERVICE_UNAVAILABLE, why.to_owned());
+        if self.mirror.known().is_none() {
+            return Err(unavailable("the services have not been read yet"));
+        }
         let making = async {
-            self.mirror.other_index(0, Directory::index).await;
-            cause = "too many answers wait for their clients";
             // DNS has its turn between two answers.
             tokio::task::yield_now().await;
             let mut bytes = 1;
@@ -170,7 +171,7 @@ impl Catalog {
         };
         match tokio::time::timeout(BUSY_MAX, making).await {
             Ok(body) => Ok(respond(StatusCode::OK, "application/json", body)),
-            Err(_) => Err((StatusCode::SERVICE_UNAVAILABLE, cause.to_owned())),
+            Err(_) => Err(unavailable("too many answers wait for their clients")),
         }
     }
 }

@@ -48,7 +48,8 @@ pub(crate) struct Mirror {
     /// The access of the user may have changed.
     review: Notify,
     wanted: Notify,
-    left_out: Throttle,
+    /// `None`: keys that are left out are not logged.
+    left_out: Option<Throttle>,
     started: Instant,
     pub started_unix_ms: u64,
 }
@@ -69,7 +70,7 @@ impl Mirror {
             changed: Notify::new(),
             review: Notify::new(),
             wanted: Notify::new(),
-            left_out: Throttle::default(),
+            left_out: Some(Throttle::default()),
             started: Instant::now(),
             started_unix_ms: since_1970.as_millis() as u64,
         }
@@ -117,7 +118,10 @@ impl Mirror {
     /// Logs what [`Directory::put`] has returned.
     fn report(&self, key: &[u8], left_out: Option<String>) {
         if let Some(reason) = left_out
-            && self.left_out.allows(self.now_ms())
+            && self
+                .left_out
+                .as_ref()
+                .is_some_and(|log| log.allows(self.now_ms()))
         {
             tracing::warn!(key = quoted(key), reason, "left a key out of the services");
         }
@@ -169,7 +173,10 @@ pub async fn watch_listing(
     prefix: Prefix,
     mut show: impl FnMut(Listing),
 ) -> Infallible {
-    let mirror = Mirror::new(prefix, false);
+    let mirror = Mirror {
+        left_out: None,
+        ..Mirror::new(prefix, false)
+    };
     let showing = async {
         let mut index = 0;
         loop {

@@ -26,6 +26,9 @@ const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(10);
 /// Source: etcd 3.4 `etcdserver/api/v2error`.
 const KEY_NOT_FOUND: u32 = 100;
 
+/// Each with its value.
+type Keys = Vec<(String, String, Life)>;
+
 #[derive(Deserialize)]
 struct Event {
     #[serde(default)]
@@ -63,7 +66,7 @@ impl Node {
     }
 
     /// A key ends with the folders above it, too.
-    fn collect(self, asked_ms: u64, above_ms: Option<u64>, keys: &mut Vec<(String, String, Life)>) {
+    fn collect(self, asked_ms: u64, above_ms: Option<u64>, keys: &mut Keys) {
         let ends_ms = above_ms.into_iter().chain(self.ends_ms(asked_ms)).min();
         if !self.dir {
             keys.push((
@@ -83,12 +86,12 @@ impl Node {
 }
 
 /// The keys and values in the answer to a GET. `None`: it is a refusal, or not of the v2 API.
-pub(crate) fn keys(answer: &[u8], asked_ms: u64) -> Option<Vec<(String, String, Life)>> {
+pub(crate) fn keys(answer: &[u8], asked_ms: u64) -> Option<Keys> {
     Some(tree(answer, asked_ms)?.0)
 }
 
 /// The same, and whether a folder has a TTL.
-fn tree(answer: &[u8], asked_ms: u64) -> Option<(Vec<(String, String, Life)>, bool)> {
+fn tree(answer: &[u8], asked_ms: u64) -> Option<(Keys, bool)> {
     let (event, mut keys) = (serde_json::from_slice::<Event>(answer).ok()?, Vec::new());
     if event.error_code == Some(KEY_NOT_FOUND) {
         return Some((keys, false));

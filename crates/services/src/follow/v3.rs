@@ -101,7 +101,12 @@ impl Follower<'_> {
             REFUSED
         } else {
             self.source.channel.leave().await;
-            "the services do not follow the cluster; answers come from the last copy"
+            match mirror.known() {
+                Some(_) => {
+                    "the services do not follow the cluster; answers come from the last copy"
+                }
+                None => "the services can't be read, and there is no copy to answer from",
+            }
         };
         // A member starts before its first election, and one break of a connection is no trouble.
         let is_lasting = trouble == REFUSED

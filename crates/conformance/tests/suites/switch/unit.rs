@@ -8,6 +8,7 @@ use crate::machine::{LOG, Machine, packages};
 use conformance::need;
 
 const UNIT: &str = include_str!("../../../../../packaging/etcd.service");
+const AGENT: &str = include_str!("../../../../../packaging/quorate-agent.service");
 const DROP_INS: [&str; 2] = [
     include_str!("../../../../../packaging/drop-ins/00-etcd-access.conf"),
     include_str!("../../../../../packaging/drop-ins/00-etcd-debian.conf"),
@@ -15,7 +16,7 @@ const DROP_INS: [&str; 2] = [
 
 /// Settings that 219 knows.
 const KNOWN: &str = "After CapabilityBoundingSet Description Environment EnvironmentFile ExecStart Group \
-    LimitNOFILE NoNewPrivileges PermissionsStartOnly PrivateDevices PrivateTmp ProtectHome ProtectSystem \
+    InaccessibleDirectories LimitNOFILE NoNewPrivileges PermissionsStartOnly PrivateDevices PrivateTmp ProtectHome ProtectSystem \
     Restart RestartPreventExitStatus RestartSec RestrictAddressFamilies SystemCallArchitectures \
     SystemCallErrorNumber SystemCallFilter TimeoutStartSec Type UMask User WantedBy Wants WorkingDirectory";
 /// Settings that came later.
@@ -26,7 +27,10 @@ const LATER: &str = "AmbientCapabilities LockPersonality LogsDirectory LogsDirec
 
 #[test]
 fn systemd_219_reads_each_line_as_it_is_meant_or_passes_over_it() {
-    let lines = DROP_INS.into_iter().chain([UNIT]).flat_map(str::lines);
+    let lines = DROP_INS
+        .into_iter()
+        .chain([UNIT, AGENT])
+        .flat_map(str::lines);
     let settings = lines.filter(|line| !line.starts_with('#'));
     for (name, value) in settings.filter_map(|line| line.split_once('=')) {
         let is_fine = match name {
@@ -63,7 +67,16 @@ fn the_service_starts_with_only_what_systemd_219_knows() {
     machine.insist("systemctl start etcd");
     machine.wait_for("etcdctl put k v && test -s /var/log/etcd/audit");
 
+    the_agent_registers_a_file(&machine);
     the_defaults_of_etcdctl_are_found(&machine);
+}
+
+fn the_agent_registers_a_file(machine: &Machine) {
+    let service = b"{name: web, address: '127.0.0.1:2379', check: /health}";
+    machine.write("/etc/etcd/services.d/web.yaml", service);
+    machine.insist("chmod 644 /etc/etcd/services.d/web.yaml && systemctl start quorate-agent");
+    machine.wait_for("quorate service list --endpoints 127.0.0.1:23790 | grep passing");
+    machine.wait_for("grep services/web /var/lib/quorate-agent/services.copy");
 }
 
 /// Only a machine of its own can have a file in `/etc`.
