@@ -14,7 +14,7 @@ async function secured(program) {
   const member = new Member('secured', 'https');
   member.start([`--initial-cluster=secured=${member.peer}`, `--cert-file=${file('server')}`, `--key-file=${file('server-key')}`, `--trusted-ca-file=${file('ca')}`, '--client-cert-auth'], program);
   const flags = [`--endpoints=${member.url}`, `--cacert=${file('ca')}`, `--cert=${file('root')}`, `--key=${file('root-key')}`];
-  for (const line of ['put /app/title Shop', 'user add root:secret', 'role add root', 'user grant-role root root', 'auth enable']) {
+  for (const line of ['put /app/title Shop', 'put services/web/1 10.0.0.7:80', 'user add root:secret', 'role add root', 'user grant-role root root', 'auth enable']) {
     await until(line, async () => (await once(run(['etcdctl', ...flags, ...line.split(' ')]), 'exit'))[0] === 0);
   }
   return { member, flags };
@@ -31,7 +31,9 @@ test('the certificate of the browser names the user', async (t) => {
 for (const [name, program, graphs] of [['etcd', process.env.ETCD, 'This server does not.'], ['Quorate', undefined, 'Writes per second']]) {
   test(`quorate console serves one browser for each link, in front of ${name}`, async (t) => {
     const { flags } = await secured(program);
-    const lines = createInterface(run(['console', ...flags], undefined, 'pipe').stdout)[Symbol.asyncIterator]();
+    const variables = Object.fromEntries(flags.map((flag) => flag.slice(2).split('=')).map(([name, value]) => [`ETCDCTL_${name.toUpperCase()}`, value]));
+    const [given, set] = program ? [flags, {}] : [[], variables];
+    const lines = createInterface(run(['console', ...given], undefined, 'pipe', set).stdout)[Symbol.asyncIterator]();
     const nextLink = async () => /http\S+/.exec((await lines.next()).value)[0];
     const link = await nextLink();
     const { page, sees, press, confirm, closed, write, go, downloaded } = await open(t, link);
@@ -59,6 +61,8 @@ for (const [name, program, graphs] of [['etcd', process.env.ETCD, 'This server d
     await second.sees('Market');
     await go('keys?key=/app/title&tab=history');
     await sees('- Shop');
+    await go('services');
+    await sees('10.0.0.7:80');
     await go('access');
     await sees('Why is this denied?');
   });

@@ -29,8 +29,8 @@ process.on('exit', () => {
   rmSync(folder, { recursive: true, force: true, maxRetries: 5 });
 });
 
-export function run(args, program = process.env.QUORATE, output = 'ignore') {
-  const child = spawn(program, args, { stdio: ['ignore', output, 'ignore'], env: { QUORATE_ETCDCTL_CONF: '' } });
+export function run(args, program = process.env.QUORATE, output = 'ignore', variables = {}) {
+  const child = spawn(program, args, { stdio: ['ignore', output, 'ignore'], env: { QUORATE_ETCDCTL_CONF: '', ...variables } });
   children.push(child);
   return child;
 }

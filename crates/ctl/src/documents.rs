@@ -66,8 +66,7 @@ pub(crate) fn manual(args: &[String], server: &[ServerOption]) -> Result<(), Com
     for program in ["quorate", "etcdctl", "etcdutl"] {
         let table = if program == "quorate" {
             server_table(program, server)
-                .subcommand(online::console::command())
-                .subcommands(service_commands())
+                .subcommands(cluster_commands())
                 .subcommand(online::rejoin::command())
                 .disable_help_subcommand(true)
         } else {
@@ -85,8 +84,7 @@ fn table(program: &str, server: &[ServerOption]) -> Result<Command, CommandError
         "etcdutl" => offline::etcdutl::table(),
         "etcd" => server_table("etcd", server),
         "quorate" => server_table("quorate", server)
-            .subcommand(online::console::command())
-            .subcommands(service_commands())
+            .subcommands(cluster_commands())
             .subcommand(online::rejoin::command())
             .subcommand(online::whole_table())
             .subcommand(offline::etcdutl::table()),
@@ -94,8 +92,13 @@ fn table(program: &str, server: &[ServerOption]) -> Result<Command, CommandError
     })
 }
 
-fn service_commands() -> [Command; 2] {
-    [online::service::command(), online::agent::command()].map(online::service::with_cluster_flags)
+fn cluster_commands() -> [Command; 3] {
+    [
+        online::console::command(),
+        online::service::command(),
+        online::agent::command(),
+    ]
+    .map(online::service::with_cluster_flags)
 }
 
 fn server_table(name: &'static str, options: &[ServerOption]) -> Command {
