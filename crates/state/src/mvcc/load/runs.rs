@@ -324,9 +324,19 @@ mod tests {
 
     #[test]
     fn many_runs_merge_as_one_sort_would() {
+        assert!(runs_that_merge_in_order(60) > 100);
+    }
+
+    #[test]
+    fn so_do_runs_of_long_keys_that_were_merged_on_the_way() {
+        assert!(runs_that_merge_in_order(300) < 30);
+    }
+
+    /// Returns the number of runs at the end. A fifth of the keys has `long` bytes.
+    fn runs_that_merge_in_order(long: usize) -> usize {
         let (mut dice, mut runs, mut expected) = (Rng(26), Runs::default(), Vec::new());
         for ordinal in 0..3000 {
-            let length = [0, 1, 2, 3, 300][dice.below(5) as usize];
+            let length = [0, 1, 2, 3, long][dice.below(5) as usize];
             let key: Vec<u8> = (0..length).map(|_| dice.below(3) as u8 * 127).collect();
             let mut number = || (dice.draw() >> dice.below(64)).cast_signed();
             let revision = Revision {
@@ -346,7 +356,7 @@ mod tests {
             runs.push(&key, item);
             expected.push((key, item));
         }
-        assert!(runs.packed.len() > 100);
+        let count = runs.packed.len();
         expected.sort_by(|a, b| a.0.cmp(&b.0));
         for merge in runs.merged_twice() {
             let mut merged: Vec<(Vec<u8>, Item)> = Vec::new();
@@ -357,5 +367,6 @@ mod tests {
             });
             assert!(merged == expected);
         }
+        count
     }
 }
