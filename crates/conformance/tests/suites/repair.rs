@@ -101,6 +101,15 @@ impl Scene {
         self.several.wait_log(member, "repaired a damaged file");
     }
 
+    fn start_all_to_repair_one_file(&mut self) {
+        (0..3).for_each(|member| self.start(member));
+        for member in 0..3 {
+            self.several.wait_ready(member);
+            self.has_all(member);
+            self.wait_repaired(member, 1);
+        }
+    }
+
     /// The exit code of `quorate verify`.
     fn verify(&self, member: usize) -> Option<i32> {
         let mut command = Command::new(&self.program.path);
@@ -126,12 +135,7 @@ fn a_flipped_byte_on_every_member_stops_none() {
         scene.damage_value(member, "/seg-", 3 + 7 * member as u64);
         assert_eq!(scene.verify(member), Some(1));
     }
-    (0..3).for_each(|member| scene.start(member));
-    for member in 0..3 {
-        scene.several.wait_ready(member);
-        scene.has_all(member);
-        scene.wait_repaired(member, 1);
-    }
+    scene.start_all_to_repair_one_file();
     for member in 0..3 {
         scene.stop(member);
         assert_eq!(scene.verify(member), Some(0));
@@ -148,11 +152,8 @@ fn headers_and_footers_need_no_other_member() {
         flip(&sealed, [9, length - 1, length - 200][member]);
         assert_eq!(scene.verify(member), Some(1));
     }
-    (0..3).for_each(|member| scene.start(member));
+    scene.start_all_to_repair_one_file();
     for member in 0..3 {
-        scene.several.wait_ready(member);
-        scene.has_all(member);
-        scene.wait_repaired(member, 1);
         assert!(!scene.several.log(member).contains("copied the store"));
     }
 }

@@ -23,7 +23,7 @@ impl Capped {
         let launch = match &group {
             Some(Group(folder)) => {
                 let enter = format!("echo $$ >{}/cgroup.procs", folder.display());
-                behind(&["/bin/sh"], &enter, program)
+                behind(&enter, program)
             }
             None => Launch::new(program).flags([format!("--memory-limit={LIMIT_BYTES}")]),
         };
@@ -51,14 +51,14 @@ impl Capped {
 }
 
 /// Starts the program from a shell, after a command.
-fn behind(shell: &[&str], command: &str, program: &Program) -> Launch {
+fn behind(command: &str, program: &Program) -> Launch {
     let first = Program {
         name: program.name.clone(),
-        path: shell[0].into(),
+        path: "/bin/sh".into(),
     };
     let script = format!("{command} && exec \"$0\" \"$@\"");
     let rest = ["-c", &script, program.path.to_str().expect("a path")];
-    Launch::new(&first).before(shell[1..].iter().chain(&rest).map(ToString::to_string))
+    Launch::new(&first).before(rest.iter().map(ToString::to_string))
 }
 
 /// The folder of this process in the hierarchy with the memory controller, and whether that is of
@@ -140,7 +140,5 @@ pub fn memory_high(program: &Program, bytes: u64) -> Result<(Launch, MemoryHigh)
     }
     let high = MemoryHigh(tempfile::tempdir().expect("a folder"));
     high.set(bytes);
-    let mount = format!("mount --bind {} /sys/fs/cgroup", high.0.path().display());
-    let launch = behind(&["unshare", "--mount", "/bin/sh"], &mount, program);
-    Ok((launch, high))
+    Ok((Launch::new(&high.around(program)), high))
 }
