@@ -3,13 +3,13 @@
 
 use crate::compare::say;
 use crate::procfs;
-use crate::servers::{Server, Spec};
+use crate::servers::{Server, Spec, free_ports};
 use anyhow::{Context, Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use clap::Args;
 use serde_json::{Value, json};
 use std::io::{Read as _, Write as _};
-use std::net::{TcpListener, TcpStream, UdpSocket};
+use std::net::{TcpStream, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -281,7 +281,7 @@ fn request(endpoint: &str, line: &str, body: &Value) -> Result<()> {
 }
 
 fn free_port() -> Result<u16> {
-    Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
+    Ok(free_ports(1)?[0].0)
 }
 
 /// A program that ends with this value.
