@@ -1,4 +1,4 @@
-//! What the console costs a member: opening a folder, a search beside puts, and the graphs at rest.
+//! The cost of the console for a member: opening a folder, a search beside puts, and the graphs at rest.
 
 use crate::compare::{MILLION_KEY_BYTES, say};
 use crate::load::keys::{Content, Keyspace};

@@ -21,7 +21,7 @@ use transport::grpc::body::Body;
 
 /// The path of the first page.
 pub const HOME: &str = "/console/";
-/// What the paths of all calls begin with.
+/// The prefix of the paths of all calls.
 pub const API: &str = "/console/api/";
 
 /// An answer in JSON that no cache keeps.

@@ -84,7 +84,7 @@ pub struct Settings {
     /// Whether profiles are served, and the level of the log may be changed.
     pub pprof: bool,
     pub console: config::Console,
-    /// What the keys of services begin with, for the console.
+    /// The prefix of the keys of services, for the console.
     pub services_prefix: String,
     /// Whether the duration of calls is recorded for each method.
     pub extensive: bool,

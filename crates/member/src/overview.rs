@@ -1,4 +1,4 @@
-//! What a member tells the console about itself and about the others. It needs no leader.
+//! Reports the state of this member and of the others to the console. It needs no leader.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Which keys are instances of services, and which are records of SkyDNS.
+//! Sorts keys into instances of services and records of SkyDNS.
 
 use bytes::Bytes;
 use client::concurrency::end_of_prefix;
@@ -9,7 +9,7 @@ use crate::names;
 pub const PREFIX: &str = "services";
 pub(crate) const SKYDNS: &[u8] = b"/skydns/";
 
-/// What the keys of services begin with. A slash before it is optional in each key.
+/// The prefix of the keys of services. A slash before it is optional in each key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Prefix {
     /// With a slash at its end, and none at its beginning.

@@ -1,4 +1,4 @@
-//! What `service list` and the console show: all instances with their health, and what was left out.
+//! The list for `service list` and the console: all instances with their health, and what was left out.
 //!
 //! `docs/services.md` describes the JSON. Start with [`Listing::read`].
 

@@ -83,7 +83,7 @@ impl fmt::Display for Host {
     }
 }
 
-/// Where an instance is reached.
+/// The address of an instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Address {
     pub host: Host,

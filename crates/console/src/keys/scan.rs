@@ -21,12 +21,12 @@ const EXCERPT_BYTES: usize = 40;
 /// Further folders are counted together, and so are those with longer names.
 const FOLDERS_MAX: usize = 1_000;
 const FOLDER_BYTES_MAX: usize = 1 << 10;
-/// Time after which a line tells the progress, and shows whether the client is still there.
+/// Time after which a line reports the progress, and shows whether the client is still there.
 const TELL_EVERY: Duration = Duration::from_millis(100);
 
 pub(super) type Items = Pin<Box<dyn Stream<Item = Result<Value, Status>>>>;
 
-/// What a scan collects.
+/// The results of a scan.
 trait Collector {
     /// Returns whether it wants more.
     fn add(&mut self, pairs: &[KeyValue]) -> bool;

@@ -168,9 +168,9 @@ impl Visitor {
         Err(Status::new(Code::Unavailable, last))
     }
 
-    /// What the page needs to know first. The page itself knows the name of a user who has signed in there.
+    /// The facts that the page needs first. The page itself knows the name of a user who has signed in there.
     pub(super) async fn session(&self) -> Result<Value, Status> {
-        // etcd tells only root whether there are users, and only with a leader. This read needs neither.
+        // etcd shows only root whether there are users, and only with a leader. This read needs neither.
         let probe = pb::RangeRequest {
             key: Bytes::from_static(&[0]),
             serializable: true,

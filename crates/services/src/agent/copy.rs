@@ -25,7 +25,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// The content of the file.
 #[derive(Debug, PartialEq)]
 struct Copy {
-    /// Who has read the keys. Another user must not serve them.
+    /// The user who has read the keys. Another user must not serve them.
     user: String,
     revision: i64,
     keys: Vec<(Key, Bytes, Life)>,

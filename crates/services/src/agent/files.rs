@@ -30,7 +30,7 @@ type Pairs = Vec<(String, String)>;
 /// The bytes of each file, or why it is not read.
 type Contents = BTreeMap<PathBuf, Result<Vec<u8>, String>>;
 
-/// How a registration is to end.
+/// Ways to end a registration.
 enum End {
     Removed,
     /// Another one takes over the key.
@@ -89,7 +89,7 @@ pub(super) async fn register(
 struct Files {
     read: ReadDocuments,
     contents: Contents,
-    /// What each file had when it last was right.
+    /// The last valid content of each file.
     services: BTreeMap<PathBuf, Vec<(Pairs, Registration)>>,
 }
 

@@ -16,7 +16,7 @@ use crate::settings::Settings;
 use copy::CopyFile;
 pub use files::ReadDocuments;
 
-/// What an agent needs.
+/// The settings of an agent.
 pub struct Options {
     pub cluster: client::Options,
     pub settings: Settings,

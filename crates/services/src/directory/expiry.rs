@@ -1,6 +1,6 @@
-//! How long keys are known to live, so that no TTL outlasts a lease.
+//! Keeps the known ends of keys, so that no TTL outlasts a lease.
 //!
-//! No watch tells of a renewal. So an answer that meets a lease near its known end makes it *wanted*,
+//! No watch reports a renewal. So an answer that meets a lease near its known end makes it *wanted*,
 //! and the follower asks the cluster. Until then the answer has a shorter TTL, at worst 0.
 
 use std::cell::{Cell, RefCell};
@@ -16,7 +16,7 @@ const WANTED_MAX: usize = 256;
 /// Least time between two questions about one lease.
 const ASK_EVERY_MS: u64 = 1_000;
 
-/// What ends a key.
+/// The cause that ends a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Life {
     Lasting,
@@ -49,7 +49,7 @@ impl Life {
     }
 }
 
-/// What the cluster can be asked about.
+/// The subject of a question to the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Holder {
     Lease(i64),

@@ -1,7 +1,7 @@
 //! Keeps the server from flooding a victim whose address was forged as the source of queries.
 //!
 //! Each public network has a budget for the bytes by which answers are larger than their queries.
-//! Beyond it, an answer only tells the client to use TCP, where no address can be forged.
+//! Beyond it, an answer only asks the client to use TCP, where no address can be forged.
 
 use std::net::IpAddr;
 

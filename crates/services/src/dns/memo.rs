@@ -11,7 +11,7 @@ use crate::directory::Directory;
 
 /// An answer from fewer keys is made again as quickly as it is written.
 const WORK_MIN: usize = 16;
-/// When more is kept, all is forgotten.
+/// Beyond this size, all is forgotten.
 const BYTES_MAX: usize = 32 << 20;
 /// Estimate of what an answer or a record takes beside its data.
 const OVERHEAD: usize = 256;

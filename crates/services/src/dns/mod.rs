@@ -32,7 +32,7 @@ use wire::{HEADER_BYTES, Writer};
 /// Largest answer over UDP. It passes every network without fragments. Source: DNS flag day 2020.
 const UDP_BYTES_MAX: u16 = 1232;
 
-/// How a query has arrived.
+/// The transport of a query.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Via {
     Udp { from: IpAddr },
@@ -52,7 +52,7 @@ pub(crate) struct Responder {
     budgets: Budgets,
     /// Counts answers, for the rotation of those that are not kept.
     turn: u64,
-    /// What the last answer has left out, for the log.
+    /// The omission in the last answer, for the log.
     pub note: Option<String>,
 }
 

@@ -16,7 +16,7 @@ pub(super) struct Answer {
     pub records: Vec<Record>,
     /// The SOA of a negative answer.
     pub authority: Option<Record>,
-    /// What was left out, for the log.
+    /// The omission, for the log.
     pub note: Option<String>,
     /// The only service that it depends on, if there is one.
     pub service: Option<Box<str>>,
@@ -101,7 +101,7 @@ impl Record {
         Some(Record::new(kind, ttl, data))
     }
 
-    /// Where the target begins in the data of a record that may have glue.
+    /// The offset of the target in the data of a record that may have glue.
     pub(super) fn target_offset(&self) -> usize {
         match self.kind {
             RecordType::SRV => 6,

@@ -15,7 +15,7 @@ use crate::settings::Zones;
 
 /// Longest chain of CNAMEs, as in CoreDNS.
 const ALIASES_MAX: usize = 8;
-/// When an answer has read this many keys, it follows no more names.
+/// An answer that has read this many keys follows no more names.
 const WORK_MAX: usize = 50_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -162,7 +162,7 @@ impl<'a> Writer<'a> {
         count.copy_from_slice(&more.to_be_bytes());
     }
 
-    /// Tells the client to ask again over TCP.
+    /// Makes the client ask again over TCP.
     pub(super) fn mark_cut(&mut self) {
         self.out[2] |= TRUNCATED;
     }

@@ -223,7 +223,7 @@ async fn session(mirror: &Mirror, source: &Source) -> Result<End, String> {
         };
         let event = serde_json::from_slice(&body.map_err(|why| why.to_string())?);
         let Event { action, node, .. } = event.map_err(|why| why.to_string())?;
-        // An event tells neither what was in a folder, nor the TTL of the folder above its key.
+        // An event has neither the content of a folder, nor the TTL of the folder above its key.
         let Some(node) = node.filter(|node| !node.dir && !has_folder_with_ttl) else {
             return Ok(End::ReadAgain);
         };

@@ -1,4 +1,4 @@
-//! What is registered: the flags of `service register`, which are also the keys in an agent's files.
+//! Reads the flags of `service register`, which are also the keys in an agent's files.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
