@@ -68,16 +68,7 @@ pub struct Backup(pub Arc<ReadView>);
 
 impl Source for Backup {
     fn rows(&self, visit: &mut Visit<'_>) -> Result<(), Fault> {
-        let mut flow = ControlFlow::Continue(());
-        self.0.rows(|bucket, key, value| {
-            flow = visit(bucket, key, value);
-            flow
-        })?;
-        if flow.is_continue() && !self.0.v2().is_empty() {
-            self.0
-                .backup_rows(|key, value| visit(backup::BUCKET, key, value));
-        }
-        Ok(())
+        self.0.snapshot_rows(visit)
     }
 
     fn sizes(&self, visit: &mut Measure<'_>) -> Result<(), Fault> {
@@ -92,8 +83,7 @@ impl Source for Backup {
     }
 
     fn buckets(&self) -> Vec<&'static str> {
-        let v2 = (!self.0.v2().is_empty()).then_some(backup::BUCKET);
-        BUCKETS.into_iter().chain(v2).collect()
+        self.0.snapshot_buckets()
     }
 }
 

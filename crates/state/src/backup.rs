@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 
 use storage::fault::{Fault, FaultKind};
 
-use crate::ReadView;
+use crate::{BUCKETS, ReadView};
 
 /// Name of the bucket. It follows those of etcd.
 pub const BUCKET: &str = "quorate_v2";
@@ -22,6 +22,32 @@ pub(crate) enum Row<'r> {
 }
 
 impl ReadView {
+    /// The rows of a snapshot file: [`ReadView::rows`], then [`BUCKET`] if there are v2 keys.
+    ///
+    /// # Errors
+    /// As [`ReadView::rows`].
+    pub fn snapshot_rows(
+        &self,
+        mut visit: impl FnMut(&'static str, &[u8], &[u8]) -> ControlFlow<()>,
+    ) -> Result<(), Fault> {
+        let mut flow = ControlFlow::Continue(());
+        self.rows(|bucket, key, value| {
+            flow = visit(bucket, key, value);
+            flow
+        })?;
+        if flow.is_continue() && !self.v2.is_empty() {
+            self.backup_rows(|key, value| visit(BUCKET, key, value));
+        }
+        Ok(())
+    }
+
+    /// The buckets of [`ReadView::snapshot_rows`], in order.
+    #[must_use]
+    pub fn snapshot_buckets(&self) -> Vec<&'static str> {
+        let v2 = (!self.v2.is_empty()).then_some(BUCKET);
+        BUCKETS.into_iter().chain(v2).collect()
+    }
+
     /// Passes the rows of [`BUCKET`] to `visit`, in order, until it breaks.
     pub fn backup_rows(&self, mut visit: impl FnMut(&[u8], &[u8]) -> ControlFlow<()>) {
         let applied = [self.applied.0, self.applied.1].map(u64::to_be_bytes);

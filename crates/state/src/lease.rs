@@ -59,6 +59,8 @@ pub struct View {
     leases: Tree<Lease>,
     /// Lease id (8 bytes, big endian) followed by the key.
     attached: Tree<Attached>,
+    /// Counts the grants and removals since the start.
+    pub(crate) changes: u64,
 }
 
 impl View {
@@ -170,6 +172,7 @@ impl Table {
             "new lease {id:016x} has keys"
         );
         self.view.leases.insert(&row_key(id), lease);
+        self.view.changes += 1;
         Ok(lease)
     }
 
@@ -180,6 +183,7 @@ impl Table {
             "lease {id:016x} is removed while keys are attached"
         );
         let removed = self.view.leases.remove(&row_key(id));
+        self.view.changes += 1;
         assert!(
             removed.is_some(),
             "lease {id:016x} is removed, but does not exist"

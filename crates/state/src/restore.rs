@@ -4,6 +4,7 @@
 //! Tables are read strictly: data that contradicts itself or is unknown stops the member before it
 //! can act on it. Start with [`state`] for a checkpoint, and with [`Importer`] for a backend file.
 
+mod refound;
 mod takeover;
 
 use std::path::PathBuf;

@@ -142,6 +142,14 @@ impl ReadView {
         self.applied
     }
 
+    /// Whether the data differs from that of an earlier view of this state. The time that a lease has
+    /// left does not count.
+    #[must_use]
+    pub fn differs_from(&self, earlier: &ReadView) -> bool {
+        let counts = |v: &ReadView| (v.revision, v.compacted, v.v2.index(), v.leases.changes);
+        counts(self) != counts(earlier) || !Arc::ptr_eq(&self.small, &earlier.small)
+    }
+
     /// Leases and their keys.
     #[must_use]
     pub fn leases(&self) -> &lease::View {

@@ -226,6 +226,28 @@ impl DataDir {
         &self.layout
     }
 
+    /// Makes and returns the store directory of a member that is being created. For a caller that
+    /// must fill it before it knows the identity; [`DataDir::create`] keeps its content.
+    ///
+    /// # Errors
+    /// A fault of the disk.
+    pub fn stage(&self) -> Result<PathBuf, Fault> {
+        let staging = self.layout.staging_dir();
+        let store = staging.join("store");
+        if !self
+            .disk
+            .exists(&store)
+            .map_err(|error| no_access(&store, &error))?
+        {
+            // First make `member.tmp/` durable. It marks the log as unfinished, so it must exist before
+            // the log's first byte.
+            create_dir(&*self.disk, &staging)?;
+            name_wal_dir(&*self.disk, &self.layout, &staging)?;
+            create_dir(&*self.disk, &store)?;
+        }
+        Ok(store)
+    }
+
     /// Creates the member: an empty log for `identity` and an empty store directory. `fill` may
     /// write to both (a restored snapshot does; a new member leaves them empty) and must leave them
     /// durable; the last batch it appends needs `sync`. A crash at any point leaves either no
@@ -244,12 +266,7 @@ impl DataDir {
             "a member is created where there is none"
         );
         let (staging, member) = (self.layout.staging_dir(), self.layout.member_dir());
-        // First make `member.tmp/` durable. It marks the log as unfinished, so it must exist before
-        // the log's first byte.
-        create_dir(&*self.disk, &staging)?;
-        name_wal_dir(&*self.disk, &self.layout, &staging)?;
-        let store = staging.join("store");
-        create_dir(&*self.disk, &store)?;
+        let store = self.stage()?;
         let mut wal = Wal::create(
             Arc::clone(&self.disk),
             &self.layout.staging_wal_dir(),

@@ -111,6 +111,13 @@ impl Segments {
         }
     }
 
+    /// Makes the next flush repeat all marks of dead records, for a commit that clears the catalog.
+    pub fn repeat_marks(&mut self) {
+        for ledger in &mut self.ledgers {
+            ledger.is_unsaved = ledger.dead_bytes > 0;
+        }
+    }
+
     /// Ends a flush. Blocks beyond the hot budget then leave memory.
     pub fn flushed(&mut self, flushed: Flushed) {
         assert!(
