@@ -22,6 +22,8 @@
 #   dnsmasq/      dnsmasq                     a DNS server for SRV records
 #   dns-tools/    dig, kdig, haproxy          Debian's: clients of the DNS for services
 #   consumers/    coredns, prometheus, traefik     conda-forge's, where there is a micromamba (optional)
+#   age/          age, age-keygen             Debian's: it must open encrypted backups
+#   seaweedfs/    weed                        conda-forge's server for S3, where there is a micromamba (optional)
 #   go-client/    client                      a program of ours on etcd's Go client 3.5.0, built with the machine's Go
 #   protoc/       protoc                      the Rust crate etcd-client asks for it when it is built
 #   cargo-deny/   cargo-deny
@@ -256,6 +258,15 @@ consumers() {
         ./coredns -version && ./prometheus --version
 }
 
+age() {
+    deb age && mv root/usr/bin/age root/usr/bin/age-keygen . && rm -rf root debs && ./age --version
+}
+
+seaweedfs() {
+    micromamba create --yes --quiet --root-prefix "$scratch/mamba" --prefix "$1/conda" --override-channels --channel conda-forge \
+        --no-deps seaweedfs=4.18 && cp conda/bin/weed . && rm -rf conda && ./weed version
+}
+
 # With the packages that this machine lacks for it.
 chromium() {
     local lacking
@@ -349,6 +360,7 @@ required postgresql bin/postgres postgresql
 required confd confd confd
 required dnsmasq bin/dnsmasq dnsmasq
 required dns-tools bin/dig dns_tools
+required age age age
 required go-client client go_client
 required h2spec h2spec h2spec
 required protoc bin/protoc protoc
@@ -358,6 +370,7 @@ required rpm bin/rpmbuild rpm_and_dnf
 required etcd-debs etcd-server.deb etcd_debs
 part kubernetes kubeadm kubernetes || say "no micromamba here (optional): the image is not tested with the manifests of Kubernetes"
 part consumers coredns consumers || say "no micromamba here (optional): services are not tested with CoreDNS, Prometheus and Traefik"
+part seaweedfs weed seaweedfs || say "no micromamba here (optional): backups are not tested against a server for S3"
 part etcd-3.3 etcd etcd_3_3 || say "no micromamba here (optional): the switch from etcd 3.3 is not tested"
 part etcd-3.2 etcd etcd_3_2 || say "no micromamba here (optional): the switch from etcd 3.2 is not tested"
 part node-etcd3 node_modules/etcd3/package.json node_etcd3 || say "no Node or no npm here (optional): its client is not tested"

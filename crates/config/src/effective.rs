@@ -67,6 +67,7 @@ pub struct Config {
     pub console: Console,
     /// DNS and the catalog.
     pub services: Services,
+    pub backups: crate::Backups,
     /// Keepalive of client connections.
     pub keepalive: Keepalive,
     /// Options of listening sockets. `SO_REUSEADDR` is always set.
@@ -383,6 +384,7 @@ impl Config {
                 _ => Console::Auto,
             },
             services: services(&given),
+            backups: crate::Backups::new(&given),
             nospace_heals: given.text("nospace-alarm") == "auto",
             keepalive: keepalive(&given),
             socket: SocketOptions {

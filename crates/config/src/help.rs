@@ -40,6 +40,9 @@ pub(super) const USAGE: &str = "Usage:
   quorate agent [flags]
     Serve DNS, the catalog of services and the TCP gateway on each host. See quorate agent --help.
 
+  quorate backup list | verify | restore | undo --from URL [flags]
+    Show and check the backups of --backup-url, restore a point, or put one prefix back. See quorate backup --help.
+
   quorate rejoin [flags]
     Bring back a member whose data is lost. See quorate rejoin --help.
 

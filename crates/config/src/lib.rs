@@ -10,6 +10,7 @@
 #![warn(unreachable_pub)]
 
 mod addresses;
+mod backups;
 mod causes;
 mod check;
 mod cluster;
@@ -36,6 +37,7 @@ mod yaml;
 #[cfg(test)]
 mod tests;
 
+pub use backups::Backups;
 pub use check::{Service, check, read_for_tool};
 pub use cluster::same_urls;
 pub use discovery::{Discovery, Proxy, ProxyMode, V3};

@@ -85,6 +85,10 @@ pub(crate) const SECTIONS: &[Section] = &[
         rows: serving::SERVICES,
     },
     Section {
+        title: "Backups",
+        rows: serving::BACKUPS,
+    },
+    Section {
         title: "Profiling and Monitoring",
         rows: serving::MONITORING,
     },

@@ -20,6 +20,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("state", &["go", "proto", "storage"]),
     ("replica", &["proto", "storage", "state"]),
     ("migrate", &["proto", "storage", "state"]),
+    ("backup", &["proto", "storage", "state"]),
+    ("archive", &["backup", "transport"]),
     ("http2", &[]),
     ("logging", &["go"]),
     ("transport", &["go", "proto", "logging", "http2"]),
@@ -41,6 +43,8 @@ const ARROWS: &[(&str, &[&str])] = &[
         "ctl",
         &[
             "go",
+            "archive",
+            "backup",
             "client",
             "config",
             "console",
@@ -56,7 +60,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     ("lifecycle", LIFECYCLE),
     ("quorate", QUORATE),
-    ("sim", &["proto", "storage", "state", "replica"]),
+    ("sim", &["proto", "storage", "state", "replica", "backup"]),
     // `sim` for its checker, which also judges what real clients saw.
     ("conformance", &["proto", "sim"]),
     ("bench", &["http2", "proto"]),
@@ -65,6 +69,8 @@ const ARROWS: &[(&str, &[&str])] = &[
 
 const MEMBER: &[&str] = &[
     "go",
+    "archive",
+    "backup",
     "config",
     "client",
     "discovery",
@@ -91,6 +97,8 @@ const API: &[&str] = &[
 const LIFECYCLE: &[&str] = &[
     "go",
     "api",
+    "archive",
+    "backup",
     "client",
     "services",
     "member",
@@ -127,6 +135,7 @@ const STOREYS: &[&[&str]] = &[
     &["threads"],
     &["backend_file", "defragment", "events", "overview", "reads"],
     &["member"],
+    &["backups"],
     &[
         "audit", "auth", "marks", "memory", "programs", "stages", "traces",
     ],
@@ -143,7 +152,7 @@ const STOREYS: &[&[&str]] = &[
 
 /// Crates whose results depend only on their inputs.
 const CORE: &[&str] = &[
-    "go", "proto", "storage", "state", "replica", "migrate", "http2",
+    "go", "proto", "storage", "state", "replica", "migrate", "backup", "http2",
 ];
 
 /// Names that core crates must not use, with the reason. Only the file in `OS_DISK` may.

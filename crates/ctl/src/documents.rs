@@ -92,8 +92,9 @@ fn table(program: &str, server: &[ServerOption]) -> Result<Command, CommandError
     })
 }
 
-fn cluster_commands() -> [Command; 3] {
+fn cluster_commands() -> [Command; 4] {
     [
+        crate::backups::command(),
         online::console::command(),
         online::service::command(),
         online::agent::command(),

@@ -5,9 +5,10 @@
 //! those of 3.4's `etcdctl`; `docs/compat.md` lists the differences.
 //!
 //! [`online`] connects to servers and touches no data directory. [`offline`] works on files that no
-//! running member uses, and never connects. Both read their arguments through [`mod@line`], print
-//! through [`print`] and explain themselves through [`usage`]. Start with [`run`].
+//! running member uses, and never connects. [`backups`] uses both. All read their arguments through
+//! [`mod@line`], print through [`print`] and explain themselves through [`usage`]. Start with [`run`].
 
+mod backups;
 mod defaults;
 mod documents;
 mod etcdctl;
@@ -43,6 +44,8 @@ pub enum Persona {
     Service,
     /// `quorate agent`: the arguments after that word.
     Agent,
+    /// `quorate backup`: the arguments after that word.
+    Backup,
 }
 
 impl Persona {
@@ -55,6 +58,7 @@ impl Persona {
             "migrate" => Some(Persona::Migrate),
             "console" => Some(Persona::Console),
             "service" => Some(Persona::Service),
+            "backup" => Some(Persona::Backup),
             "agent" => Some(Persona::Agent),
             _ => None,
         }
@@ -75,6 +79,7 @@ pub fn run(persona: Persona, args: &[impl AsRef<OsStr>]) -> ExitCode {
         Persona::Console => online::console::run(&args),
         Persona::Service => online::service::run(&args),
         Persona::Agent => online::agent::run(&args),
+        Persona::Backup => backups::run(&args),
         Persona::Verify => offline::verify::run(&texts()),
         Persona::Migrate => offline::migrate::run(&texts()),
     };

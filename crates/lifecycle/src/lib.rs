@@ -11,6 +11,7 @@
 
 #![warn(unreachable_pub)]
 
+mod backups;
 mod by_name;
 mod certificates;
 mod control;

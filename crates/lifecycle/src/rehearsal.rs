@@ -8,6 +8,7 @@ use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use archive::Location;
 use config::{Config, Finding, Report};
 use logging::{Level, Output};
 use member::auth::TokenKind;
@@ -86,6 +87,27 @@ impl Rehearsal<'_> {
             self.listen(option, urls, self.disk.is_in_use());
         }
         self.by_name();
+        self.backups();
+    }
+
+    fn backups(&mut self) {
+        let archive = match super::backups::settings(self.config) {
+            Ok(Some(settings)) => settings.archive,
+            Ok(None) => return,
+            Err(Mistake(option, why)) => return self.stop(Finding::new(option, why)),
+        };
+        let Location::Folder(folder) = archive.location() else {
+            return;
+        };
+        let shown = folder.display();
+        if let Err(why) = self.disk.may_write(folder) {
+            let text = format!("backups will fail, because {shown} can't be written: {why}");
+            self.report.warn(text);
+        } else if folder.starts_with("/tmp") || folder.starts_with("/var/tmp") {
+            self.report.warn(format!(
+                "{shown} is no place for backups: etcd.service has a folder of its own there, which is removed when it stops"
+            ));
+        }
     }
 
     fn by_name(&mut self) {

@@ -138,6 +138,13 @@ impl Running {
             }
         }
         log_closing(&config, "closing etcd server");
+        let flush_backups = || {
+            if let Some(backups) = &member.backups {
+                backups.flush(|| member.raft.get());
+            }
+        };
+        // The next leader may be stopping, too.
+        flush_backups();
         if matches!(end, End::Requested) {
             // Do this first, so that the other members go on while this one finishes its open calls.
             self.runtime.block_on(hand_over(member));
@@ -150,6 +157,7 @@ impl Running {
             DRAIN
         };
         self.transport.stop(drain);
+        flush_backups();
         self.peers.stop();
         if let Some(why) = threads.stop(LAST_CHECKPOINT) {
             tracing::warn!(

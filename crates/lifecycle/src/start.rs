@@ -12,6 +12,7 @@ use api::{Api, heap};
 use config::{Config, InitialCheck};
 use member::audit::AuditLog;
 use member::auth::TokenKind;
+use member::backups::Backups;
 use member::calls;
 use member::calls::watching::{self, Hubs};
 use member::cluster::bootstrap::{self, BootstrapError, Bootstrapped};
@@ -20,6 +21,7 @@ use member::memory::Memory;
 use member::peer::client::PeerClient;
 use member::peer::dial;
 use member::peer::{self, Peers};
+use member::threads::backups::clear_proof;
 use member::threads::metered::MeteredDisk;
 use member::threads::{Inboxes, ThreadContext, Threads, Workers, log_repair};
 use member::traces::Traces;
@@ -82,6 +84,8 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
     let tokens = TokenKind::read(&config.auth.token, config.auth.token_ttl_s);
     let tokens = tokens.map_err(StartError::Config)?;
     let names = by_name::settings(&config).map_err(|why| StartError::Config(why.to_string()))?;
+    let backups = super::backups::settings(&config);
+    let backups = backups.map_err(|why| StartError::Config(why.to_string()))?;
     if config.monitoring.pprof {
         heap::start();
     }
@@ -113,6 +117,11 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
         .map_or(1, usize::from)
         .min(64);
     let inboxes = Inboxes::new(cores.div_ceil(4));
+    clear_proof(&Layout::new(&config.data_dir, None).member_dir());
+    let backups = backups.map(|settings| {
+        let view = booted.apply.published().view;
+        Backups::new(settings, beginning.identity.cluster_id, view, &memory)
+    });
     let member = Member::new(member::Parts {
         cluster_id: beginning.identity.cluster_id,
         member_id: beginning.identity.member_id,
@@ -128,8 +137,10 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
         peer_client,
         tls,
         audit,
+        backups,
         traces,
     });
+    member::threads::backups::start(&member).map_err(no_thread)?;
     for damage in &repaired {
         member.metrics.damaged_files.inc();
         log_repair(&member, damage);

@@ -12,6 +12,7 @@ pub mod allocator_trim;
 pub mod audit;
 pub mod auth;
 pub mod backend_file;
+pub mod backups;
 pub mod calls;
 pub mod cluster;
 pub mod defragment;

@@ -25,6 +25,7 @@ use transport::tls::TlsIdentities;
 
 use crate::audit::AuditLog;
 use crate::auth::{self, Credentials};
+use crate::backups::Backups;
 use crate::calls::Outcome;
 use crate::calls::internal_calls::InternalCalls;
 use crate::calls::long_calls::LongCalls;
@@ -170,6 +171,7 @@ pub struct Parts {
     pub peer_client: PeerClient,
     pub tls: Arc<TlsIdentities>,
     pub audit: Option<Arc<AuditLog>>,
+    pub backups: Option<Arc<Backups>>,
     pub traces: Option<Traces>,
 }
 
@@ -221,6 +223,8 @@ pub struct Member {
     pub prior_membership_wanted: Notify,
     /// Log of the clients' calls. `None`: none is wanted.
     pub audit: Option<Arc<AuditLog>>,
+    /// `None`: none are wanted.
+    pub backups: Option<Arc<Backups>>,
     /// Spans of the clients' calls. `None`: none are wanted.
     pub traces: Option<Traces>,
     /// Times of the newest log entries, which explain slow requests.
@@ -256,6 +260,7 @@ impl Member {
             tls: parts.tls,
             prior_membership_wanted: Notify::new(),
             audit: parts.audit,
+            backups: parts.backups,
             traces: parts.traces,
             stages: Stages::default(),
             settings: parts.settings,
@@ -355,8 +360,9 @@ impl Member {
         request.filter(|_| self.may_renumber_v2())
     }
 
-    /// Completes the audit log and the traces. Takes at most two seconds.
+    /// Completes the audit log and the traces, and ends the backups. Takes at most two seconds.
     pub fn close_records(&self) {
+        self.backups.as_ref().inspect(|backups| backups.close());
         self.audit.as_ref().inspect(|audit| audit.close());
         if let Some(traces) = &self.traces {
             traces.close();

@@ -53,6 +53,7 @@ pub fn report(member: &Member) -> Value {
         "syncSeconds": mean(now.syncs, before.syncs),
         "roundTripSeconds": mean(now.round_trips, before.round_trips),
         "damagedFiles": member.metrics.damaged_files.get(),
+        "backups": member.backups.as_ref().map(|backups| backups.report()),
         "certificatesEnd": sides.flat_map(|side| side.ends()).map(|(_, end)| end).min(),
     })
 }

@@ -48,6 +48,7 @@ pub fn parts() -> Parts {
         peer_client: PeerClient::new(dial::to_members(&config, tls.members.clone())),
         tls,
         audit: None,
+        backups: None,
         traces: None,
     });
     Parts {

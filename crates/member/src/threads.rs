@@ -29,6 +29,7 @@
 //! | watch streams to a hub | the same; credit and ends pass | the request waits in its stream |
 
 mod apply;
+pub mod backups;
 mod care;
 mod compaction_log;
 mod handle;

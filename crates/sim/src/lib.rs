@@ -9,11 +9,12 @@
 //! a real process.
 //!
 //! Start with [`world::run`] for one world, [`plan`] for what a seed draws, [`checker::check`] for
-//! the rules of a history. [`auth`] is separate: it simulates users and permissions without a
-//! world.
+//! the rules of a history. [`auth`] and [`backups`] are separate: they simulate users and backups
+//! without a world.
 #![forbid(unsafe_code)]
 
 pub mod auth;
+pub mod backups;
 pub mod checker;
 pub mod dice;
 pub mod plan;

@@ -163,7 +163,7 @@ pub struct Connection {
 type Driver = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 impl Connection {
-    /// Speaks HTTP/1 on `stream`. `host` is the header `Host` of its requests.
+    /// Speaks HTTP/1 on `stream`. `host` is the header `Host` of requests without one.
     ///
     /// # Errors
     /// No header can carry `host`.
@@ -211,7 +211,7 @@ impl Connection {
         B: Body<Data = Bytes, Error: std::error::Error + Send + Sync> + Send + 'static,
     {
         let headers = request.headers_mut();
-        headers.insert(header::HOST, self.host.clone());
+        headers.entry(header::HOST).or_insert(self.host.clone());
         let request = request.map(|body| body.map_err(io::Error::other).boxed_unsync());
         self.requests.ready().await?;
         Ok(self.requests.send_request(request).await?)

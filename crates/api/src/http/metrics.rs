@@ -4,6 +4,7 @@
 //! value, as in etcd.
 
 mod absent;
+mod backups;
 mod peers;
 mod tls;
 mod v2;
@@ -45,7 +46,14 @@ pub(crate) fn answer(member: &Member, request: &HeaderMap) -> Response<Body> {
 }
 
 fn rows() -> impl Iterator<Item = &'static Row> {
-    let tables = [TABLE, peers::TABLE, tls::TABLE, v2::TABLE, absent::TABLE];
+    let tables = [
+        TABLE,
+        backups::TABLE,
+        peers::TABLE,
+        tls::TABLE,
+        v2::TABLE,
+        absent::TABLE,
+    ];
     tables.into_iter().flatten()
 }
 

@@ -134,6 +134,29 @@ pub(super) const CLUSTERING: &[Row] = &[
 ];
 
 #[rustfmt::skip]
+pub(super) const BACKUPS: &[Row] = &[
+    // Neither is a secret, but a mistake can make it one.
+    Row::new("backup-url", Text, "", "", Works,
+        "Place for continuous backups, the same on all members: file:///FOLDER, s3://BUCKET/FOLDER, gs://… or az://….").secret(),
+    Row::new("backup-recipients", Text, "", "", Works,
+        "Public keys of age (age1…), or files of them, between commas. Backups are encrypted to each.").secret(),
+    Row::new("backup-credentials-file", Text, "", "", Works,
+        "File with the bucket's credentials, instead of variables such as AWS_ACCESS_KEY_ID."),
+    Row::new("backup-use-metadata", Bool, "false", "", Works,
+        "Without credentials, ask the cloud's metadata address for those of this machine."),
+    Row::new("backup-interval", Duration, "24h0m0s", "", Works,
+        "Time between two copies of all data, and between two proofs. Changes are uploaded within a second anyway."),
+    Row::new("backup-verify", Bool, "true", "", Works,
+        "Prove the backups by restoring them in the data directory. It needs the data's disk space and index once more."),
+    Row::new("backup-keep-log", Duration, "24h0m0s", "", Works,
+        "How far back any second can be restored."),
+    Row::new("backup-keep-daily", Uint, "7", "", Works,
+        "Days for which one backup a day is kept."),
+    Row::new("backup-keep-weekly", Uint, "5", "", Works,
+        "Weeks for which one backup a week is kept."),
+];
+
+#[rustfmt::skip]
 pub(super) const SERVICES: &[Row] = &[
     Row::new("listen-dns", Strings, "", "", Works,
         "Addresses on which to answer DNS queries for services over UDP and TCP, such as 127.0.0.1:8600."),

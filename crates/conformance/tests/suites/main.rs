@@ -2,6 +2,7 @@
 
 mod advisories;
 mod auth;
+mod backups;
 mod bad_requests;
 mod bootstrap;
 mod cluster;

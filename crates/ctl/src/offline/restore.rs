@@ -31,7 +31,7 @@ use super::snapshot_file::{SnapshotFile, Stop, feed};
 use crate::CommandError;
 
 /// Term of the entries a cluster is founded with.
-const FOUNDING_TERM: u64 = 1;
+pub(crate) const FOUNDING_TERM: u64 = 1;
 
 pub(crate) fn run(flags: &Restore) -> Result<(), CommandError> {
     let [path] = flags.file.as_slice() else {
@@ -194,7 +194,7 @@ fn fill_store(store: &Path, founding: &Founding, reader: &Reader) -> Result<V2Ke
 }
 
 /// The row key of the revision `newest + bump`.
-fn bumped(newest: i64, bump: u64) -> Result<[u8; 17], Fault> {
+pub(crate) fn bumped(newest: i64, bump: u64) -> Result<[u8; 17], Fault> {
     let main = newest.checked_add_unsigned(bump).ok_or_else(|| {
         let why = format!("--bump-revision {bump}: revision {newest} and this are beyond the largest revision there is");
         Fault::new(FaultKind::Format, why)
@@ -206,7 +206,7 @@ fn bumped(newest: i64, bump: u64) -> Result<[u8; 17], Fault> {
 }
 
 /// Writes the entries that found a cluster, as committed.
-fn fill_log(wal: &mut Wal, members: &[Member]) -> Result<(), Fault> {
+pub(crate) fn fill_log(wal: &mut Wal, members: &[Member]) -> Result<(), Fault> {
     let entries: Vec<_> = members
         .iter()
         .zip(1..)
@@ -246,7 +246,7 @@ fn founding_entry(member: &Member, index: u64) -> raftpb::Entry {
 
 /// Rejects a directory that is in use. It may be new or empty, or hold only the leftovers of a
 /// killed restore.
-fn refuse_used(layout: &Layout, wal_dir: Option<&Path>) -> Result<(), String> {
+pub(crate) fn refuse_used(layout: &Layout, wal_dir: Option<&Path>) -> Result<(), String> {
     let data_dir = layout.data_dir();
     let mut is_unfinished = false;
     if data_dir.exists() {

@@ -203,7 +203,7 @@ async fn run_command(name: &str, given: &ArgMatches) -> Result<(), CommandError>
 }
 
 /// A command of a group, such as `list` in `member list`.
-fn chosen(given: &ArgMatches) -> (&str, &ArgMatches) {
+pub(crate) fn chosen(given: &ArgMatches) -> (&str, &ArgMatches) {
     given.subcommand().expect("checked before a command runs")
 }
 
@@ -237,7 +237,7 @@ fn member_id(text: &[u8]) -> Result<u64, CommandError> {
 }
 
 /// The keys that a command means: one, a range, those with a prefix, or all from one on.
-fn keys(
+pub(crate) fn keys(
     args: &[Vec<u8>],
     is_prefix: bool,
     is_from: bool,

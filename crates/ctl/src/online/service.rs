@@ -14,7 +14,7 @@ use super::variables;
 use crate::defaults::Defaults;
 use crate::flags::{self, Given as _};
 use crate::line::{Line, Syntax};
-use crate::print::{Format, say};
+use crate::print::{Format, harmless, say};
 use crate::{CommandError, usage};
 
 /// Flags of `etcdctl` that mean nothing here.
@@ -60,7 +60,7 @@ pub(crate) fn with_cluster_flags(command: Command) -> Command {
 }
 
 /// Reads the arguments behind the name of a command of `quorate`. `None`: the help was printed.
-pub(super) fn read(
+pub(crate) fn read(
     command: Command,
     args: &[OsString],
 ) -> Result<Option<ArgMatches>, CommandError> {
@@ -195,19 +195,4 @@ fn table(listing: &Listing) -> String {
         )
     });
     lines.chain(left_out).collect::<Vec<_>>().join("\n")
-}
-
-/// Anybody who may write a key chooses these texts, so none may steer the terminal.
-fn harmless(text: &str) -> String {
-    let steers = |letter: char| {
-        letter.is_control() || matches!(letter, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-    };
-    let escaped = |letter: char| {
-        if steers(letter) {
-            letter.escape_default().to_string()
-        } else {
-            letter.to_string()
-        }
-    };
-    text.chars().map(escaped).collect()
 }

@@ -99,7 +99,7 @@ pub(crate) fn flags() -> Vec<Arg> {
 
 /// The settings of one run.
 #[derive(Clone, Debug)]
-pub(super) struct Session {
+pub(crate) struct Session {
     pub(super) printer: Printer,
     pub(super) options: Options,
     command_timeout: Duration,
@@ -109,7 +109,7 @@ pub(super) struct Session {
 
 impl Session {
     /// Checks the flags of every command.
-    pub(super) fn new(given: &ArgMatches) -> Result<Self, CommandError> {
+    pub(crate) fn new(given: &ArgMatches) -> Result<Self, CommandError> {
         let printer = Printer::new(given.text("write-out"), given.is_on("hex"))?;
         let (domain, name) = (
             given.text("discovery-srv"),
@@ -170,7 +170,7 @@ impl Session {
     }
 
     /// A channel to the cluster, for a user who has logged in.
-    pub(super) async fn channel(&self) -> Result<Channel, CommandError> {
+    pub(crate) async fn channel(&self) -> Result<Channel, CommandError> {
         let mistakes = self.endpoints().iter().map(Endpoint::mistake);
         if let Some(mistakes) = mistakes.collect::<Option<Vec<_>>>() {
             // No waiting helps.
@@ -235,7 +235,7 @@ impl Session {
     }
 
     /// The end of a short call that begins now.
-    pub(super) fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         Some(Instant::now() + self.command_timeout)
     }
 

@@ -211,3 +211,18 @@ fn hex(bytes: &[u8]) -> Vec<u8> {
 fn quoted(text: &str) -> String {
     go::quote(text.as_bytes())
 }
+
+/// Anybody who may write a key chooses these texts, so none may steer the terminal.
+pub(crate) fn harmless(text: &str) -> String {
+    let steers = |letter: char| {
+        letter.is_control() || matches!(letter, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    };
+    let escaped = |letter: char| {
+        if steers(letter) {
+            letter.escape_default().to_string()
+        } else {
+            letter.to_string()
+        }
+    };
+    text.chars().map(escaped).collect()
+}

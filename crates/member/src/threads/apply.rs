@@ -167,6 +167,8 @@ pub(super) struct Applier {
     alarm: Alarm,
     /// Empty between two steps.
     effects: Vec<Effect>,
+    /// The entries of this step, if there are backups.
+    to_back_up: Vec<raftpb::Entry>,
     /// Unanswered defragmentation requests, by number. `long_calls` bounds how many there are.
     defragmenting: Vec<(u64, oneshot::Sender<()>)>,
     defragmentations: u64,
@@ -198,6 +200,7 @@ impl Applier {
             to,
             alarm,
             effects: Vec::new(),
+            to_back_up: Vec::new(),
             defragmenting: Vec::new(),
             defragmentations: 0,
             compaction_log: CompactionLog::default(),
@@ -284,6 +287,10 @@ impl Applier {
                 entries += job.entries.len();
                 last = job.entries.last().map_or(last, |(entry, _)| entry.index());
                 events::log_expiring(&self.to.member, &job.entries);
+                if self.to.member.backups.is_some() {
+                    let entries = job.entries.iter().map(|(entry, _)| entry.clone());
+                    self.to_back_up.extend(entries);
+                }
             }
         });
         self.scheduler.step(work, &mut self.effects)?;
@@ -315,6 +322,9 @@ impl Applier {
                     let compacted = published.view.compact_revision();
                     let view = Arc::new(published.view);
                     member.settings().memory.set_keys(view.key_count());
+                    if let Some(backups) = &member.backups {
+                        backups.published(&mut self.to_back_up, &view);
+                    }
                     let replaced = member.view.swap(view.clone());
                     member.credentials.published(&replaced, &view);
                     if view.v2().index() != replaced.v2().index() || !published.v2.is_empty() {

@@ -170,6 +170,10 @@ pub(super) fn run(
         if Instant::now() >= tend_at {
             tend_at = Instant::now() + tend_every;
             apply.send(ApplyInput::Work(housekeeping::Input::Tend));
+            // Their own threads may hang in the store.
+            if let Some(backups) = &member.backups {
+                backups.look(member.raft.get());
+            }
         }
         if let Some(scrub) = &mut scrub
             && Instant::now() >= scrub.due

@@ -1,0 +1,32 @@
+//! The metrics of backups. A member without backups has none; one that does not lead has zeros.
+
+use std::fmt::Display;
+
+use member::backups::Status;
+use transport::exposition::Lines;
+
+use super::{Now, Row, row};
+
+fn put<V: Display>(lines: &mut Lines, now: &Now, value: fn(Status) -> V) {
+    if let Some(backups) = &now.member.backups {
+        lines.put(&[], value(backups.status()));
+    }
+}
+
+#[rustfmt::skip]
+pub(super) const TABLE: &[Row] = &[
+    row("quorate_backup_uploading", "gauge", "Whether this member is the one that uploads backups. 1 if it is, 0 if not.",
+        |lines, now| put(lines, now, |status| u8::from(status.is_uploading))),
+    row("quorate_backup_restorable_age_seconds", "gauge", "Time since the newest restorable point was the current state. 0 while the backups have every change.",
+        |lines, now| put(lines, now, |status| status.behind_ms as f64 / 1e3)),
+    row("quorate_backup_restorable_revision", "gauge", "Revision of the newest restorable point.",
+        |lines, now| put(lines, now, |status| status.restorable.map_or(0, |point| point.revision))),
+    row("quorate_backup_proof_age_seconds", "gauge", "Time since a member last restored the backups and found them right; before that, since this one leads.",
+        |lines, now| put(lines, now, |status| status.unproven_ms as f64 / 1e3)),
+    row("quorate_backup_bases_total", "counter", "Copies of all data that this member has stored.",
+        |lines, now| put(lines, now, |status| status.bases)),
+    row("quorate_backup_failures_total", "counter", "Uploads, listings, clean-ups and proofs that could not be done.",
+        |lines, now| put(lines, now, |status| status.failures)),
+    row("quorate_backup_damages_total", "counter", "Times that this member has found damage in the backups.",
+        |lines, now| put(lines, now, |status| status.damages)),
+];

@@ -1,0 +1,220 @@
+//! A repository in a bucket, through `object_store`.
+
+use std::error::Error;
+use std::time::Duration;
+
+use backup::Listed;
+use bytes::Bytes;
+use futures_util::TryStreamExt as _;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as S3};
+use object_store::azure::{AzureConfigKey as Azure, MicrosoftAzureBuilder};
+use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey as Google};
+use object_store::path::Path;
+use object_store::{GetOptions, ObjectStore, ObjectStoreExt as _, RetryConfig};
+use tokio::runtime::Runtime;
+
+use crate::credentials::Settings;
+use crate::location::Cloud;
+use crate::wire::{Expected, Wire};
+use crate::{Access, Place, Visit};
+
+/// The variables that name another server than the cloud's own.
+const ENDPOINTS: [&str; 6] = [
+    "aws_endpoint_url_s3",
+    "aws_endpoint_url",
+    "aws_endpoint",
+    "google_base_url",
+    "azure_storage_endpoint",
+    "azure_endpoint",
+];
+
+pub(crate) struct Bucket {
+    store: Box<dyn ObjectStore>,
+    prefix: Path,
+    secrets: Vec<String>,
+    runtime: Option<Runtime>,
+}
+
+/// Gives a builder the settings that it knows.
+macro_rules! configured {
+    ($builder:expr, $settings:expr, $wire:expr) => {{
+        let known = $settings
+            .0
+            .iter()
+            .filter_map(|(name, value)| Some((name.parse().ok()?, value)));
+        let builder = known.fold($builder, |builder, (key, value)| {
+            builder.with_config(key, value)
+        });
+        // A member repeats what fails. These retries are for the tools.
+        builder.with_http_connector($wire).with_retry(RetryConfig {
+            max_retries: 3,
+            retry_timeout: Duration::from_secs(10),
+            ..RetryConfig::default()
+        })
+    }};
+}
+
+/// `None`: there are no credentials, so the library would ask the metadata address.
+fn build(
+    cloud: Cloud,
+    name: &str,
+    settings: &Settings,
+    wire: Wire,
+) -> Option<object_store::Result<Box<dyn ObjectStore>>> {
+    fn boxed(store: impl ObjectStore) -> Box<dyn ObjectStore> {
+        Box::new(store)
+    }
+    let uses_metadata = wire.uses_metadata;
+    match cloud {
+        Cloud::S3 => {
+            let builder = configured!(AmazonS3Builder::new(), settings, wire);
+            let has = |key| builder.get_config_value(&key).is_some();
+            let has_own = has(S3::AccessKeyId)
+                || has(S3::SecretAccessKey)
+                || has(S3::WebIdentityTokenFile) && has(S3::RoleArn);
+            // Objects go one by one, and not every server has the request for many.
+            let builder = builder.with_config(S3::DisableBulkDelete, "true");
+            (has_own || uses_metadata).then(|| builder.with_bucket_name(name).build().map(boxed))
+        }
+        Cloud::Google => {
+            let builder = configured!(GoogleCloudStorageBuilder::new(), settings, wire);
+            let has = |key| builder.get_config_value(&key).is_some();
+            let has_own = has(Google::ServiceAccount)
+                || has(Google::ServiceAccountKey)
+                || has(Google::ApplicationCredentials);
+            (has_own || uses_metadata).then(|| builder.with_bucket_name(name).build().map(boxed))
+        }
+        Cloud::Azure => {
+            let builder = configured!(MicrosoftAzureBuilder::new(), settings, wire);
+            let has = |key| builder.get_config_value(&key).is_some();
+            let has_client = has(Azure::ClientId) && has(Azure::AuthorityId);
+            let has_own = has(Azure::AccessKey)
+                || has(Azure::SasKey)
+                || has(Azure::Token)
+                || has_client && (has(Azure::ClientSecret) || has(Azure::FederatedTokenFile));
+            (has_own || uses_metadata).then(|| builder.with_container_name(name).build().map(boxed))
+        }
+    }
+}
+
+impl Bucket {
+    /// Makes no request.
+    pub(crate) fn open(
+        cloud: Cloud,
+        name: &str,
+        prefix: &str,
+        access: &Access,
+    ) -> Result<Bucket, String> {
+        let settings = Settings::read(cloud, access)?;
+        let endpoint = ENDPOINTS
+            .iter()
+            .find_map(|name| Some((*name, settings.get(name)?)));
+        let wire = Wire::new(
+            endpoint,
+            settings.get("aws_ca_bundle"),
+            access.uses_metadata,
+        )?;
+        // The library panics on a header that it can't make.
+        let in_headers = settings.0.iter().filter(|(name, _)| {
+            let words = ["region", "key_id", "token", "account_name"];
+            words.iter().any(|word| name.ends_with(word))
+        });
+        for (name, value) in in_headers {
+            if !value.bytes().all(|byte| byte.is_ascii_graphic()) {
+                let name = name.to_ascii_uppercase();
+                return Err(format!(
+                    "{name} has a space, or a letter that can't be part of it"
+                ));
+            }
+        }
+        let secrets = settings.secrets();
+        let built = build(cloud, name, &settings, wire).ok_or_else(|| {
+            format!(
+                "there are no credentials; set {}, or name a credentials file. To use the role of this machine, allow its metadata \
+                 address with ETCD_BACKUP_USE_METADATA=true",
+                cloud.usual_variables()
+            )
+        })?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build();
+        Ok(Bucket {
+            store: built.map_err(|why| hidden(why.to_string(), &secrets))?,
+            prefix: Path::parse(prefix).map_err(|why| why.to_string())?,
+            secrets,
+            runtime: Some(runtime.map_err(|why| why.to_string())?),
+        })
+    }
+
+    fn run<T>(&self, request: impl Future<Output = T>) -> T {
+        self.runtime
+            .as_ref()
+            .expect("until the drop")
+            .block_on(request)
+    }
+
+    fn path(&self, name: &str) -> Path {
+        name.split('/').fold(self.prefix.clone(), Path::join)
+    }
+
+    /// Only the cause: the errors around it have the URL, whose query may be a token.
+    fn explain(&self, error: &object_store::Error) -> String {
+        let causes = std::iter::successors(Some(error as &dyn Error), |error| (*error).source());
+        let cause = causes.last().expect("the error itself").to_string();
+        let cause = cause.replace("Server returned non-2xx status code:", "the server answers");
+        hidden(cause, &self.secrets)
+    }
+}
+
+fn hidden(text: String, secrets: &[String]) -> String {
+    // A short one would hide parts of words, and so show itself.
+    let secrets = secrets.iter().filter(|secret| secret.len() >= 6);
+    secrets.fold(text, |text, secret| text.replace(secret, "[hidden]"))
+}
+
+impl Drop for Bucket {
+    fn drop(&mut self) {
+        // The last owner may be a task, which must not block.
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+impl Place for Bucket {
+    fn list(&self, visit: Visit<'_>) -> Result<(), String> {
+        self.run(async {
+            let mut objects = self.store.list(Some(&self.prefix));
+            while let Some(object) = objects.try_next().await.map_err(|why| self.explain(&why))? {
+                let name = object.location.as_ref().strip_prefix(self.prefix.as_ref());
+                let listed = Listed {
+                    size: object.size,
+                    written_ms: object.last_modified.timestamp_millis().max(0) as u64,
+                };
+                visit(name.unwrap_or_default().trim_start_matches('/'), listed)?;
+            }
+            Ok(())
+        })
+    }
+
+    fn get(&self, name: &str, size: u64) -> Result<Option<Bytes>, String> {
+        let (path, mut options) = (self.path(name), GetOptions::default());
+        options.extensions.insert(Expected(size as usize));
+        match self.run(async { self.store.get_opts(&path, options).await?.bytes().await }) {
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            read => read.map(Some).map_err(|why| self.explain(&why)),
+        }
+    }
+
+    fn put(&self, name: &str, bytes: Bytes) -> Result<(), String> {
+        let put = self.run(self.store.put(&self.path(name), bytes.into()));
+        put.map(drop).map_err(|why| self.explain(&why))
+    }
+
+    fn remove(&self, name: &str) -> Result<(), String> {
+        match self.run(self.store.delete(&self.path(name))) {
+            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
+            Err(why) => Err(self.explain(&why)),
+        }
+    }
+}

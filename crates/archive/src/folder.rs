@@ -1,0 +1,140 @@
+//! A repository in a folder. `object_store` has one too, but it fails on a `lost+found` that it may not read,
+//! and never removes the halves of files that a crash leaves.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use backup::{Listed, Object};
+use bytes::Bytes;
+
+use crate::{Place, Visit};
+
+/// Ends the name of a file that is being written.
+const UNFINISHED: &str = ".tmp";
+/// Such a file is abandoned after this time.
+const ABANDONED: Duration = Duration::from_secs(3_600);
+/// A line is one level down. One more shows a repository below this place.
+const DEPTH_MAX: usize = 2;
+
+pub(crate) struct Folder {
+    pub(crate) root: PathBuf,
+    /// Whether a listing may create the folder, and clean it up.
+    pub(crate) is_written: bool,
+}
+
+/// Creates a folder for its owner alone, durably. Its parent must exist, because a missing one is most
+/// likely a disk that is not mounted.
+fn create(dir: &Path) -> io::Result<()> {
+    match DirBuilder::new().mode(0o700).create(dir) {
+        Ok(()) => File::open(dir.join(".."))?.sync_all(),
+        Err(_) if dir.is_dir() => Ok(()),
+        Err(why) => Err(why),
+    }
+}
+
+/// Makes a missing file no error.
+fn found<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
+    match outcome {
+        Err(why) if why.kind() == ErrorKind::NotFound => Ok(None),
+        outcome => outcome.map(Some),
+    }
+}
+
+impl Folder {
+    fn explain(&self, why: io::Error) -> String {
+        let advice = match why.kind() {
+            _ if !self.is_written => "",
+            ErrorKind::NotFound => "; create or mount the folder above it",
+            ErrorKind::PermissionDenied => "; give the folder to the user who runs the member",
+            ErrorKind::ReadOnlyFilesystem => {
+                "; under systemd, add the folder to ReadWritePaths= of the service"
+            }
+            _ => "",
+        };
+        format!("{why}{advice}")
+    }
+
+    fn walk(&self, below: &str, visit: Visit<'_>) -> io::Result<()> {
+        for entry in fs::read_dir(self.root.join(below))? {
+            let entry = entry?;
+            let name = format!("{below}{}", entry.file_name().to_string_lossy());
+            let is_ours = name.starts_with('v') && name.contains("-line");
+            let facts = match found(fs::metadata(entry.path())) {
+                Ok(Some(facts)) => facts,
+                Err(why) if is_ours => return Err(why),
+                _ => continue,
+            };
+            if facts.is_dir() && below.matches('/').count() < DEPTH_MAX {
+                match found(self.walk(&format!("{name}/"), visit)) {
+                    Err(why) if is_ours => return Err(why),
+                    _ => continue,
+                }
+            }
+            let unfinished = name.strip_suffix(UNFINISHED).and_then(Object::parse);
+            let age = facts.modified()?.elapsed().unwrap_or_default();
+            if self.is_written && unfinished.is_some() && age > ABANDONED {
+                found(fs::remove_file(entry.path()))?;
+            }
+            let listed = Listed {
+                size: facts.len(),
+                written_ms: (facts.mtime().max(0) as u64).saturating_mul(1_000),
+            };
+            if facts.is_file() {
+                visit(&name, listed).map_err(io::Error::other)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
+        let path = self.root.join(name);
+        let (dir, unfinished) = (path.parent(), self.root.join(format!("{name}{UNFINISHED}")));
+        let dir = dir.expect("a name is below the root");
+        if !dir.is_dir() {
+            create(&self.root)?;
+            create(dir)?;
+        }
+        // Two members that write one name write the same bytes, so neither may cut the file.
+        let mut options = File::options();
+        options.write(true).create(true).truncate(false).mode(0o600);
+        let mut file = options.open(&unfinished)?;
+        let written = file.write_all(bytes).and_then(|()| file.sync_data());
+        if let Err(why) = written.and_then(|()| fs::rename(&unfinished, &path)) {
+            let _ = fs::remove_file(&unfinished);
+            return Err(why);
+        }
+        File::open(dir)?.sync_all()
+    }
+}
+
+impl Place for Folder {
+    fn list(&self, visit: Visit<'_>) -> Result<(), String> {
+        let created = match self.is_written {
+            true => create(&self.root),
+            false => Ok(()),
+        };
+        let listed = created.and_then(|()| self.walk("", visit));
+        listed.map_err(|why| self.explain(why))
+    }
+
+    fn get(&self, name: &str, size: u64) -> Result<Option<Bytes>, String> {
+        let read = File::open(self.root.join(name)).and_then(|file| {
+            let mut bytes = Vec::with_capacity(file.metadata()?.len().min(size) as usize + 1);
+            file.take(size + 1).read_to_end(&mut bytes)?;
+            Ok(bytes.into())
+        });
+        found(read).map_err(|why| self.explain(why))
+    }
+
+    fn put(&self, name: &str, bytes: Bytes) -> Result<(), String> {
+        self.write(name, &bytes).map_err(|why| self.explain(why))
+    }
+
+    fn remove(&self, name: &str) -> Result<(), String> {
+        let removed = found(fs::remove_file(self.root.join(name)));
+        removed.map(drop).map_err(|why| self.explain(why))
+    }
+}

@@ -1,0 +1,115 @@
+//! The URL of a repository.
+
+use std::fmt;
+use std::path::PathBuf;
+
+use percent_encoding::percent_decode_str;
+
+const FORMS: &str =
+    "use file:///FOLDER, s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or az://CONTAINER/FOLDER";
+
+/// A kind of bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cloud {
+    S3,
+    Google,
+    Azure,
+}
+
+/// The place of a repository. It has no secret, so it may be printed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Location {
+    Folder(PathBuf),
+    Bucket {
+        cloud: Cloud,
+        name: String,
+        /// Without a slash at either end.
+        prefix: String,
+    },
+}
+
+impl Location {
+    /// Reads a URL, or the path of a folder.
+    ///
+    /// # Errors
+    /// The cause. It never repeats the text, which may have a password.
+    pub fn parse(text: &str) -> Result<Location, String> {
+        let text = text.trim();
+        if text.is_empty() || text.contains(char::is_control) {
+            return Err(format!("this is no URL; {FORMS}"));
+        }
+        let is_word = |scheme: &str| scheme.bytes().all(|b| b.is_ascii_alphanumeric());
+        let Some((scheme, rest)) = text.split_once(':').filter(|(scheme, _)| is_word(scheme))
+        else {
+            return Ok(Location::Folder(text.into()));
+        };
+        let cloud = match scheme.to_ascii_lowercase().as_str() {
+            "file" => return folder(rest),
+            "s3" => Cloud::S3,
+            "gs" | "gcs" => Cloud::Google,
+            "az" | "azure" => Cloud::Azure,
+            "http" | "https" => {
+                return Err("for a server that speaks S3, write s3://BUCKET/FOLDER, and put its address into \
+                            AWS_ENDPOINT_URL"
+                    .to_owned());
+            }
+            _ => return Err(format!("this kind of URL is unknown; {FORMS}")),
+        };
+        if rest.contains(['@', '?', '#', ':']) {
+            return Err("the URL takes only a bucket and a folder; credentials, region and the server's address go into \
+                        variables such as AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL, or into the credentials file"
+                .to_owned());
+        }
+        let rest = rest.strip_prefix("//").unwrap_or("/");
+        let (name, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+        let is_legal = |b: u8| b.is_ascii_alphanumeric() || b"-._".contains(&b);
+        if !name.starts_with(|c: char| c.is_ascii_alphanumeric()) || !name.bytes().all(is_legal) {
+            return Err(format!("the URL has no name of a bucket; {FORMS}"));
+        }
+        let folders: Vec<&str> = prefix.split('/').filter(|f| !f.is_empty()).collect();
+        if folders.iter().any(|folder| matches!(*folder, "." | "..")) {
+            return Err("a folder of a bucket can't be named . or ..".to_owned());
+        }
+        Ok(Location::Bucket {
+            cloud,
+            name: name.to_owned(),
+            prefix: folders.join("/"),
+        })
+    }
+}
+
+/// `rest` follows `file:`. Source: RFC 8089.
+fn folder(rest: &str) -> Result<Location, String> {
+    let path = rest.strip_prefix("//").unwrap_or(rest);
+    let path = path.strip_prefix("localhost").unwrap_or(path);
+    if !path.starts_with('/') {
+        return Err(
+            "a folder needs its whole path, after three slashes: file:///mnt/backup".to_owned(),
+        );
+    }
+    let decoded = percent_decode_str(path).decode_utf8();
+    let path = decoded.ok().filter(|path| !path.contains(char::is_control));
+    let path = path.ok_or("a % in the URL stands for no letter; write %25 for the sign itself")?;
+    Ok(Location::Folder(path.into_owned().into()))
+}
+
+impl fmt::Display for Location {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Location::Folder(path) if path.is_relative() => path.display().fmt(f),
+            Location::Folder(path) => write!(f, "file://{}", path.display()),
+            Location::Bucket {
+                cloud,
+                name,
+                prefix,
+            } => {
+                let scheme = match cloud {
+                    Cloud::S3 => "s3",
+                    Cloud::Google => "gs",
+                    Cloud::Azure => "az",
+                };
+                write!(f, "{scheme}://{name}/{prefix}")
+            }
+        }
+    }
+}

@@ -1,0 +1,210 @@
+//! Joins places and keys into the store of a repository.
+
+use std::sync::mpsc::{Receiver, sync_channel};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use backup::{Contents, Inventory, Kind, Line, Object, Store, Unreadable};
+use bytes::Bytes;
+
+use crate::bucket::Bucket;
+use crate::folder::Folder;
+use crate::{Access, Identity, Location, Place, Recipient, age};
+
+/// Objects that are read at once. Each waits in memory for its turn.
+const LANES: usize = 4;
+
+/// A repository. Cheap to clone.
+#[derive(Clone)]
+pub struct Archive(Arc<Shared>);
+
+struct Shared {
+    /// Copies of one repository. The first is written.
+    places: Vec<(Location, Box<dyn Place>)>,
+    recipients: Vec<Recipient>,
+    identities: Vec<Identity>,
+    /// See [`Archive::keep_readable`].
+    passing: Mutex<Option<Arc<Identity>>>,
+    /// Copies that the last listing has left out, and the reasons.
+    unreachable: Mutex<Vec<(usize, String)>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Archive {
+    /// For a member. With recipients, it encrypts. Makes no request.
+    ///
+    /// # Errors
+    /// The credentials are missing or can't be used.
+    pub fn writer(
+        location: Location,
+        access: &Access,
+        recipients: Vec<Recipient>,
+    ) -> Result<Archive, String> {
+        Archive::open(vec![location], access, Some(recipients), Vec::new())
+    }
+
+    /// For a tool. An object is read from the first of the copies that has it whole. Makes no request.
+    ///
+    /// # Errors
+    /// As [`Archive::writer`].
+    pub fn reader(
+        copies: Vec<Location>,
+        access: &Access,
+        identities: Vec<Identity>,
+    ) -> Result<Archive, String> {
+        Archive::open(copies, access, None, identities)
+    }
+
+    fn open(
+        locations: Vec<Location>,
+        access: &Access,
+        recipients: Option<Vec<Recipient>>,
+        identities: Vec<Identity>,
+    ) -> Result<Archive, String> {
+        let open = |location: Location| {
+            let place: Box<dyn Place> = match &location {
+                Location::Folder(root) => Box::new(Folder {
+                    root: root.clone(),
+                    is_written: recipients.is_some(),
+                }),
+                Location::Bucket {
+                    cloud,
+                    name,
+                    prefix,
+                } => {
+                    let bucket = Bucket::open(*cloud, name, prefix, access);
+                    Box::new(bucket.map_err(|why| format!("{location}: {why}"))?)
+                }
+            };
+            Ok((location, place))
+        };
+        Ok(Archive(Arc::new(Shared {
+            places: locations
+                .into_iter()
+                .map(open)
+                .collect::<Result<_, String>>()?,
+            recipients: recipients.unwrap_or_default(),
+            identities,
+            passing: Mutex::default(),
+            unreachable: Mutex::default(),
+        })))
+    }
+
+    /// The place that is written.
+    #[must_use]
+    pub fn location(&self) -> &Location {
+        &self.0.places[0].0
+    }
+
+    #[must_use]
+    pub fn encrypts(&self) -> bool {
+        !self.0.recipients.is_empty()
+    }
+
+    /// While it is on, bases are also encrypted to a new key that lives only in memory, so that a member
+    /// can prove them.
+    pub fn keep_readable(&self, is_on: bool) {
+        let is_needed = is_on && self.encrypts();
+        *lock(&self.0.passing) = is_needed.then(|| Arc::new(Identity::generate()));
+    }
+
+    /// The reasons why the last listing has left out copies.
+    #[must_use]
+    pub fn unreachable(&self) -> Vec<String> {
+        let unreachable = lock(&self.0.unreachable);
+        unreachable.iter().map(|(_, why)| why.clone()).collect()
+    }
+}
+
+impl Shared {
+    fn list(&self) -> Result<Inventory, String> {
+        let (mut inventory, mut failures) = (Inventory::default(), Vec::new());
+        for (number, (location, place)) in self.places.iter().enumerate() {
+            if let Err(why) = place.list(&mut |name, listed| inventory.add(name, listed)) {
+                failures.push((number, format!("{location} can't be listed: {why}")));
+            }
+        }
+        if failures.len() == self.places.len() {
+            let reasons: Vec<String> = failures.into_iter().map(|(_, why)| why).collect();
+            return Err(reasons.join("\n"));
+        }
+        *lock(&self.unreachable) = failures;
+        Ok(inventory)
+    }
+
+    fn stored(&self, object: &Object) -> Result<Bytes, Unreadable> {
+        let mut failure = Unreadable::Missing;
+        for (number, (location, place)) in self.places.iter().enumerate() {
+            if lock(&self.unreachable).iter().any(|(n, _)| *n == number) {
+                continue;
+            }
+            failure = match place.get(&object.to_string(), object.size) {
+                Ok(None) => failure,
+                Ok(Some(stored)) => match object.check(&stored) {
+                    Ok(()) => return Ok(stored),
+                    Err(why) => Unreadable::Damaged(why),
+                },
+                Err(why) => Unreadable::Store(format!("{location} can't be read: {why}")),
+            };
+        }
+        Err(failure)
+    }
+
+    fn content(&self, object: &Object) -> Result<Bytes, Unreadable> {
+        let stored = self.stored(object)?;
+        if !object.is_encrypted {
+            return Ok(stored);
+        }
+        let passing = lock(&self.passing).clone();
+        age::decrypt(&stored, self.identities.iter().chain(passing.as_deref())).map(Bytes::from)
+    }
+}
+
+impl Store for Archive {
+    fn list(&self) -> Result<Inventory, String> {
+        let inventory = self.0.list()?;
+        match inventory.is_sound() {
+            true => Ok(inventory),
+            false => self.0.list(),
+        }
+    }
+
+    fn read(&self, objects: Vec<Object>) -> Contents<'_> {
+        let lane = |first| -> Option<Receiver<_>> {
+            let own: Vec<Object> = objects.iter().skip(first).step_by(LANES).copied().collect();
+            let (shared, (sender, receiver)) = (self.0.clone(), sync_channel(0));
+            let body = move || own.iter().try_for_each(|o| sender.send(shared.content(o)));
+            let thread = std::thread::Builder::new().name("backup-read".into());
+            thread.spawn(body).ok().map(|_| receiver)
+        };
+        let lanes: Vec<_> = (0..LANES.min(objects.len())).map(lane).collect();
+        Box::new((0..objects.len()).map(move |number| {
+            let read = lanes[number % LANES]
+                .as_ref()
+                .and_then(|lane| lane.recv().ok());
+            read.unwrap_or_else(|| Err(Unreadable::Store("no thread can be started".to_owned())))
+        }))
+    }
+
+    fn put(&self, line: Line, kind: Kind, mut content: Bytes) -> Result<(), String> {
+        if self.encrypts() {
+            let is_base = matches!(kind, Kind::Base { .. } | Kind::Part { .. });
+            let passing = lock(&self.0.passing).as_ref().map(|key| key.recipient);
+            let mut recipients = self.0.recipients.clone();
+            recipients.extend(passing.filter(|_| is_base));
+            content = age::encrypt(&content, &recipients).into();
+        }
+        let name = Object::of(line, kind, &content, self.encrypts()).to_string();
+        let (location, place) = &self.0.places[0];
+        let put = place.put(&name, content);
+        put.map_err(|why| format!("{location} can't be written: {why}"))
+    }
+
+    fn remove(&self, object: &Object) -> Result<(), String> {
+        let (location, place) = &self.0.places[0];
+        let removed = place.remove(&object.to_string());
+        removed.map_err(|why| format!("old objects can't be removed from {location}: {why}"))
+    }
+}

@@ -1,0 +1,312 @@
+//! Requests go only to mocks on loopback. The conformance suite has a real server for S3, and Debian's age.
+
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::TcpListener;
+use std::sync::{Arc, Mutex};
+
+use backup::{Kind, Line, Object, Store as _, Unreadable};
+
+use crate::credentials::Settings;
+use crate::location::Cloud;
+use crate::wire::{Wire, reason};
+use crate::{Access, Archive, Identity, Location, Recipient, age};
+
+const LINE: Line = Line {
+    number: 1,
+    cluster_id: 7,
+};
+const KIND: Kind = Kind::Proof {
+    index: 1,
+    time_ms: 2,
+};
+
+/// The public and the secret key of these bytes.
+fn pair(byte: u8) -> (String, String) {
+    let encode = |kind, bytes: &[u8]| {
+        bech32::encode::<bech32::Bech32>(bech32::Hrp::parse(kind).unwrap(), bytes).unwrap()
+    };
+    let secret = encode("age-secret-key-", &[byte; 32]).to_uppercase();
+    (
+        encode("age", &Identity::parse(&secret).unwrap().recipient.0),
+        secret,
+    )
+}
+
+/// A server that gives one answer to all, and keeps the heads of the requests.
+fn mock(status: &'static str, body: &'static str) -> (String, Arc<Mutex<String>>) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (url, seen) = (
+        format!("http://{}", listener.local_addr().unwrap()),
+        Arc::default(),
+    );
+    let heads: Arc<Mutex<String>> = Arc::clone(&seen);
+    std::thread::spawn(move || {
+        for stream in listener.incoming() {
+            let (mut stream, mut head) = (BufReader::new(stream.unwrap()), String::new());
+            while stream.read_line(&mut head).unwrap() > 2 {}
+            let length = head
+                .lines()
+                .find_map(|line| line.strip_prefix("content-length: "));
+            let length = length.map_or(0, |length| length.parse().unwrap());
+            stream.read_exact(&mut vec![0; length]).unwrap();
+            heads.lock().unwrap().push_str(&head);
+            let length = body.len();
+            let answer = format!(
+                "HTTP/1.1 {status}\r\nconnection: close\r\netag: x\r\ncontent-length: {length}\r\n\r\n{body}"
+            );
+            stream.get_mut().write_all(answer.as_bytes()).unwrap();
+        }
+    });
+    (url, seen)
+}
+
+fn writer(url: &str, variables: &[(&str, &str)], uses_metadata: bool) -> Result<Archive, String> {
+    let access = Access {
+        variables: variables
+            .iter()
+            .map(|(n, v)| ((*n).into(), (*v).into()))
+            .collect(),
+        file: None,
+        uses_metadata,
+    };
+    Archive::writer(Location::parse(url)?, &access, Vec::new())
+}
+
+#[test]
+fn urls_are_read_as_people_write_them_and_errors_repeat_no_secret() {
+    for (text, shown) in [
+        (" S3://bucket//a/b/\r", "s3://bucket/a/b"),
+        ("gs://bucket", "gs://bucket/"),
+        ("az://box/p", "az://box/p"),
+        ("file:///mnt/my%20backup", "file:///mnt/my backup"),
+        ("file:/mnt/b", "file:///mnt/b"),
+        ("/mnt/a:b", "file:///mnt/a:b"),
+    ] {
+        assert_eq!(Location::parse(text).unwrap().to_string(), shown);
+    }
+    for text in [
+        "s3://id:secret@bucket",
+        "s3://b?secret",
+        "https://secret/b",
+        "file://secret",
+        "s3:secret",
+        "s3://b/../secret",
+        "",
+    ] {
+        assert!(
+            !Location::parse(text).unwrap_err().contains("secret"),
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn credentials_files_are_read_as_people_save_them() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let plain = "AWS_ACCESS_KEY_ID=id\nAWS_SECRET_ACCESS_KEY=a/b+c=\n";
+    let utf16 = [0xfeff]
+        .into_iter()
+        .chain(plain.encode_utf16())
+        .flat_map(u16::to_le_bytes);
+    for bytes in [
+        plain.into(),
+        utf16.collect::<Vec<u8>>(),
+        "\u{feff}# keys\r\nexport AWS_ACCESS_KEY_ID=\"id\" # ours\r\nAWS_SECRET_ACCESS_KEY='a/b+c='".into(),
+        "[default]\naws_access_key_id = id\naws_secret_access_key = a/b+c=\n[b]\naws_access_key_id = b".into(),
+    ] {
+        std::fs::write(&file, bytes).unwrap();
+        let access = Access {
+            variables: vec![("AWS_SESSION_TOKEN".into(), "of another key".into())],
+            file: Some(file.path().into()),
+            uses_metadata: false,
+        };
+        let values: Vec<_> = Settings::read(Cloud::S3, &access).unwrap().0.into_values().collect();
+        assert_eq!(values, ["id", "a/b+c="]);
+    }
+}
+
+#[test]
+fn the_metadata_address_is_asked_only_if_that_is_allowed() {
+    let ((bucket, _), (metadata, asked)) = (mock("403 Forbidden", ""), mock("404 Not Found", ""));
+    let variables = [
+        ("AWS_ENDPOINT_URL", &*bucket),
+        ("AZURE_STORAGE_ENDPOINT", &bucket),
+        ("AZURE_STORAGE_ACCOUNT", "account"),
+        ("AWS_EC2_METADATA_SERVICE_ENDPOINT", &metadata),
+        ("AZURE_MSI_ENDPOINT", &metadata),
+    ];
+    for url in ["s3://b", "gs://b", "az://b"] {
+        let why = writer(url, &variables, false).err().unwrap();
+        assert!(why.contains("ETCD_BACKUP_USE_METADATA"), "{why}");
+    }
+    // With these the library ignores the key.
+    let more = [
+        ("AZURE_STORAGE_KEY", "a2V5"),
+        ("AZURE_CREDENTIAL_TYPE", "managed_identity"),
+    ];
+    let archive = writer("az://b", &[&variables[..], &more].concat(), false).unwrap();
+    assert!(archive.list().unwrap_err().contains("not allowed"));
+    assert_eq!(*asked.lock().unwrap(), "");
+
+    assert!(writer("s3://b", &variables, true).unwrap().list().is_err());
+    assert!(asked.lock().unwrap().starts_with("PUT /latest/api/token"));
+    assert!(Wire::new(Some(("name", "minio:9000")), None, false).is_err());
+}
+
+#[test]
+fn each_cloud_gets_its_request_and_no_error_shows_a_credential() {
+    let echo = "<Error><Code>Denied</Code><Message>token-secret is old</Message><Request>other-secret</Request></Error>";
+    let (url, seen) = mock("403 Forbidden", echo);
+    let google = format!(
+        r#"{{"gcs_base_url":"{url}","disable_oauth":true,"client_email":"","private_key":"","private_key_id":""}}"#
+    );
+    let variables = [
+        ("AWS_ENDPOINT_URL", &*url),
+        ("AWS_ACCESS_KEY_ID", "id"),
+        ("AWS_SECRET_ACCESS_KEY", "key-secret"),
+        ("AWS_SESSION_TOKEN", "token-secret"),
+        ("GOOGLE_BASE_URL", &url),
+        ("GOOGLE_SERVICE_ACCOUNT_KEY", &google),
+        ("GOOGLE_UNUSED_TOKEN", "token-secret"),
+        ("AZURE_STORAGE_ENDPOINT", &url),
+        ("AZURE_STORAGE_ACCOUNT", "account"),
+        ("AZURE_STORAGE_SAS_TOKEN", "sig=sas-secret"),
+        ("AZURE_UNUSED_TOKEN", "token-secret"),
+    ];
+    for (url, sign) in [
+        ("s3://b/p", "AWS4-HMAC-SHA256"),
+        ("gs://b/p", "PUT /b/p%2Fv1"),
+        ("az://b/p", "sig=sas-secret"),
+    ] {
+        let why = writer(url, &variables, false)
+            .unwrap()
+            .put(LINE, KIND, "x".into())
+            .unwrap_err();
+        assert!(
+            why.contains("403") && why.contains("Denied") && !why.contains("secret"),
+            "{why}"
+        );
+        let head = std::mem::take(&mut *seen.lock().unwrap());
+        assert!(
+            head.starts_with("PUT /b/p") && head.contains(sign),
+            "{head}"
+        );
+    }
+}
+
+#[test]
+fn a_member_reads_only_the_base_that_it_proves() {
+    let (dir, (public, secret)) = (tempfile::tempdir().unwrap(), pair(1));
+    let (place, access) = (Location::Folder(dir.path().join("new")), Access::default());
+    let member = Archive::writer(
+        place.clone(),
+        &access,
+        Recipient::read_all(&public).unwrap(),
+    )
+    .unwrap();
+    member.keep_readable(true);
+    for kind in [
+        Kind::Part {
+            index: 1,
+            id: 1,
+            number: 0,
+        },
+        KIND,
+    ] {
+        member.put(LINE, kind, "content".into()).unwrap();
+    }
+    let objects: Vec<Object> = member.list().unwrap().lines[&LINE]
+        .objects
+        .keys()
+        .copied()
+        .collect();
+    let opened = |archive: &Archive| -> Vec<bool> {
+        archive
+            .read(objects.clone())
+            .map(|read| read == Ok("content".into()))
+            .collect()
+    };
+    assert_eq!(opened(&member), [true, false]);
+    member.keep_readable(false);
+    assert_eq!(opened(&member), [false, false]);
+    let tool = Archive::reader(
+        vec![place],
+        &access,
+        vec![Identity::parse(&secret).unwrap()],
+    );
+    assert_eq!(opened(&tool.unwrap()), [true, true]);
+}
+
+#[test]
+fn only_a_public_key_turns_encryption_on() {
+    let (public, secret) = pair(1);
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "# none\n").unwrap();
+    for list in [
+        &secret,
+        &public[1..],
+        &format!("{}qq", &public[..60]),
+        ",",
+        file.path().to_str().unwrap(),
+    ] {
+        assert!(
+            !Recipient::read_all(list)
+                .unwrap_err()
+                .contains(&secret[20..]),
+            "{list}"
+        );
+    }
+    std::fs::write(&file, format!("# ours\r\n{public}\r\n")).unwrap();
+    let list = format!("{}, {}", pair(2).0, file.path().display());
+    assert_eq!(Recipient::read_all(&list).unwrap().len(), 2);
+}
+
+#[test]
+fn files_of_every_length_open_whole_or_not_at_all() {
+    let keys = [Identity::generate(), Identity::generate()];
+    for length in [0, 1, 65_535, 65_536, 65_537, 131_072] {
+        let plain = vec![7; length];
+        let file = age::encrypt(&plain, &[keys[1].recipient]);
+        assert_eq!(age::decrypt(&file, keys.iter()), Ok(plain));
+        assert_eq!(
+            age::decrypt(&file, keys[..1].iter()),
+            Err(Unreadable::Locked)
+        );
+        for cut in [1, 16, 17, 65_552] {
+            assert!(age::decrypt(&file[..file.len().saturating_sub(cut)], keys.iter()).is_err());
+        }
+    }
+}
+
+#[test]
+fn fuzz_age() {
+    let key = [Identity::parse(&pair(1).1).unwrap()];
+    let sample = age::encrypt(b"content", &[key[0].recipient]);
+    fuzz::target("backup_age", &[&sample], |bytes| {
+        assert!(
+            age::decrypt(bytes, key.iter())
+                .ok()
+                .is_none_or(|plain| plain == b"content")
+        );
+    });
+}
+
+#[test]
+fn fuzz_settings() {
+    let samples: [&[u8]; 4] = [
+        b"s3://bucket/a/b",
+        b"file:///a%20b",
+        b"[default]\nexport aws_token = 'a' # b\n",
+        b"<Code>a</Code><Message>b\n</Message>",
+    ];
+    fuzz::target("backup_settings", &samples, |bytes| {
+        let text = String::from_utf8_lossy(bytes);
+        assert!(
+            Location::parse(&text)
+                .ok()
+                .is_none_or(|place| !place.to_string().contains('\n'))
+        );
+        let _ = Settings(std::collections::BTreeMap::new()).add(Cloud::S3, &text);
+        assert!(!reason(bytes).contains(&b'\n'));
+    });
+}

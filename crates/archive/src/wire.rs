@@ -1,0 +1,135 @@
+//! Sends the requests of `object_store` through our HTTP client.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Request, Uri, header};
+use http_body_util::BodyExt as _;
+use object_store::ClientOptions;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
+};
+use transport::dial::Dialer;
+use transport::http_client::{self, Client, Limits};
+use transport::tls::{Connector, ToolOptions};
+use transport::url::Url;
+
+const CONNECT_MAX: Duration = Duration::from_secs(5);
+/// A request has this long, and a second more for each [`BYTES_PER_SECOND_MIN`].
+const ANSWER_MAX: Duration = Duration::from_secs(20);
+const BYTES_PER_SECOND_MIN: usize = 64 << 10;
+/// Largest answer besides an object: a page of a listing.
+const ANSWER_BYTES_MAX: usize = 16 << 20;
+
+/// The size of the object that a request reads.
+#[derive(Clone, Copy)]
+pub(crate) struct Expected(pub(crate) usize);
+
+#[derive(Clone, Debug)]
+pub(crate) struct Wire {
+    client: Client,
+    /// The server that the operator has named.
+    endpoint: Option<Url>,
+    pub(crate) uses_metadata: bool,
+}
+
+fn server_of(uri: &Uri) -> Option<Url> {
+    let (scheme, authority) = (uri.scheme_str()?, uri.authority()?);
+    let usual = match scheme {
+        _ if authority.as_str().contains('@') => return None,
+        "https" => 443,
+        "http" => 80,
+        _ => return None,
+    };
+    let (host, port) = (authority.host(), authority.port_u16().unwrap_or(usual));
+    Url::parse(&format!("{scheme}://{}:{port}", host.to_ascii_lowercase())).ok()
+}
+
+impl Wire {
+    /// `endpoint` has the name of a variable and its value. `authorities` is a file that replaces the
+    /// system's.
+    pub(crate) fn new(
+        endpoint: Option<(&str, &str)>,
+        authorities: Option<&str>,
+        uses_metadata: bool,
+    ) -> Result<Wire, String> {
+        let server = |(name, url): (&str, &str)| {
+            let (name, server) = (name.to_ascii_uppercase(), url.parse().ok());
+            let server = server.as_ref().and_then(server_of);
+            server.ok_or(format!("{name} must look like https://HOST:PORT"))
+        };
+        let connector = Connector::for_tool(&ToolOptions {
+            authorities: authorities.map(Into::into),
+            ..ToolOptions::default()
+        })?;
+        Ok(Wire {
+            client: Client::new(Dialer::new(CONNECT_MAX, None, connector)),
+            endpoint: endpoint.map(server).transpose()?,
+            uses_metadata,
+        })
+    }
+
+    /// Metadata addresses speak no TLS. So whatever the library decides, it can't reach one.
+    fn allows(&self, server: &Url) -> bool {
+        server.is_tls() || self.uses_metadata || self.endpoint.as_ref() == Some(server)
+    }
+}
+
+impl HttpConnector for Wire {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(self.clone()))
+    }
+}
+
+fn failed(kind: HttpErrorKind, why: impl ToString) -> HttpError {
+    HttpError::new(kind, io::Error::other(why.to_string()))
+}
+
+#[async_trait::async_trait]
+impl HttpService for Wire {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let (mut head, body) = request.into_parts();
+        let server = server_of(&head.uri).filter(|server| self.allows(server));
+        let server = server.ok_or_else(|| {
+            let why = "the credentials would come from a metadata address, and that is not allowed";
+            failed(HttpErrorKind::Unknown, why)
+        })?;
+        // The signature covers the host as the URL has it, without the usual port.
+        let host = head
+            .uri
+            .authority()
+            .and_then(|host| host.as_str().parse().ok());
+        head.headers.extend(host.map(|host| (header::HOST, host)));
+        let path = head.uri.path_and_query().cloned();
+        head.uri = path.map_or_else(Uri::default, Uri::from);
+        let body = body.collect().await?.to_bytes();
+        let expected = head.extensions.get().map_or(0, |Expected(size)| *size);
+        let slow_s = (body.len() + expected) / BYTES_PER_SECOND_MIN;
+        let limits = Limits {
+            timeout: ANSWER_MAX + Duration::from_secs(slow_s as u64),
+            bytes_max: ANSWER_BYTES_MAX.max(expected),
+        };
+        let request = Request::from_parts(head, body);
+        let answer = self.client.fetch_idempotent(&server, request, limits).await;
+        let answer = answer.map_err(|why| match why {
+            http_client::Error::Dial(_) => failed(HttpErrorKind::Connect, why),
+            http_client::Error::Connection(_) => failed(HttpErrorKind::Request, why),
+            http_client::Error::Timeout(_) => failed(HttpErrorKind::Timeout, why),
+            _ => failed(HttpErrorKind::Unknown, why),
+        })?;
+        let is_error = !answer.status().is_success();
+        Ok(answer.map(|body| if is_error { reason(&body) } else { body }.into()))
+    }
+}
+
+/// The code and the sentence in an error's body. The rest may repeat the request's credentials.
+pub(crate) fn reason(body: &[u8]) -> Bytes {
+    let body = String::from_utf8_lossy(body);
+    let after = |start: &str, end| Some(body.split_once(start)?.1.split(end).next()?.trim());
+    let xml = ["<Code>", "<Message>"].map(|tag| after(tag, ['<', '\n']));
+    let json = after("\"error_description\":\"", ['"', '\\']);
+    let parts: Vec<&str> = xml.into_iter().chain([json]).flatten().collect();
+    let text = parts.join(": ").replace(char::is_control, " ");
+    text.chars().take(300).collect::<String>().into()
+}

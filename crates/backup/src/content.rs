@@ -1,0 +1,171 @@
+//! The contents of objects: entries with their times, rows and hashes, each in frames of zstd.
+
+use std::io::{self, BufRead, BufReader, Read, Write as _};
+
+use bytes::Bytes;
+use prost::Message as _;
+use prost::encoding::encode_varint;
+use proto::raftpb::Entry;
+use serde::{Deserialize, Serialize};
+use state::{ReadError, ReadView};
+use storage::fault::Fault;
+
+const LEVEL: i32 = 1;
+/// A record of the store has at most 1 GiB.
+const FIELD_BYTES_MAX: u64 = (1 << 30) + 64;
+const HASHES_BYTES_MAX: u64 = 4 << 10;
+
+/// One frame with all these bytes.
+pub(crate) fn compress(pieces: &[impl AsRef<[u8]>]) -> Bytes {
+    let size = pieces.iter().map(|piece| piece.as_ref().len()).sum();
+    let frame = || {
+        let mut encoder = zstd::Encoder::new(Vec::with_capacity(size), LEVEL)?;
+        encoder.set_pledged_src_size(Some(size as u64))?;
+        for piece in pieces {
+            encoder.write_all(piece.as_ref())?;
+        }
+        encoder.finish()
+    };
+    let mut frame = frame().expect("zstd writes to memory");
+    frame.shrink_to_fit();
+    frame.into()
+}
+
+pub(crate) fn put_entry(out: &mut Vec<u8>, time_ms: u64, entry: &Entry) {
+    encode_varint(time_ms, out);
+    let fits = entry.encode_length_delimited(out);
+    fits.expect("a vector grows");
+}
+
+pub(crate) fn put_row(out: &mut Vec<u8>, bucket: &str, key: &[u8], value: &[u8]) {
+    for field in [bucket.as_bytes(), key, value] {
+        encode_varint(field.len() as u64, out);
+        out.extend_from_slice(field);
+    }
+}
+
+/// Reads entries or rows, one at a time.
+pub(crate) struct Reader<R>(pub(crate) R);
+
+/// The reader for the content of an object.
+pub(crate) fn open(content: &[u8]) -> io::Result<Reader<impl BufRead>> {
+    let decoder = zstd::Decoder::with_buffer(content)?;
+    Ok(Reader(BufReader::with_capacity(128 << 10, decoder)))
+}
+
+impl<R: BufRead> Reader<R> {
+    /// The next entry and its time.
+    pub(crate) fn entry(&mut self) -> io::Result<Option<(u64, Entry)>> {
+        if self.0.fill_buf()?.is_empty() {
+            return Ok(None);
+        }
+        let (time_ms, mut bytes) = (self.number()?, Vec::new());
+        self.field(&mut bytes)?;
+        Ok(Some((time_ms, Entry::decode(Bytes::from(bytes))?)))
+    }
+
+    /// The value of the next row. Its bucket and its key replace the arguments.
+    pub(crate) fn row(
+        &mut self,
+        bucket: &mut Vec<u8>,
+        key: &mut Vec<u8>,
+    ) -> io::Result<Option<Bytes>> {
+        if self.0.fill_buf()?.is_empty() {
+            return Ok(None);
+        }
+        let mut value = Vec::new();
+        for field in [bucket, key, &mut value] {
+            self.field(field)?;
+        }
+        Ok(Some(value.into()))
+    }
+
+    fn number(&mut self) -> io::Result<u64> {
+        let mut number = 0;
+        for shift in (0..63).step_by(7) {
+            let mut byte = [0];
+            self.0.read_exact(&mut byte)?;
+            number |= u64::from(byte[0] & 0x7f) << shift;
+            if byte[0] < 0x80 {
+                return Ok(number);
+            }
+        }
+        Err(io::Error::other("a number is too long"))
+    }
+
+    /// Memory grows only with the bytes that are there.
+    fn field(&mut self, into: &mut Vec<u8>) -> io::Result<()> {
+        let length = self.number()?;
+        if length > FIELD_BYTES_MAX {
+            return Err(io::Error::other(format!("a field has {length} bytes")));
+        }
+        into.clear();
+        while into.len() < length as usize {
+            let buffer = self.0.fill_buf()?;
+            let taken = buffer.len().min(length as usize - into.len());
+            if taken == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+            into.extend_from_slice(&buffer[..taken]);
+            self.0.consume(taken);
+        }
+        Ok(())
+    }
+}
+
+/// Hashes of the data at one index. They are stored, so those of given data must never change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hashes {
+    revision: i64,
+    /// As `etcdctl endpoint hashkv` shows it.
+    keys: u32,
+    v2: u64,
+    users: u32,
+    leases: u32,
+    members: u32,
+}
+
+impl Hashes {
+    /// Reads the index of the view, but no value of v3.
+    ///
+    /// # Errors
+    /// A fault of the view's files.
+    pub fn of(view: &ReadView) -> Result<Hashes, Fault> {
+        let keys = view.hash_kv(0).map_err(|error| match error {
+            ReadError::Fault(fault) => fault,
+            ReadError::Rejected(why) => unreachable!("the newest revision has a hash: {why}"),
+        })?;
+        let digest = view.mark().digest();
+        Ok(Hashes {
+            revision: view.revision(),
+            keys: keys.hash,
+            v2: digest.v2,
+            users: digest.users,
+            leases: digest.leases,
+            members: digest.members,
+        })
+    }
+
+    /// The first part of the data that differs.
+    pub(crate) fn difference(&self, other: &Hashes) -> Option<&'static str> {
+        let parts = [
+            ("revisions", self.revision == other.revision),
+            ("keys", self.keys == other.keys),
+            ("keys of the v2 API", self.v2 == other.v2),
+            ("users and roles", self.users == other.users),
+            ("leases", self.leases == other.leases),
+            ("members", self.members == other.members),
+        ];
+        let differs = parts.into_iter().find(|(_, is_equal)| !is_equal);
+        differs.map(|(part, _)| part)
+    }
+
+    pub(crate) fn to_content(self) -> Bytes {
+        compress(&[serde_json::to_vec(&self).expect("only numbers")])
+    }
+
+    pub(crate) fn from_content(content: &[u8]) -> io::Result<Hashes> {
+        let text = open(content)?.0.take(HASHES_BYTES_MAX);
+        Ok(serde_json::from_reader(text)?)
+    }
+}

@@ -1,0 +1,292 @@
+//! What a repository has, from the names of its objects alone.
+
+use std::collections::BTreeMap;
+
+use crate::name::{VERSION, version_of};
+use crate::{JUMP_MS, Kind, Line, Object, Piece, Point, Problem};
+
+/// The objects of a repository.
+#[derive(Clone, Debug, Default)]
+pub struct Inventory {
+    /// Oldest first.
+    pub lines: BTreeMap<Line, History>,
+    /// A folder below this repository that is a repository, too.
+    pub nested: Option<String>,
+}
+
+/// What a listing says of an object besides its name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Listed {
+    pub size: u64,
+    /// By the clock of the store.
+    pub written_ms: u64,
+}
+
+/// The objects of one line. Their order is by kind, then by index.
+#[derive(Clone, Debug, Default)]
+pub struct History {
+    pub objects: BTreeMap<Object, Listed>,
+}
+
+/// A base, and those of its parts that are there.
+#[derive(Clone, Debug)]
+pub struct Base {
+    pub head: Object,
+    pub at: Point,
+    pub keys: u64,
+    pub parts: Vec<Object>,
+    /// Parts that are missing or cut, the head included.
+    pub missing: u64,
+}
+
+/// A base, and all points that the log reaches from there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Span {
+    pub from: Point,
+    pub to: Point,
+}
+
+/// A place in the log where the clock went back: the uploader's, or that of a new one is behind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Jump {
+    pub after: Point,
+    pub to_ms: u64,
+}
+
+impl Inventory {
+    /// Takes a row of a listing. Other people's objects are ignored.
+    ///
+    /// # Errors
+    /// A newer version has written the object.
+    pub fn add(&mut self, name: &str, listed: Listed) -> Result<(), String> {
+        if let Some(object) = Object::parse(name) {
+            let history = self.lines.entry(object.line).or_default();
+            // Of several copies, a whole one counts.
+            let known = history.objects.entry(object).or_insert(listed);
+            if known.size != object.size {
+                *known = listed;
+            }
+        } else if let Some((folder, _)) = name.rsplit_once('/') {
+            match (folder.rsplit_once('/'), version_of(folder)) {
+                (Some((above, line)), _) if Line::parse(line).is_some() => {
+                    self.nested.get_or_insert_with(|| above.to_owned());
+                }
+                (None, Some(version)) if version > VERSION => {
+                    return Err(format!(
+                        "the folder {folder:?} has backups of format {version}, and this program reads format {VERSION}; use a \
+                         newer Quorate"
+                    ));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether all lines are unbroken. A listing that ran beside a clean-up may deny it wrongly.
+    #[must_use]
+    pub fn is_sound(&self) -> bool {
+        let mut histories = self.lines.values();
+        histories.all(|history| history.problems().is_empty())
+    }
+}
+
+impl History {
+    /// Objects that have their size.
+    pub(crate) fn whole(&self) -> impl DoubleEndedIterator<Item = &Object> {
+        let objects = self.objects.iter();
+        objects.filter_map(|(object, listed)| (listed.size == object.size).then_some(object))
+    }
+
+    /// By their first index.
+    pub(crate) fn pieces(&self) -> impl Iterator<Item = (&Object, &Piece)> {
+        self.whole().filter_map(|object| match &object.kind {
+            Kind::Log(piece) => Some((object, piece)),
+            _ => None,
+        })
+    }
+
+    /// Bytes in the store.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.objects.values().map(|listed| listed.size).sum()
+    }
+
+    /// Oldest first, also those that lack parts.
+    pub(crate) fn all_bases(&self) -> Vec<Base> {
+        let mut parts: BTreeMap<_, BTreeMap<u32, Object>> = BTreeMap::new();
+        for object in self.whole() {
+            if let Kind::Part { index, id, number } = object.kind {
+                let of_base = parts.entry((index, id)).or_default();
+                of_base.insert(number, *object);
+            }
+        }
+        let base = |(head, listed): (&Object, &Listed)| {
+            let Kind::Base {
+                at,
+                id,
+                parts: count,
+                keys,
+            } = head.kind
+            else {
+                return None;
+            };
+            let found = parts.get(&(at.index, id)).into_iter().flatten();
+            let found = found.filter(|(number, _)| **number < count);
+            let parts: Vec<Object> = found.map(|(_, part)| *part).collect();
+            Some(Base {
+                head: *head,
+                at,
+                keys,
+                missing: u64::from(count) - parts.len() as u64
+                    + u64::from(listed.size != head.size),
+                parts,
+            })
+        };
+        self.objects.iter().filter_map(base).collect()
+    }
+
+    /// The complete bases, oldest first.
+    #[must_use]
+    pub fn bases(&self) -> Vec<Base> {
+        let mut bases = self.all_bases();
+        bases.retain(|base| base.missing == 0);
+        bases
+    }
+
+    /// The fewest pieces that lead on from the entry `index`, as far as possible.
+    pub(crate) fn chain(&self, mut index: u64) -> Vec<(Object, Piece)> {
+        let (mut chain, mut pieces) = (Vec::new(), self.pieces().peekable());
+        loop {
+            let within = std::iter::from_fn(|| pieces.next_if(|(_, p)| p.first <= index + 1));
+            match within.max_by_key(|(_, piece)| piece.last.index) {
+                Some((object, piece)) if piece.last.index > index => {
+                    index = piece.last.index;
+                    chain.push((*object, *piece));
+                }
+                _ => return chain,
+            }
+        }
+    }
+
+    /// All that can be restored, oldest first.
+    #[must_use]
+    pub fn spans(&self) -> Vec<Span> {
+        let mut spans: Vec<Span> = Vec::new();
+        for Base { at, .. } in self.bases() {
+            if spans.last().is_none_or(|span| span.to.index < at.index) {
+                let to = self.chain(at.index).last().map_or(at, |(_, p)| p.last);
+                spans.push(Span { from: at, to });
+            }
+        }
+        spans
+    }
+
+    /// The newest point that can be restored.
+    #[must_use]
+    pub fn restorable(&self) -> Option<Point> {
+        self.spans().last().map(|span| span.to)
+    }
+
+    pub(crate) fn log_end(&self) -> Option<Point> {
+        self.pieces().map(|(_, piece)| piece.last).max()
+    }
+
+    /// The newest point that any object names.
+    pub(crate) fn tip(&self) -> Option<Point> {
+        let points = self.objects.keys().filter_map(|object| match object.kind {
+            Kind::Base { at, .. } => Some(at),
+            Kind::Log(piece) => Some(piece.last),
+            _ => None,
+        });
+        points.max()
+    }
+
+    /// Index of the newest base that a member has proven, and the time of that.
+    #[must_use]
+    pub fn proof(&self) -> Option<(u64, u64)> {
+        self.whole().rev().find_map(|object| match object.kind {
+            Kind::Proof { index, time_ms } => Some((index, time_ms)),
+            _ => None,
+        })
+    }
+
+    /// Oldest first.
+    #[must_use]
+    pub fn jumps(&self) -> Vec<Jump> {
+        let (mut jumps, mut last) = (Vec::new(), Point::default());
+        for span in self.spans() {
+            let chain = self.chain(span.from.index).into_iter();
+            let steps = chain.map(|(_, piece)| (piece.first, piece.first_ms, piece.last));
+            let base = (span.from.index, span.from.time_ms, span.from);
+            for (first, first_ms, end) in std::iter::once(base).chain(steps) {
+                // The first entries of a piece that overlaps are older than `last`.
+                let to_ms = if first > last.index {
+                    first_ms
+                } else {
+                    end.time_ms
+                };
+                if to_ms + JUMP_MS < last.time_ms {
+                    jumps.push(Jump { after: last, to_ms });
+                }
+                last = end;
+            }
+        }
+        jumps
+    }
+
+    /// Objects that are cut, and those that must have been there.
+    #[must_use]
+    pub fn problems(&self) -> Vec<Problem> {
+        let spans = self.spans();
+        let problem = |what: String, index: u64| {
+            let span = spans.iter().rfind(|span| span.from.index < index);
+            let good = span.map(|span| span.to);
+            Problem { what, good }
+        };
+        let mut problems = Vec::new();
+        for (object, listed) in &self.objects {
+            if listed.size != object.size {
+                let index = match object.kind {
+                    Kind::Base { at, .. } | Kind::Hashes(at) => at.index,
+                    Kind::Part { index, .. } | Kind::Proof { index, .. } => index,
+                    Kind::Log(piece) => piece.first,
+                };
+                let why = object.wrong_size(listed.size);
+                problems.push(problem(format!("{object} is damaged: {why}"), index));
+            }
+        }
+        for base in self.all_bases().iter().filter(|base| base.missing > 0) {
+            let (head, missing) = (base.head, base.missing);
+            let what = format!("{head} lacks {missing} of its parts");
+            problems.push(problem(what, base.at.index));
+        }
+        for (first, last) in self.holes() {
+            let what = format!("the log has a hole: the entries {first} to {last} are missing");
+            problems.push(problem(what, first));
+        }
+        problems
+    }
+
+    /// First and last index of each range of the log that was uploaded, and is gone.
+    fn holes(&self) -> Vec<(u64, u64)> {
+        let bases = self.all_bases();
+        let (mut holes, mut end) = (Vec::new(), None);
+        for (_, piece) in self.pieces() {
+            // Retention removes the oldest pieces, but none that follow one of the last two bases.
+            let before = end.or_else(|| {
+                let mut newest = bases.iter().rev().take(2).map(|base| base.at.index);
+                newest.find(|index| *index < piece.first)
+            });
+            if let Some(before) = before.filter(|before| before + 1 < piece.first)
+                && !piece.begins
+                // A late request may bring back a piece from before the oldest base.
+                && bases.iter().any(|base| base.at.index + 1 < piece.first)
+            {
+                holes.push((before + 1, piece.first - 1));
+            }
+            end = end.max(Some(piece.last.index));
+        }
+        holes
+    }
+}

@@ -1,0 +1,42 @@
+//! Decides what to upload, what to keep and what a restore needs, and makes a state of a backup.
+//!
+//! A repository has *bases*, copies of all data at an index of the log, and the committed log in
+//! *pieces*. An index has the same entry on every member, so uploads may overlap. An object never
+//! changes, and its name has all that a decision needs: one listing is the whole [`Inventory`].
+//! `docs/formats/backup.md` has the format.
+//!
+//! This crate has no clock, no thread, no socket and no key. `archive` implements [`Store`].
+//!
+//! Start with [`Uploader`] for a member, and with [`plan`] and [`restore`] for the way back.
+#![forbid(unsafe_code)]
+#![warn(unreachable_pub)]
+
+mod content;
+mod inventory;
+mod jobs;
+mod name;
+mod plan;
+mod replay;
+mod retention;
+mod store;
+mod tail;
+#[cfg(test)]
+mod tests;
+mod uploader;
+mod verify;
+
+pub use content::Hashes;
+pub use inventory::{Base, History, Inventory, Jump, Listed, Span};
+pub use jobs::{Done, Host, Task, Upload, Uploaded};
+pub use name::{Kind, Line, Object, Piece, Point};
+pub use plan::{Occurrence, Plan, Refusal, ShowTime, Target, Wish, plan};
+pub use replay::{Failure, Problem, Progress, Restored, Site, restore, try_key};
+pub use retention::Retention;
+pub use store::{Contents, Store, Unreadable};
+pub use uploader::{Note, Now, Options, Sizes, Status, Uploader};
+pub use verify::{Report, Verified, verify};
+
+const HOUR_MS: u64 = 3_600_000;
+const DAY_MS: u64 = 24 * HOUR_MS;
+/// A clock that goes back by more than this has jumped. Less is the usual difference between members.
+const JUMP_MS: u64 = 3_000;

@@ -1,0 +1,244 @@
+//! The names of objects.
+
+use std::fmt;
+
+use proto::raftpb::Entry;
+
+/// The version of the format, with which the name of each line begins.
+pub(crate) const VERSION: u64 = 1;
+
+/// One history of one cluster: a folder of the repository. Two leaders that begin one at the same moment
+/// choose the same.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Line {
+    /// Counts from 1.
+    pub number: u32,
+    pub cluster_id: u64,
+}
+
+impl Line {
+    /// The id of a cluster that is restored from this line. `founding` must have all in which two restores
+    /// can differ, so that members with different data refuse each other.
+    #[must_use]
+    pub fn heir(&self, founding: &[u64]) -> u64 {
+        let bytes: Vec<u8> = founding.iter().flat_map(|n| n.to_be_bytes()).collect();
+        u64::from(self.sum()) << 32 | u64::from(crc32c::crc32c(&bytes))
+    }
+
+    /// Whether this is a line of the cluster, or the cluster was restored from it.
+    #[must_use]
+    pub fn is_kin(&self, cluster_id: u64) -> bool {
+        self.cluster_id == cluster_id || cluster_id >> 32 == u64::from(self.sum())
+    }
+
+    fn sum(&self) -> u32 {
+        crc32c::crc32c(self.to_string().as_bytes())
+    }
+
+    pub(crate) fn parse(text: &str) -> Option<Line> {
+        let mut words = text.strip_prefix("v1-line")?.split('-');
+        Some(Line {
+            number: words.next()?.parse().ok()?,
+            cluster_id: u64::from_str_radix(words.next()?, 16).ok()?,
+        })
+    }
+}
+
+impl fmt::Display for Line {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (number, cluster) = (self.number, self.cluster_id);
+        write!(f, "v{VERSION}-line{number:04}-{cluster:016x}")
+    }
+}
+
+/// The version of the format in the name of a line's folder.
+pub(crate) fn version_of(folder: &str) -> Option<u64> {
+    let (version, _) = folder.strip_prefix('v')?.split_once("-line")?;
+    version.parse().ok()
+}
+
+/// The moment after an entry.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Point {
+    pub index: u64,
+    pub term: u64,
+    pub revision: i64,
+    /// When the uploading member applied the entry, since 1970.
+    pub time_ms: u64,
+    /// Differs between two histories that have other entries at this index. 0: unknown.
+    pub mark: u32,
+}
+
+/// See [`Point::mark`].
+pub(crate) fn mark_of(entry: &Entry) -> u32 {
+    let data = entry.data.as_deref().unwrap_or_default();
+    crc32c::crc32c_append(crc32c::crc32c(&entry.term().to_be_bytes()), data).max(1)
+}
+
+/// Whether two marks of one index show different histories.
+pub(crate) fn differ(one: u32, other: u32) -> bool {
+    one != other && one != 0 && other != 0
+}
+
+/// Consecutive entries of the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Piece {
+    /// Index and time of the first one.
+    pub first: u64,
+    pub first_ms: u64,
+    pub last: Point,
+    /// The mark of the entry before the first.
+    pub follows: u32,
+    /// The entry before the first was never uploaded.
+    pub begins: bool,
+}
+
+/// The content of an object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    /// The hashes of a base. Written after its parts, which have the same `id`.
+    Base {
+        at: Point,
+        id: u32,
+        parts: u32,
+        keys: u64,
+    },
+    /// Rows of the base at `index`. Numbers count from 0.
+    Part {
+        index: u64,
+        id: u32,
+        number: u32,
+    },
+    Log(Piece),
+    /// The hashes of the live data.
+    Hashes(Point),
+    /// A member has restored the base at `index`, and found it right.
+    Proof {
+        index: u64,
+        time_ms: u64,
+    },
+}
+
+/// An object of a repository. Its name is its [`Display`](fmt::Display).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Object {
+    pub line: Line,
+    pub kind: Kind,
+    /// Length and CRC-32C of the stored bytes.
+    pub size: u64,
+    pub sum: u32,
+    pub is_encrypted: bool,
+}
+
+impl Object {
+    /// The object that has these bytes.
+    #[must_use]
+    pub fn of(line: Line, kind: Kind, stored: &[u8], is_encrypted: bool) -> Object {
+        Object {
+            line,
+            kind,
+            size: stored.len() as u64,
+            sum: crc32c::crc32c(stored),
+            is_encrypted,
+        }
+    }
+
+    /// Checks the stored bytes.
+    ///
+    /// # Errors
+    /// What is wrong with them.
+    pub fn check(&self, stored: &[u8]) -> Result<(), String> {
+        if stored.len() as u64 != self.size {
+            return Err(self.wrong_size(stored.len() as u64));
+        }
+        if crc32c::crc32c(stored) != self.sum {
+            return Err("its checksum is wrong".to_owned());
+        }
+        Ok(())
+    }
+
+    pub(crate) fn wrong_size(&self, size: u64) -> String {
+        format!("it has {size} bytes instead of {}", self.size)
+    }
+
+    /// `None`: we never write such a name.
+    #[must_use]
+    pub fn parse(name: &str) -> Option<Object> {
+        let (line, file) = name.split_once('/')?;
+        let (word, numbers) = file.split_once('.')?.0.split_once('-')?;
+        let numbers = numbers.split('-').map(|number| number.parse::<i64>().ok());
+        let numbers: Vec<u64> = numbers.map(|n| Some(n? as u64)).collect::<Option<_>>()?;
+        let (numbers, &[size, sum]) = numbers.split_last_chunk()?;
+        let point = |&[index, term, revision, time_ms, mark]: &[u64; 5]| Point {
+            index,
+            term,
+            revision: revision as i64,
+            time_ms,
+            mark: mark as u32,
+        };
+        let kind = match (word, numbers, numbers.split_first_chunk()) {
+            ("base", _, Some((at, &[id, parts, keys]))) => Kind::Base {
+                at: point(at),
+                id: id as u32,
+                parts: parts as u32,
+                keys,
+            },
+            ("part", &[index, id, number], _) => Kind::Part {
+                index,
+                id: id as u32,
+                number: number as u32,
+            },
+            ("log", _, Some((last, &[first, first_ms, follows, begins])))
+                if (1..=last[0]).contains(&first) =>
+            {
+                Kind::Log(Piece {
+                    first,
+                    first_ms,
+                    last: point(last),
+                    follows: follows as u32,
+                    begins: begins == 1,
+                })
+            }
+            ("hashes", _, Some((at, []))) => Kind::Hashes(point(at)),
+            ("proof", &[index, time_ms], _) => Kind::Proof { index, time_ms },
+            _ => return None,
+        };
+        let object = Object {
+            line: Line::parse(line)?,
+            kind,
+            size,
+            sum: sum as u32,
+            is_encrypted: file.ends_with(".age"),
+        };
+        // This rejects numbers that are too large, and other spellings.
+        (object.to_string() == name).then_some(object)
+    }
+}
+
+impl fmt::Display for Object {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let point = |at: &Point| {
+            let (index, term, revision) = (at.index, at.term, at.revision);
+            format!("{index:012}-{term}-{revision}-{}-{}", at.time_ms, at.mark)
+        };
+        write!(f, "{}/", self.line)?;
+        match &self.kind {
+            Kind::Base {
+                at,
+                id,
+                parts,
+                keys,
+            } => write!(f, "base-{}-{id}-{parts}-{keys}", point(at)),
+            Kind::Part { index, id, number } => write!(f, "part-{index:012}-{id}-{number:05}"),
+            Kind::Log(piece) => {
+                let (first, follows, begins) = (piece.first, piece.follows, u8::from(piece.begins));
+                let (last, time) = (point(&piece.last), piece.first_ms);
+                write!(f, "log-{last}-{first}-{time}-{follows}-{begins}")
+            }
+            Kind::Hashes(at) => write!(f, "hashes-{}", point(at)),
+            Kind::Proof { index, time_ms } => write!(f, "proof-{index:012}-{time_ms}"),
+        }?;
+        let age = if self.is_encrypted { ".age" } else { "" };
+        write!(f, "-{}-{}.zst{age}", self.size, self.sum)
+    }
+}

@@ -1,0 +1,264 @@
+//! Finds the line, the base and the pieces that a restore needs, or says what can be had instead.
+
+use crate::{Base, History, Inventory, JUMP_MS, Jump, Line, Object, Point, Problem, Span};
+
+/// A time that is printed in whole seconds, rounded up, still names its point.
+const ROUNDING_MS: u64 = 1_000;
+
+/// The point to restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Target {
+    Newest,
+    /// All entries up to this time, since 1970.
+    Time(u64),
+    Revision(i64),
+    Index(u64),
+}
+
+/// One of two moments at which the clocks showed the same time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Occurrence {
+    Earlier,
+    Later,
+}
+
+/// What the operator asks for.
+#[derive(Clone, Copy, Debug)]
+pub struct Wish {
+    pub target: Target,
+    /// See [`Line::number`].
+    pub line: Option<u32>,
+    pub occurrence: Option<Occurrence>,
+}
+
+/// How to restore a point.
+#[derive(Clone, Debug)]
+pub struct Plan {
+    pub line: Line,
+    pub base: Base,
+    pub pieces: Vec<Object>,
+    pub target: Target,
+    /// Entries up to this index count whatever their time.
+    pub(crate) floor: u64,
+    /// The end of the last piece. The target is at or before it.
+    pub until: Point,
+    pub(crate) history: History,
+}
+
+/// Reasons why a wish can't be granted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// No base. There may be a repository in this folder below.
+    Empty(Option<String>),
+    NoLine(u32),
+    /// The wish fits each of these lines, which end at these points.
+    Lines(Vec<(Line, Point)>),
+    /// The nearest points that can be restored.
+    Outside(Option<Point>, Option<Point>),
+    Twice(Jump),
+    Broken(Problem),
+}
+
+/// Prints a time of the repository.
+pub type ShowTime<'a> = &'a dyn Fn(u64) -> String;
+
+impl Point {
+    /// For the operator.
+    #[must_use]
+    pub fn text(&self, time: ShowTime<'_>) -> String {
+        let (revision, index) = (self.revision, self.index);
+        format!(
+            "{} (revision {revision}, index {index})",
+            time(self.time_ms)
+        )
+    }
+}
+
+impl Refusal {
+    /// For the operator.
+    #[must_use]
+    pub fn text(&self, time: ShowTime<'_>) -> String {
+        let offer = |point: &Point| format!("{}, with --index {}", point.text(time), point.index);
+        match self {
+            Refusal::Empty(None) => {
+                "there is no complete backup in this place; check the URL, and the log of the \
+                                     cluster's leader"
+                    .to_owned()
+            }
+            Refusal::Empty(Some(below)) => {
+                format!(
+                    "there is no backup in this place, but in its folder {below:?}; add that to the URL"
+                )
+            }
+            Refusal::NoLine(number) => {
+                format!(
+                    "there is no line {number} with a base; `quorate backup list` shows the lines"
+                )
+            }
+            Refusal::Lines(lines) => {
+                let rows = lines.iter().map(|(line, end)| {
+                    let (number, cluster, end) = (line.number, line.cluster_id, end.text(time));
+                    format!("\n  --line {number}: cluster {cluster:x}, until {end}")
+                });
+                let rows: String = rows.collect();
+                format!(
+                    "more than one history fits, because a cluster began again with less data, or two ran at once; choose one:{rows}"
+                )
+            }
+            Refusal::Outside(before, after) => {
+                let nearest = match (before.as_ref().map(offer), after.as_ref().map(offer)) {
+                    (Some(before), Some(after)) => {
+                        format!("it lies between two that are kept:\n  {before}\n  {after}")
+                    }
+                    (Some(newest), None) => format!("the newest is {newest}"),
+                    (None, oldest) => format!("the oldest is {}", oldest.unwrap_or_default()),
+                };
+                format!("the backups do not have this point; {nearest}")
+            }
+            Refusal::Twice(Jump { after, to_ms }) => format!(
+                "this time occurs twice: after {}, the clock of the uploading member went back to {}. Add --occurrence earlier or \
+                 --occurrence later, or use --revision",
+                after.text(time),
+                time(*to_ms)
+            ),
+            Refusal::Broken(problem) => problem.text(time),
+        }
+    }
+}
+
+/// Plans a restore from the names of the objects.
+///
+/// # Errors
+/// The point is not there, or the wish fits more than one.
+pub fn plan(inventory: &Inventory, wish: Wish) -> Result<Plan, Refusal> {
+    let lines = inventory.lines.iter();
+    let lines = lines.filter(|(line, _)| wish.line.is_none_or(|number| number == line.number));
+    let mut lines: Vec<_> = lines.collect();
+    // The second of two lines with one number was given up at once.
+    lines.dedup_by(|second, first| {
+        second.0.number == first.0.number && first.1.restorable().is_some()
+    });
+    let line = choose(&lines, wish.target).map_err(|why| match (why, wish.line) {
+        (Refusal::Empty(_), number) => {
+            let mut problems = lines.iter().flat_map(|(_, history)| history.problems());
+            let none = number.map_or(Refusal::Empty(inventory.nested.clone()), Refusal::NoLine);
+            problems.next().map_or(none, Refusal::Broken)
+        }
+        (why, _) => why,
+    })?;
+    within(line, &inventory.lines[&line], wish)
+}
+
+/// Whether the target is at or after the point.
+fn is_reached(target: Target, point: &Point) -> bool {
+    match target {
+        Target::Newest => true,
+        Target::Time(time_ms) => point.time_ms <= time_ms,
+        Target::Revision(revision) => point.revision <= revision,
+        Target::Index(index) => point.index <= index,
+    }
+}
+
+/// Whether the target is after the point.
+fn is_passed(target: Target, point: &Point) -> bool {
+    match target {
+        Target::Newest => true,
+        Target::Time(time_ms) => point.time_ms + ROUNDING_MS <= time_ms,
+        Target::Revision(revision) => point.revision < revision,
+        Target::Index(index) => point.index < index,
+    }
+}
+
+fn choose(lines: &[(&Line, &History)], target: Target) -> Result<Line, Refusal> {
+    let extent = |(line, history): &(&Line, &History)| {
+        let spans = history.spans();
+        let (from, to) = (spans.first()?.from, spans.last()?.to);
+        Some((**line, Span { from, to }))
+    };
+    let lines: Vec<(Line, Span)> = lines.iter().filter_map(extent).collect();
+    let oldest = lines.first().ok_or(Refusal::Empty(None))?;
+    let begun = (lines.iter()).filter(|(_, span)| is_reached(target, &span.from));
+    let begun: Vec<_> = begun.collect();
+    let newest = *begun.last().unwrap_or(&oldest);
+    let is_at_once = |span: &Span| span.to.time_ms > newest.1.from.time_ms + JUMP_MS;
+    let mut fitting = begun.clone();
+    fitting.retain(|(line, span)| match target {
+        Target::Newest => {
+            // A cluster that lost its disks starts empty. Its data is not what the operator wants.
+            let has_more = span.to.revision > newest.1.to.revision;
+            let is_last = begun.iter().rev().take(2).any(|(last, _)| last == line);
+            *line == newest.0 || is_at_once(span) || has_more && is_last
+        }
+        Target::Time(_) => *line == newest.0 || is_at_once(span) && !is_passed(target, &span.to),
+        Target::Revision(_) | Target::Index(_) => !is_passed(target, &span.to),
+    });
+    match fitting[..] {
+        [] => Ok(newest.0),
+        [(line, _)] => Ok(*line),
+        _ => {
+            let ends = fitting.iter().map(|(line, span)| (*line, span.to));
+            Err(Refusal::Lines(ends.collect()))
+        }
+    }
+}
+
+fn within(line: Line, history: &History, wish: Wish) -> Result<Plan, Refusal> {
+    let target = wish.target;
+    let (floor, ceiling) = bounds(history, wish)?;
+    let fits = |at: &Point| at.index <= floor || is_reached(target, at) && at.index <= ceiling;
+    let spans = history.spans();
+    let Some(base) = history.bases().into_iter().rfind(|base| fits(&base.at)) else {
+        return Err(Refusal::Outside(None, spans.first().map(|span| span.from)));
+    };
+    let (mut pieces, mut until) = (Vec::new(), base.at);
+    let mut is_met = false;
+    for (object, piece) in history.chain(base.at.index) {
+        is_met = match target {
+            Target::Time(time_ms) => {
+                // The entry at the floor has the time before the jump.
+                let is_late = until.index > floor && until.time_ms > time_ms;
+                is_late || until.index >= floor && piece.first_ms > time_ms
+            }
+            _ => !is_passed(target, &until),
+        };
+        if is_met {
+            break;
+        }
+        pieces.push(object);
+        until = piece.last;
+    }
+    if !is_met && (is_passed(target, &until) || until.index < floor) {
+        let next = spans.iter().find(|span| span.from.index > until.index);
+        let is_cut_short = next.is_none() && history.tip().is_some_and(|t| t.index > until.index);
+        let is_at_end = |problem: &Problem| problem.good == Some(until);
+        match history.problems().into_iter().find(is_at_end) {
+            Some(problem) if is_cut_short => return Err(Refusal::Broken(problem)),
+            // An idle cluster uploads nothing, so its last point holds for all later times.
+            _ if next.is_none() && matches!(target, Target::Newest | Target::Time(_)) => {}
+            _ => return Err(Refusal::Outside(Some(until), next.map(|span| span.from))),
+        }
+    }
+    Ok(Plan {
+        line,
+        base,
+        pieces,
+        target,
+        floor,
+        until,
+        history: history.clone(),
+    })
+}
+
+/// The indexes between which the wished occurrence of a time lies.
+fn bounds(history: &History, wish: Wish) -> Result<(u64, u64), Refusal> {
+    let mut jumps = history.jumps();
+    jumps.retain(|jump| {
+        matches!(wish.target, Target::Time(time) if (jump.to_ms..jump.after.time_ms).contains(&time))
+    });
+    match (jumps.first(), jumps.last(), wish.occurrence) {
+        (Some(first), _, None) => Err(Refusal::Twice(*first)),
+        (Some(first), _, Some(Occurrence::Earlier)) => Ok((0, first.after.index)),
+        (_, Some(last), _) => Ok((last.after.index, u64::MAX)),
+        _ => Ok((0, u64::MAX)),
+    }
+}

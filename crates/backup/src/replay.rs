@@ -1,0 +1,398 @@
+//! Builds a state from a base and the log. It holds the key index in memory, as a member does, and little else.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use proto::raftpb::Entry;
+use state::membership::Member;
+use state::{Importer, Params, ReadView, State};
+use storage::catalog::Catalog;
+use storage::disk::Disk;
+use storage::fault::{Fault, FaultKind};
+use storage::segments::SegmentsOptions;
+
+use crate::name::{differ, mark_of};
+use crate::{
+    Base, Hashes, History, Line, Object, Piece, Plan, Point, ShowTime, Store, Target, Unreadable,
+    content,
+};
+
+/// Bytes of entries between two checkpoints.
+const CHECKPOINT_BYTES: usize = 8 << 20;
+/// What an entry costs until then, besides its data.
+const ENTRY_BYTES: usize = 64;
+/// A segment is rewritten when at most this share of its bytes is live.
+const REWRITE_SHARE: f64 = 0.5;
+
+/// Damage in a repository.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Problem {
+    pub what: String,
+    /// The last point before it that can be restored.
+    pub good: Option<Point>,
+}
+
+impl Problem {
+    /// For the operator.
+    #[must_use]
+    pub fn text(&self, time: ShowTime<'_>) -> String {
+        let Some(good) = self.good else {
+            return format!("{}; no point before that can be restored", self.what);
+        };
+        let (what, point, index) = (&self.what, good.text(time), good.index);
+        format!("{what}; the last good point is {point}, which --index {index} restores")
+    }
+}
+
+/// Reasons why a restore ends early.
+#[derive(Clone, Debug)]
+pub enum Failure {
+    Broken(Problem),
+    /// No key opens an object.
+    Locked,
+    Store(String),
+    /// A fault of the [`Site`].
+    Site(Fault),
+}
+
+impl From<Fault> for Failure {
+    fn from(fault: Fault) -> Failure {
+        Failure::Site(fault)
+    }
+}
+
+/// Called with the stored size of each object that has been read. An error ends the work.
+pub type Progress<'a> = &'a mut dyn FnMut(u64) -> Result<(), Fault>;
+
+/// The place where a state is built.
+pub struct Site<'a> {
+    pub disk: Arc<dyn Disk>,
+    /// Must exist. Its files are removed.
+    pub dir: &'a Path,
+    /// See [`SegmentsOptions::salt`].
+    pub salt: u32,
+    pub progress: Progress<'a>,
+}
+
+impl Site<'_> {
+    fn options(&self) -> SegmentsOptions {
+        SegmentsOptions {
+            salt: self.salt,
+            cache_bytes: 1 << 20,
+            ..SegmentsOptions::default()
+        }
+    }
+
+    fn clear(&self) -> Result<(), Fault> {
+        let (disk, dir) = (&self.disk, self.dir);
+        let remove = |names: Vec<String>| names.iter().try_for_each(|n| disk.remove(&dir.join(n)));
+        let cleared = disk.list(dir).and_then(remove);
+        cleared.map_err(|error| Fault::write_failed(dir.display(), &error))
+    }
+}
+
+fn params() -> Params {
+    Params {
+        quota_bytes: None,
+        ..Params::default()
+    }
+}
+
+/// The state at a point of a line.
+pub struct Restored {
+    pub at: Point,
+    /// Damage that other objects have made up for.
+    pub bypassed: Vec<String>,
+    line: Line,
+    state: State,
+    catalog: Catalog,
+    unsaved_bytes: usize,
+    /// The state has applied an entry that it should not have.
+    is_wrong: bool,
+}
+
+/// Carries out a plan. If an object is bad, tries others that lead to the same point.
+///
+/// # Errors
+/// The directory of `site` may have files then.
+pub fn restore(store: &dyn Store, plan: &Plan, site: &mut Site<'_>) -> Result<Restored, Failure> {
+    let (mut history, mut bypassed) = (plan.history.clone(), Vec::new());
+    let mut bases = history.bases();
+    bases.retain(|base| base.head <= plan.base.head);
+    let mut restored = loop {
+        let Some(base) = bases.pop() else {
+            let what = bypassed.swap_remove(0);
+            return Err(Failure::Broken(Problem { what, good: None }));
+        };
+        match Restored::from_base(store, &base, site) {
+            Err(Failure::Broken(problem)) => bypassed.push(problem.what),
+            restored => break restored?,
+        }
+    };
+    restored.bypassed = bypassed;
+    let floor = plan.floor.max(plan.base.at.index);
+    let wants = |at: &Point, time_ms| match plan.target {
+        _ if at.index < floor => true,
+        Target::Newest => true,
+        Target::Time(last_ms) => time_ms <= last_ms,
+        Target::Revision(revision) => at.revision < revision,
+        Target::Index(index) => at.index < index,
+    };
+    let until = plan.until.index;
+    let is_stopped = restored.follow(store, &mut history, until, &wants, site)?;
+    if is_stopped || restored.at.index >= until {
+        return Ok(restored);
+    }
+    Err(Failure::Broken(Problem {
+        what: restored.bypassed.join(", and "),
+        good: Some(restored.at),
+    }))
+}
+
+/// Checks that the store answers, and has keys for the first and the last object of a plan.
+///
+/// # Errors
+/// Never damage: a restore may get around that.
+pub fn try_key(store: &dyn Store, plan: &Plan) -> Result<(), Failure> {
+    let objects = [&plan.base.head].into_iter().chain(plan.pieces.last());
+    let objects: Vec<Object> = objects.copied().collect();
+    let mut contents = objects.iter().zip(store.read(objects.clone()));
+    contents.try_for_each(|(object, read)| match content_of(object, read) {
+        Ok(_) | Err(Failure::Broken(_)) => Ok(()),
+        Err(failure) => Err(failure),
+    })
+}
+
+fn broken(what: String) -> Failure {
+    Failure::Broken(Problem { what, good: None })
+}
+
+fn damaged(object: &Object, why: impl std::fmt::Display) -> Failure {
+    broken(format!("{object} is damaged: {why}"))
+}
+
+pub(crate) fn content_of(
+    object: &Object,
+    read: Result<Bytes, Unreadable>,
+) -> Result<Bytes, Failure> {
+    read.map_err(|why| match why {
+        Unreadable::Missing => broken(format!("{object} is missing")),
+        Unreadable::Damaged(why) => damaged(object, why),
+        Unreadable::Locked => Failure::Locked,
+        Unreadable::Store(why) => Failure::Store(why),
+    })
+}
+
+/// A fault of the state is the object's if the state refuses its content.
+fn blame(object: &Object) -> impl Fn(Fault) -> Failure {
+    move |fault| match fault.kind() {
+        FaultKind::Corrupted | FaultKind::Gap | FaultKind::Format => {
+            broken(format!("{object} can't be used: {}", fault.finding()))
+        }
+        _ => Failure::Site(fault),
+    }
+}
+
+pub(crate) fn recorded_hashes(store: &dyn Store, object: &Object) -> Result<Hashes, Failure> {
+    let read = store.read(vec![*object]).next().expect("one for each");
+    Hashes::from_content(&content_of(object, read)?).map_err(|why| damaged(object, why))
+}
+
+impl Restored {
+    /// The data.
+    #[must_use]
+    pub fn view(&self) -> ReadView {
+        self.state.view()
+    }
+
+    /// Makes the site's directory the store of a new cluster: see [`State::refound`].
+    ///
+    /// # Errors
+    /// A fault of the site.
+    pub fn found(mut self, members: &[Member], term: u64, bump: u64) -> Result<(), Fault> {
+        self.save()?;
+        let mut job = self.state.refound(members, term, bump)?;
+        job.run(&mut self.catalog).map(drop)
+    }
+
+    pub(crate) fn from_base(
+        store: &dyn Store,
+        base: &Base,
+        site: &mut Site<'_>,
+    ) -> Result<Restored, Failure> {
+        let recorded = recorded_hashes(store, &base.head)?;
+        site.clear()?;
+        // Segments without a catalog count as damage, so it comes first.
+        let (mut catalog, _) = Catalog::open(site.disk.clone(), site.dir)?;
+        let mut importer = Importer::new(params(), site.disk.clone(), site.dir, site.options())?;
+        let (mut bucket, mut key) = (Vec::new(), Vec::new());
+        for (part, read) in base.parts.iter().zip(store.read(base.parts.clone())) {
+            let (content, bad) = (content_of(part, read)?, |why: io::Error| damaged(part, why));
+            let mut rows = content::open(&content).map_err(bad)?;
+            while let Some(value) = rows.row(&mut bucket, &mut key).map_err(bad)? {
+                let bucket = String::from_utf8_lossy(&bucket);
+                importer.row(&bucket, &key, value).map_err(blame(part))?;
+            }
+            (site.progress)(part.size)?;
+        }
+        let (mut state, mut job) = importer.finish().map_err(blame(&base.head))?;
+        state.checkpointed(job.run(&mut catalog)?);
+        if state.applied() != (base.at.index, base.at.term) {
+            return Err(damaged(&base.head, "its rows are those of another index"));
+        }
+        let restored = Restored {
+            at: base.at,
+            bypassed: Vec::new(),
+            line: base.head.line,
+            state,
+            catalog,
+            unsaved_bytes: 0,
+            is_wrong: false,
+        };
+        restored.compare(&base.head, &recorded)?;
+        Ok(restored)
+    }
+
+    /// Compares the data with the hashes that `object` has recorded.
+    pub(crate) fn compare(&self, object: &Object, recorded: &Hashes) -> Result<(), Failure> {
+        match Hashes::of(&self.view())?.difference(recorded) {
+            None => Ok(()),
+            Some(part) => Err(broken(format!(
+                "the restored {part} differ from the live ones that {object} describes"
+            ))),
+        }
+    }
+
+    /// Applies the log up to the index `until`, or as far as it goes, while `wants` says so of the next
+    /// entry's time. Returns whether `wants` has ended it. Bad pieces leave `history`.
+    pub(crate) fn follow(
+        &mut self,
+        store: &dyn Store,
+        history: &mut History,
+        until: u64,
+        wants: &dyn Fn(&Point, u64) -> bool,
+        site: &mut Site<'_>,
+    ) -> Result<bool, Failure> {
+        let mut bad = Vec::new();
+        'chain: while self.at.index < until {
+            let mut chain = history.chain(self.at.index);
+            chain.retain(|(_, piece)| piece.first <= until);
+            let contents = store.read(chain.iter().map(|(object, _)| *object).collect());
+            for ((object, piece), read) in chain.iter().zip(contents) {
+                let before = self.at;
+                let is_missing = read == Err(Unreadable::Missing);
+                let applied = content_of(object, read)
+                    .and_then(|content| self.apply(object, piece, &content, until, wants));
+                let problem = match applied {
+                    Ok(false) => {
+                        (site.progress)(object.size)?;
+                        continue;
+                    }
+                    Err(Failure::Broken(problem)) if !self.is_wrong => problem,
+                    Err(Failure::Broken(Problem { what, .. })) => {
+                        let good = Some(before);
+                        return Err(Failure::Broken(Problem { what, good }));
+                    }
+                    other => return other,
+                };
+                bad.push(*object);
+                // The uploader may have joined it with others meanwhile.
+                if is_missing {
+                    let mut lines = store.list().map_err(Failure::Store)?.lines;
+                    *history = lines.remove(&self.line).unwrap_or_default();
+                }
+                history.objects.retain(|object, _| !bad.contains(object));
+                if !is_missing || history.chain(self.at.index).is_empty() {
+                    self.bypassed.push(problem.what);
+                }
+                continue 'chain;
+            }
+            break;
+        }
+        if self.at.index < until && self.bypassed.is_empty() {
+            let what = format!("the log has no entry {}", self.at.index + 1);
+            self.bypassed.push(what);
+        }
+        Ok(false)
+    }
+
+    /// Like [`Restored::follow`], for one piece.
+    fn apply(
+        &mut self,
+        object: &Object,
+        piece: &Piece,
+        content: &[u8],
+        until: u64,
+        wants: &dyn Fn(&Point, u64) -> bool,
+    ) -> Result<bool, Failure> {
+        let bad = |why: io::Error| damaged(object, why);
+        let mut entries = content::open(content).map_err(bad)?;
+        for index in piece.first..=piece.last.index.min(until) {
+            let next = entries.entry().map_err(bad)?;
+            let (time_ms, entry) = (next.filter(|(_, entry)| entry.index() == index))
+                .ok_or_else(|| damaged(object, format!("it lacks the entry {index}")))?;
+            let is_foreign = match index.checked_sub(self.at.index) {
+                Some(0) => differ(mark_of(&entry), self.at.mark),
+                Some(1) => index == piece.first && differ(piece.follows, self.at.mark),
+                _ => false,
+            };
+            if is_foreign {
+                return Err(broken(format!(
+                    "{object} is from another history, such as that of a copy of a member's machine"
+                )));
+            }
+            if index > self.at.index {
+                if !wants(&self.at, time_ms) {
+                    return Ok(true);
+                }
+                self.step(&entry, time_ms).map_err(blame(object))?;
+            }
+        }
+        if self.at.index == piece.last.index && self.at.revision != piece.last.revision {
+            let (got, live) = (self.at.revision, piece.last.revision);
+            self.is_wrong = true;
+            return Err(broken(format!(
+                "{object} leads to revision {got}, but the cluster was at {live}"
+            )));
+        }
+        Ok(false)
+    }
+
+    fn step(&mut self, entry: &Entry, time_ms: u64) -> Result<(), Fault> {
+        let applied = self.state.apply(entry);
+        self.is_wrong = applied.is_err();
+        let applied = applied?;
+        self.at = Point {
+            index: entry.index(),
+            term: entry.term(),
+            revision: self.at.revision + i64::from(applied.changes > 0),
+            time_ms,
+            mark: mark_of(entry),
+        };
+        while let Some(job) = self.state.hash_job() {
+            self.state.hashed(&job.run()?);
+        }
+        self.unsaved_bytes += entry.data.as_ref().map_or(0, Bytes::len)
+            + ENTRY_BYTES * (1 + applied.changes as usize);
+        if self.unsaved_bytes >= CHECKPOINT_BYTES {
+            self.save()?;
+        }
+        Ok(())
+    }
+
+    /// Frees the memory of new records, and the space of dead ones.
+    fn save(&mut self) -> Result<(), Fault> {
+        self.unsaved_bytes = 0;
+        while self.state.maintain(usize::MAX) {}
+        loop {
+            let done = self.state.checkpoint().run(&mut self.catalog)?;
+            self.state.checkpointed(done);
+            let Some(job) = self.state.rewrite(REWRITE_SHARE) else {
+                return Ok(());
+            };
+            self.state.rewritten(job.run()?);
+        }
+    }
+}

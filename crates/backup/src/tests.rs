@@ -1,0 +1,124 @@
+//! Names and contents. `sim::backups` tests the decisions.
+
+use proto::raftpb::Entry;
+
+use crate::content::{self, Reader};
+use crate::{DAY_MS, Hashes, Inventory, Listed, Object, Retention, Target, Wish};
+
+const NAMES: [&str; 6] = [
+    "v1-line0001-00000000000000aa/base-000000000005-2-3-1800000000000-77-9-1-2-80-123.zst",
+    "v1-line0001-00000000000000aa/part-000000000005-9-00000-500-4.zst",
+    "v1-line0001-00000000000000aa/log-000000000009-2-7-1800000002000-78-6-1800000001000-77-1-60-5.zst.age",
+    "v1-line0001-00000000000000aa/log-000000000012-2-9-1800000004000-79-10-1800000003000-78-0-60-5.zst",
+    "v1-line0001-00000000000000aa/hashes-000000000009-2-7-1800000002000-78-80-6.zst",
+    "v1-line0001-00000000000000aa/proof-000000000005-1800000000500-9-7.zst",
+];
+
+fn inventory_of<'a>(names: impl Iterator<Item = &'a str>) -> Result<Inventory, String> {
+    let mut inventory = Inventory::default();
+    for name in names {
+        let size = Object::parse(name).map_or(0, |object| object.size);
+        inventory.add(
+            name,
+            Listed {
+                size,
+                written_ms: 1_800_000_005_000,
+            },
+        )?;
+    }
+    Ok(inventory)
+}
+
+#[test]
+fn names_of_version_1_keep_their_meaning() {
+    let inventory = inventory_of(NAMES.into_iter()).unwrap();
+    let (line, history) = inventory.lines.first_key_value().unwrap();
+    assert_eq!(
+        (line.number, line.cluster_id, history.objects.len()),
+        (1, 0xaa, 6)
+    );
+    let end = history.restorable().unwrap();
+    assert_eq!(
+        (end.index, end.revision, end.time_ms),
+        (12, 9, 1_800_000_004_000)
+    );
+    assert_eq!(history.proof(), Some((5, 1_800_000_000_500)));
+    assert!(inventory.is_sound());
+}
+
+#[test]
+fn foreign_names_are_ignored_and_newer_ones_refused() {
+    let (copy, nested) = (format!("{}.bak", NAMES[0]), format!("prod/{}", NAMES[0]));
+    let inventory = inventory_of(["notes.txt", &copy, &nested].into_iter()).unwrap();
+    assert!(inventory.lines.is_empty());
+    assert_eq!(inventory.nested.as_deref(), Some("prod"));
+    let newer = inventory_of(["v2-line0001/x"].into_iter()).unwrap_err();
+    assert!(newer.contains("format 2"), "{newer}");
+}
+
+#[test]
+fn fuzz_listings() {
+    let retention = Retention {
+        log_ms: 0,
+        days: 1,
+        weeks: 1,
+    };
+    fuzz::target("backup_listing", &[NAMES.join("\n").as_bytes()], |bytes| {
+        let Ok(mut inventory) = inventory_of(String::from_utf8_lossy(bytes).lines()) else {
+            return;
+        };
+        for target in [
+            Target::Newest,
+            Target::Time(1_800_000_002_500),
+            Target::Revision(8),
+        ] {
+            let wish = Wish {
+                target,
+                line: None,
+                occurrence: None,
+            };
+            let _ = crate::plan(&inventory, wish).map_err(|why| why.text(&|time| time.to_string()));
+        }
+        let ends = |inventory: &Inventory| -> Vec<_> {
+            let ends = inventory.lines.values().map(crate::History::restorable);
+            ends.map(|end| end.map(|point| point.index)).collect()
+        };
+        let before = ends(&inventory);
+        for object in retention.surplus(&inventory, 1_800_000_000_000 + 99 * DAY_MS) {
+            inventory
+                .lines
+                .get_mut(&object.line)
+                .unwrap()
+                .objects
+                .remove(&object);
+        }
+        assert_eq!(ends(&inventory), before);
+    });
+}
+
+#[test]
+fn fuzz_contents() {
+    let (mut entries, mut rows) = (Vec::new(), Vec::new());
+    let entry = Entry {
+        index: Some(3),
+        data: Some("data".into()),
+        ..Entry::default()
+    };
+    content::put_entry(&mut entries, 1_800_000_000_000, &entry);
+    content::put_row(&mut rows, "key", b"name", b"value");
+    assert_eq!(
+        Reader(&entries[..]).entry().unwrap(),
+        Some((1_800_000_000_000, entry))
+    );
+    let hashes =
+        content::compress(&[r#"{"revision":1,"keys":2,"v2":3,"users":4,"leases":5,"members":6}"#]);
+    Hashes::from_content(&hashes).unwrap();
+    fuzz::target("backup_content", &[&entries, &rows, &hashes], |bytes| {
+        let (mut entries, mut rows) = (Reader(bytes), Reader(bytes));
+        while let Ok(Some(_)) = entries.entry() {}
+        while let Ok(Some(value)) = rows.row(&mut Vec::new(), &mut Vec::new()) {
+            assert!(value.len() < bytes.len());
+        }
+        let _ = Hashes::from_content(bytes);
+    });
+}

@@ -1,0 +1,274 @@
+//! Schedules the work besides the log: listings, bases, hashes, proofs and clean-ups.
+
+use super::course::{Course, line_of};
+use super::{Note, Now, Uploader};
+use crate::jobs::{Outcome, Work};
+use crate::{
+    DAY_MS, Done, HOUR_MS, History, Inventory, Kind, Object, Point, Problem, Retention, Task,
+};
+
+/// Time between a change that leaves surplus objects and their removal.
+const TIDY_AFTER_MS: u64 = 20_000;
+/// Time between two listings, with uploads and without any.
+const SURVEY_EVERY_MS: (u64, u64) = (HOUR_MS, 6 * HOUR_MS);
+/// Hashes are recorded soon after a base, then less and less often.
+const HASHES_AFTER_MS: (u64, u64) = (5_000, 600_000);
+/// Pause after a proof that could not be made, or that has found damage again.
+const PROOF_PAUSE_MS: u64 = HOUR_MS / 6;
+/// Pause after finding another cluster's repository.
+const FOREIGN_PAUSE_MS: u64 = 60_000;
+
+/// Times are by [`Now::mono_ms`].
+#[derive(Default)]
+pub(super) struct Schedule {
+    survey_at: u64,
+    /// What the store had when the running listing began.
+    expected: Option<Point>,
+    surplus: Vec<Object>,
+    began: u64,
+    base_not_before: u64,
+    /// Time of the newest base, and [`crate::tail::Tail::total_bytes`] then.
+    based: (u64, u64),
+    /// The same for the running base, and whether it is to be proven.
+    basing: (u64, bool),
+    /// Index and time of the newest hashes.
+    hashed: (u64, u64),
+    /// The newest base is ours, and waits for its proof.
+    is_fresh: bool,
+    proof_not_before: u64,
+    /// Bases before this index are known to be damaged.
+    sound_from: u64,
+    /// The reason why the last proof could not be made.
+    pub(super) unprovable: Option<String>,
+    /// The difference of the two clocks, and the end of the distrust after it has changed.
+    clocks: Option<(i64, u64)>,
+}
+
+impl Schedule {
+    pub(super) fn tidy_soon(&mut self, now: Now) {
+        self.survey_at = self.survey_at.min(now.mono_ms + TIDY_AFTER_MS);
+    }
+
+    pub(super) fn uploaded(&mut self, now: Now) {
+        self.survey_at = self.survey_at.min(now.mono_ms + SURVEY_EVERY_MS.0);
+    }
+
+    /// After a leap of the wall clock, everything would look old. Nothing goes by age for a day.
+    fn trusts_clock(&mut self, now: Now) -> bool {
+        let offset = now.wall_ms as i64 - now.mono_ms as i64;
+        let (known, until) = self.clocks.get_or_insert((offset, 0));
+        if known.abs_diff(offset) > HOUR_MS {
+            (*known, *until) = (offset, now.mono_ms + DAY_MS);
+        }
+        now.mono_ms >= *until
+    }
+}
+
+impl Uploader {
+    /// The next task, if one is due.
+    pub fn next_task(&mut self, now: Now) -> Option<Task> {
+        self.leads?;
+        if self.tasks.is_busy || now.mono_ms < self.tasks.not_before {
+            return None;
+        }
+        let work = self.next_work(now)?;
+        (self.tasks.is_busy, self.schedule.began) = (true, now.mono_ms);
+        let epoch = self.epoch;
+        Some(Task { epoch, work })
+    }
+
+    fn next_work(&mut self, now: Now) -> Option<Work> {
+        let (schedule, options) = (&mut self.schedule, &self.options);
+        let course = self.course.as_ref();
+        let Some(course) = course.filter(|_| now.mono_ms < schedule.survey_at) else {
+            schedule.expected = course.and_then(|course| course.restorable);
+            return Some(Work::Survey);
+        };
+        // First, because the store may be full.
+        if !schedule.surplus.is_empty() {
+            return Some(Work::Remove(std::mem::take(&mut schedule.surplus)));
+        }
+        let (line, at, view) = (course.line, self.tail.last, self.view.clone());
+        let base = course.base.map_or(0, |base| base.index);
+        let is_older = |since: u64, age| now.mono_ms.saturating_sub(since) >= age;
+        let is_unproven = |age| options.proves && course.proven_ms.is_none_or(|t| is_older(t, age));
+        let wants_proof =
+            is_unproven(options.interval_ms) && now.mono_ms >= schedule.proof_not_before;
+        let is_changed = self.tail.changed > base;
+        let log_bytes = self.tail.total_bytes - schedule.based.1;
+        let is_long = log_bytes >= options.sizes.base_after_bytes.max(2 * view.live_bytes());
+        let wants_base = !course.is_whole()
+            || is_changed && (is_long || is_older(schedule.based.0, options.interval_ms))
+            || wants_proof && !schedule.is_fresh && (is_changed || course.proven < base);
+        let is_provable = schedule.is_fresh && now.mono_ms >= schedule.proof_not_before;
+        if course.is_whole() && (is_provable || wants_proof && !wants_base) {
+            let (index, time_ms) = (base, now.wall_ms);
+            return Some(Work::Prove {
+                line,
+                first: schedule.sound_from,
+                record: (course.proven < base).then_some(Kind::Proof { index, time_ms }),
+            });
+        }
+        if wants_base && now.mono_ms >= schedule.base_not_before {
+            let is_to_prove = is_unproven(options.interval_ms / 2);
+            (schedule.basing, schedule.is_fresh) = ((self.tail.total_bytes, is_to_prove), false);
+            self.tail.close();
+            self.options.salt = self.options.salt.wrapping_add(1);
+            return Some(Work::Base {
+                line,
+                at,
+                view,
+                id: self.options.salt,
+                part_bytes: self.options.sizes.part_bytes,
+                is_to_prove,
+            });
+        }
+        let pause = schedule.hashed.1.saturating_sub(schedule.based.0);
+        let pause = pause.clamp(HASHES_AFTER_MS.0, HASHES_AFTER_MS.1);
+        let is_unhashed = self.tail.changed > schedule.hashed.0.max(base);
+        (is_unhashed && course.is_whole() && is_older(schedule.hashed.1, pause)).then(|| {
+            (schedule.hashed, self.flush_to) = ((at.index, now.mono_ms), at.index);
+            Work::Hashes(line, at, view)
+        })
+    }
+
+    /// Takes the result of [`Uploader::next_task`].
+    pub fn done(&mut self, done: Done, now: Now) {
+        self.tasks.is_busy = false;
+        if done.epoch != self.epoch {
+            return;
+        }
+        let mut pause_ms = 0;
+        let failure = match done.outcome {
+            Outcome::Surveyed(Ok(inventory)) => {
+                let refusal = self.surveyed(&inventory, now).err();
+                pause_ms = refusal.as_ref().map_or(0, |_| FOREIGN_PAUSE_MS);
+                refusal
+            }
+            Outcome::Surveyed(Err(why)) => Some(why),
+            Outcome::Based(at, outcome) => {
+                self.based(at, outcome.is_ok(), now);
+                outcome.err()
+            }
+            Outcome::Proven(outcome) => {
+                self.proven(outcome, now);
+                return;
+            }
+            Outcome::Tidied(outcome) => outcome.err(),
+        };
+        // Nothing may follow that would show the end of the trouble.
+        if failure.is_some() {
+            self.schedule.tidy_soon(now);
+        }
+        self.ended(|this| &mut this.tasks, failure, now);
+        self.tasks.not_before += pause_ms;
+    }
+
+    fn surveyed(&mut self, inventory: &Inventory, now: Now) -> Result<(), String> {
+        let own = self.course.as_ref().map(|course| course.line);
+        let line = line_of(inventory, &mut self.tail, own, self.options.cluster_id);
+        let line = line.inspect_err(|_| {
+            self.change_course(None);
+            self.behind_since.get_or_insert(now.mono_ms);
+        })?;
+        let (history, none) = (inventory.lines.get(&line), History::default());
+        let (is_new, history) = (history.is_none(), history.unwrap_or(&none));
+        let restorable = history.restorable();
+        if own != Some(line) {
+            let course = Course::new(line, history, &self.tail, now);
+            self.notes.push(match is_new {
+                true => Note::Began(line),
+                false => Note::Continued(line),
+            });
+            let (is_gap, base) = (!is_new && !course.is_whole(), course.base);
+            self.change_course(Some(course));
+            let based = base.map_or(now.mono_ms, |base| now.at(base.time_ms));
+            self.schedule.based = (based, self.tail.total_bytes);
+            self.schedule.hashed = (restorable.map_or(0, |point| point.index), now.mono_ms);
+            self.behind_since.get_or_insert(now.mono_ms);
+            if is_gap {
+                self.fell_behind(restorable, now);
+            } else {
+                self.advanced();
+            }
+        } else if restorable.map(|p| p.index) < self.schedule.expected.map(|p| p.index) {
+            let what = "objects have vanished from the store".to_owned();
+            let problem = (history.problems().into_iter()).find(|p| p.good == restorable);
+            let good = restorable;
+            self.damaged(problem.unwrap_or(Problem { what, good }), now);
+        }
+        let retention = match self.schedule.trusts_clock(now) {
+            true => self.options.retention,
+            false => Retention::FOR_EVER,
+        };
+        self.schedule.surplus = retention.surplus(inventory, now.wall_ms);
+        self.schedule.survey_at = now.mono_ms + SURVEY_EVERY_MS.1;
+        Ok(())
+    }
+
+    fn fell_behind(&mut self, good: Option<Point>, now: Now) {
+        self.notes.push(Note::Gap(good));
+        let since = good.map_or(now.mono_ms, |good| now.at(good.time_ms));
+        self.behind_since = Some(self.behind_since.map_or(since, |old| old.min(since)));
+    }
+
+    /// Replaces what the store has lost by a new base.
+    fn damaged(&mut self, problem: Problem, now: Now) {
+        let course = self.course.as_mut().expect("a result of this epoch");
+        course.lost(problem.good, self.tail.last.index);
+        (course.damage, course.proven) = (Some(problem.clone()), 0);
+        course.proven_ms = course.proven_ms.filter(|_| !self.options.proves);
+        self.schedule.sound_from = self.tail.last.index;
+        self.counts.damages += 1;
+        let good = problem.good;
+        self.notes.push(Note::Damaged(problem));
+        self.fell_behind(good, now);
+    }
+
+    fn based(&mut self, at: Point, is_stored: bool, now: Now) {
+        let (schedule, course) = (&mut self.schedule, self.course.as_mut());
+        // A store that is slower than the writes must not get one base after the other.
+        schedule.base_not_before = now.mono_ms + (now.mono_ms - schedule.began);
+        let Some(course) = course.filter(|_| is_stored) else {
+            return;
+        };
+        course.based(at);
+        course.damage.take_if(|_| !self.options.proves);
+        (schedule.based, schedule.is_fresh) =
+            ((schedule.began, schedule.basing.0), schedule.basing.1);
+        schedule.hashed = (at.index, schedule.began);
+        schedule.tidy_soon(now);
+        self.flush_to = self.flush_to.max(at.index);
+        self.counts.bases += 1;
+        self.notes.push(Note::Based(at));
+        self.advanced();
+    }
+
+    fn proven(&mut self, outcome: Result<Vec<Problem>, String>, now: Now) {
+        let course = self.course.as_mut().expect("a result of this epoch");
+        let schedule = &mut self.schedule;
+        schedule.unprovable = None;
+        match outcome.map(|problems| problems.into_iter().next()) {
+            Ok(None) => {
+                course.proven = course.base.map_or(0, |base| base.index);
+                (course.proven_ms, course.damage) = (Some(schedule.began), None);
+                schedule.is_fresh = false;
+                self.notes.push(Note::Proven);
+            }
+            Ok(Some(problem)) => {
+                if course.damage.is_some() {
+                    schedule.proof_not_before = now.mono_ms + PROOF_PAUSE_MS;
+                }
+                schedule.is_fresh = false;
+                self.damaged(problem, now);
+            }
+            Err(why) => {
+                let why = format!("the backups can't be proven now: {why}");
+                schedule.proof_not_before = now.mono_ms + PROOF_PAUSE_MS;
+                schedule.unprovable = Some(why.clone());
+                self.counts.failures += 1;
+                self.notes.push(Note::Failed(why));
+            }
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! Restores each base, follows the log to the next one, and compares with the hashes of the live data.
+
+use crate::replay::{content_of, recorded_hashes};
+use crate::{Base, Failure, History, Kind, Object, Point, Problem, Restored, Site, Store};
+
+/// The result of [`verify`].
+#[derive(Clone, Debug, Default)]
+pub struct Report {
+    pub bases: Vec<Verified>,
+    pub problems: Vec<Problem>,
+}
+
+/// A base that is right, and the log after it.
+#[derive(Clone, Copy, Debug)]
+pub struct Verified {
+    pub from: Point,
+    /// The last point that was restored. `None`: no key opens the base.
+    pub to: Option<Point>,
+    /// Hashes that were compared.
+    pub compared: u64,
+    /// Objects without a key, of which only the checksum was checked.
+    pub locked: u64,
+}
+
+/// Verifies the bases from the index `first` on, and the log after them.
+///
+/// # Errors
+/// The store or the site has failed.
+pub fn verify(
+    store: &dyn Store,
+    history: &History,
+    first: u64,
+    site: &mut Site<'_>,
+) -> Result<Report, Failure> {
+    let mut report = Report::default();
+    let bases = history.bases();
+    for (number, base) in bases.iter().enumerate() {
+        if base.at.index < first {
+            continue;
+        }
+        let mut check = Check {
+            store,
+            history: history.clone(),
+            next: bases.get(number + 1),
+            good: report.bases.last().and_then(|before| before.to),
+            problems: &mut report.problems,
+        };
+        let verified = check.base(base, site)?;
+        report.bases.extend(verified);
+    }
+    let is_within = |problem: &Problem| problem.good.map_or(0, |good| good.index) >= first;
+    let named = history.problems().into_iter().filter(is_within);
+    report.problems.extend(named);
+    Ok(report)
+}
+
+/// The verification of one base.
+struct Check<'a> {
+    store: &'a dyn Store,
+    history: History,
+    next: Option<&'a Base>,
+    good: Option<Point>,
+    problems: &'a mut Vec<Problem>,
+}
+
+impl Check<'_> {
+    fn base(&mut self, base: &Base, site: &mut Site<'_>) -> Result<Option<Verified>, Failure> {
+        let mut verified = Verified {
+            from: base.at,
+            to: None,
+            compared: 0,
+            locked: 0,
+        };
+        let mut unread = Vec::new();
+        let until = self.next.map_or(u64::MAX, |next| next.at.index);
+        let mut reached = base.at.index;
+        match Restored::from_base(self.store, base, site) {
+            Ok(mut restored) => {
+                (verified.compared, self.good) = (1, Some(base.at));
+                let followed = self.log(&mut restored, until, &mut verified, site);
+                verified.to = self.good;
+                reached = restored.at.index;
+                if !matches!(followed, Err(Failure::Locked)) {
+                    return followed
+                        .or_else(|why| self.note(why))
+                        .map(|()| Some(verified));
+                }
+            }
+            Err(Failure::Locked) => unread.clone_from(&base.parts),
+            Err(why) => return self.note(why).map(|()| None),
+        }
+        let chain = self.history.chain(reached).into_iter();
+        unread.extend(chain.filter_map(|(object, p)| (p.first <= until).then_some(object)));
+        verified.locked = unread.len() as u64;
+        self.checksums(&unread, site)?;
+        Ok(Some(verified))
+    }
+
+    fn log(
+        &mut self,
+        restored: &mut Restored,
+        until: u64,
+        verified: &mut Verified,
+        site: &mut Site<'_>,
+    ) -> Result<(), Failure> {
+        let from = restored.at.index;
+        let end = self.history.chain(from).last().map(|(_, p)| p.last.index);
+        let end = end.unwrap_or(from).min(until);
+        let hashes = self.history.whole().filter_map(|object| match object.kind {
+            Kind::Hashes(at) if (from..=end).contains(&at.index) => Some((at.index, Some(*object))),
+            _ => None,
+        });
+        let next = self.next.filter(|_| end == until).map(|next| next.head);
+        let stops: Vec<_> = hashes.chain([(end, next)]).collect();
+        for (index, recorded) in stops {
+            let followed =
+                restored.follow(self.store, &mut self.history, index, &|_, _| true, site);
+            followed?;
+            let good = Some(restored.at);
+            let found = restored.bypassed.drain(..);
+            self.problems
+                .extend(found.map(|what| Problem { what, good }));
+            if restored.at.index < index {
+                self.good = good;
+                break;
+            }
+            if let Some(object) = recorded {
+                match recorded_hashes(self.store, &object) {
+                    Ok(hashes) => {
+                        restored.compare(&object, &hashes)?;
+                        verified.compared += 1;
+                    }
+                    // The next base has its own check.
+                    Err(_) if recorded == next => {}
+                    Err(why) => self.note(why)?,
+                }
+            }
+            self.good = good;
+        }
+        Ok(())
+    }
+
+    fn checksums(&mut self, objects: &[Object], site: &mut Site<'_>) -> Result<(), Failure> {
+        let mut is_whole = true;
+        for (object, read) in objects.iter().zip(self.store.read(objects.to_vec())) {
+            match (content_of(object, read), object.kind) {
+                (Ok(_) | Err(Failure::Locked), Kind::Log(piece)) if is_whole => {
+                    self.good = Some(piece.last);
+                }
+                (Ok(_) | Err(Failure::Locked), _) => {}
+                (Err(why), _) => {
+                    is_whole = false;
+                    self.note(why)?;
+                }
+            }
+            (site.progress)(object.size)?;
+        }
+        Ok(())
+    }
+
+    /// Keeps damage for the report, and passes other failures on.
+    fn note(&mut self, failure: Failure) -> Result<(), Failure> {
+        let Failure::Broken(Problem { what, good }) = failure else {
+            return Err(failure);
+        };
+        let good = good.or(self.good);
+        self.problems.push(Problem { what, good });
+        Ok(())
+    }
+}

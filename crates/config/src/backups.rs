@@ -1,0 +1,50 @@
+//! The options of backups.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use crate::effective::path;
+use crate::given::Given;
+
+/// The options as they were given. The start checks them.
+#[derive(Clone)]
+pub struct Backups {
+    /// Empty: no backups.
+    pub url: String,
+    pub recipients: String,
+    pub credentials_file: Option<PathBuf>,
+    pub uses_metadata: bool,
+    /// Both are `None` if they are negative.
+    pub interval: Option<Duration>,
+    pub keep_log: Option<Duration>,
+    pub verifies: bool,
+    pub keep_daily: u64,
+    pub keep_weekly: u64,
+}
+
+impl Backups {
+    pub(crate) fn new(given: &Given) -> Backups {
+        let duration = |name| {
+            u64::try_from(given.nanos(name))
+                .ok()
+                .map(Duration::from_nanos)
+        };
+        Backups {
+            url: given.text("backup-url"),
+            recipients: given.text("backup-recipients"),
+            credentials_file: path(given, "backup-credentials-file"),
+            uses_metadata: given.flag("backup-use-metadata"),
+            interval: duration("backup-interval"),
+            keep_log: duration("backup-keep-log"),
+            verifies: given.flag("backup-verify"),
+            keep_daily: given.uint("backup-keep-daily"),
+            keep_weekly: given.uint("backup-keep-weekly"),
+        }
+    }
+}
+
+impl std::fmt::Debug for Backups {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Backups").finish_non_exhaustive()
+    }
+}

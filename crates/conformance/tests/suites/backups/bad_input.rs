@@ -1,0 +1,215 @@
+//! Damage, mistakes, and stores that fail.
+
+use std::fs;
+
+use conformance::need;
+use conformance::snapshots::fill;
+use rustix::process::Signal;
+
+use super::*;
+
+/// A stopped member's repository with the keys a to d, each in a piece of its own.
+fn four_pieces() -> Place {
+    let place = Place::folder();
+    let mut server = place.launch().start();
+    until_stored(server.socket());
+    for key in ["a", "b", "c", "d"] {
+        put(&place, &server, key, "1");
+    }
+    server.stop(Signal::TERM).expect("it stops");
+    place
+}
+
+#[test]
+fn damage_is_named_with_the_last_good_point_and_a_copy_makes_up_for_it() {
+    let place = four_pieces();
+    let (copy, dir) = (place.path("copy"), place.path("data"));
+    ok(Command::new("cp")
+        .args(["-r", &place.path("backups"), &copy])
+        .output()
+        .expect("cp starts")
+        .into());
+    let revision_of = |file: &PathBuf| Some(file.file_name()?.to_str()?.split('-').nth(3)? == "4");
+    let piece = place
+        .files("log")
+        .into_iter()
+        .find(|file| revision_of(file) == Some(true));
+    let piece = piece.expect("the piece with c");
+    let bytes = fs::read(&piece).expect("a file");
+    let flipped: Vec<u8> = bytes.iter().map(|byte| byte ^ 1).collect();
+    for (content, cause) in [
+        (Some(&bytes[..9]), "9 bytes instead of"),
+        (Some(&flipped), "checksum"),
+        (None, "hole"),
+    ] {
+        content
+            .map_or_else(|| fs::remove_file(&piece), |bytes| fs::write(&piece, bytes))
+            .expect("the damage");
+        let files = place.files("");
+        place.refuses(&["verify"], cause);
+        let said = place.refuses(&["restore", "--data-dir", &dir], cause);
+        assert!(said.contains("(revision 3, "), "{said}");
+        assert!(!fs::exists(&dir).expect("an answer") && place.files("") == files);
+        let index = said
+            .rsplit("--index ")
+            .next()
+            .and_then(|rest| rest.split(' ').next());
+        let good = place.boot(
+            Launch::new(&place.quorate),
+            &["--index", index.expect("an offer")],
+        );
+        assert_eq!(keys(&place.ctl(&good)), "a 1 b 1");
+        place.ok(&["verify", "--from", &copy, "--from", &place.path("gone")]);
+    }
+    assert!(place.ok(&["list"]).contains("DAMAGE"));
+    let whole = place.boot(Launch::new(&place.quorate), &["--from", &copy]);
+    assert_eq!(keys(&place.ctl(&whole)), "a 1 b 1 c 1 d 1");
+}
+
+#[test]
+fn a_point_that_is_not_there_and_a_directory_in_use_are_refused() {
+    let mut place = four_pieces();
+    for (flag, value, cause) in [
+        ("--at", "3 days ago", "the oldest is"),
+        ("--at", "2999-01-01", "in the future"),
+        ("--at", "2026-10-25 02:30", "occurs twice"),
+        ("--at", "2026-03-29 02:30", "does not exist"),
+        ("--at", "lunch", "is no time"),
+        ("--revision", "6", "the newest is"),
+        ("--line", "2", "no line 2"),
+    ] {
+        place.refuses(&["restore", "--dry-run", flag, value], cause);
+    }
+    let (stranger, files) = (place.launch().start(), place.files(""));
+    until_logged(&stranger, "this place has the backups of cluster");
+    ok(place.ctl(&stranger).run(&["put", "own", "1"]));
+    place.refuses(
+        &["restore", "--data-dir", text(stranger.data_dir())],
+        "stop the member",
+    );
+    assert_eq!(
+        (keys(&place.ctl(&stranger)), place.files("")),
+        ("own 1".to_owned(), files)
+    );
+    place.url = text(place.dir.path()).to_owned();
+    place.refuses(&["list"], "in its folder \"backups\"");
+}
+
+#[test]
+fn mistakes_in_the_options_stop_the_start_and_show_no_secret() {
+    let place = Place::folder();
+    for (name, value, cause) in [
+        (
+            "ETCD_BACKUP_URL",
+            "s3://id:TOP-SECRET@bucket",
+            "AWS_ACCESS_KEY_ID",
+        ),
+        ("ETCD_BACKUP_URL", "backups", "whole path"),
+        (
+            "ETCD_BACKUP_RECIPIENTS",
+            "AGE-SECRET-KEY-1TOP-SECRET",
+            "age-keygen -y",
+        ),
+        ("ETCD_BACKUP_INTERVAL", "0", "at least 1s"),
+    ] {
+        let ended = place.launch().environment(name, value).run_to_end();
+        assert!(
+            ended.output.contains(cause) && !ended.output.contains("TOP-SECRET"),
+            "{}",
+            ended.output
+        );
+    }
+}
+
+#[test]
+fn a_store_that_comes_back_gets_what_it_has_missed() {
+    let mut place = Place::folder();
+    let (mount, away) = (place.path("mount"), place.path("away"));
+    place.url = format!("{mount}/backups");
+    let server = place.launch().start();
+    until_logged(&server, "create or mount the folder above it");
+    fs::create_dir(&mount).expect("a folder");
+    put(&place, &server, "a", "1");
+    until_logged(&server, "found it right");
+    fs::rename(&mount, &away).expect("it goes");
+    let failures = || metric(server.socket(), "quorate_backup_failures_total");
+    let before = failures();
+    ok(place.ctl(&server).run(&["put", "b", "2"]));
+    wait::until(LIMIT, "a failure", || failures() > before);
+    assert!(seconds(server.socket(), "quorate_backup_restorable_age_seconds") > 0.0);
+    fs::rename(&away, &mount).expect("it comes back");
+    until_stored(server.socket());
+    assert_eq!(
+        keys(&place.ctl(&place.boot(Launch::new(&place.quorate), &[]))),
+        "a 1 b 2"
+    );
+}
+
+#[test]
+fn a_member_finds_damage_and_stores_a_new_base() {
+    let place = Place::folder();
+    let server = place.launch().flags(["--backup-interval", "2s"]).start();
+    until_logged(&server, "found it right");
+    let part = place.files("part").pop().expect("a part");
+    fs::write(&part, vec![0; fs::read(&part).expect("a file").len()]).expect("the damage");
+    until_logged(&server, "its checksum is wrong");
+    wait::until(LIMIT, "sound backups", || place.run(&["verify"]).code == 0);
+    assert_eq!(metric(server.socket(), "quorate_backup_damages_total"), 1);
+    put(&place, &server, "a", "1");
+    assert_eq!(
+        keys(&place.ctl(&place.boot(Launch::new(&place.quorate), &[]))),
+        "a 1"
+    );
+}
+
+#[test]
+fn a_restore_that_is_killed_or_meets_a_full_disk_leaves_no_member() {
+    let place = Place::folder();
+    let server = place.launch().start();
+    until_stored(server.socket());
+    fill(&place.ctl(&server));
+    until_stored(server.socket());
+    let (before, dir) = (keys(&place.ctl(&server)), PathBuf::from(place.path("data")));
+    drop(server);
+    let restore = ["restore", "--data-dir", text(&dir)];
+    wait::until(LIMIT, "a kill before the end", || {
+        let _ = fs::remove_dir_all(&dir);
+        let mut child = place
+            .command(&restore)
+            .stdout(std::process::Stdio::null())
+            .spawn()
+            .expect("it starts");
+        while !dir.join("member.tmp/store").exists()
+            && child.try_wait().expect("a status").is_none()
+        {}
+        let _ = child.kill();
+        child.wait().expect("its end");
+        !dir.join("member").exists()
+    });
+    let restored = place.boot(Launch::new(&place.quorate).data_dir(&dir), &[]);
+    assert!(keys(&place.ctl(&restored)) == before);
+
+    // The mount ends with its namespace.
+    let script = r#"mount -t tmpfs -o size=512k tmpfs "$1" || exit 77
+        "$0" backup restore --from "$2" --data-dir "$1/data"; "$0" backup restore --from "$2" --snapshot "$1/file"; ls -A "$1" | sed 's/^/left: /'"#;
+    let small = tempfile::tempdir().expect("a scratch folder");
+    let args = [
+        "--mount",
+        "sh",
+        "-c",
+        script,
+        text(&place.quorate.path),
+        text(small.path()),
+        &place.url,
+    ];
+    let done = need!("a full disk", Command::new("unshare").args(args).output());
+    let answer = Answer::from(done);
+    need!(
+        "a full disk",
+        (answer.code == 0).then_some(()).ok_or(&answer.err)
+    );
+    assert!(
+        answer.err.matches("the disk is full").count() == 2 && !answer.out.contains("left:"),
+        "{answer:?}"
+    );
+}

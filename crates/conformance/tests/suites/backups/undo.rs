@@ -1,0 +1,150 @@
+//! `backup undo`.
+
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::process::Stdio;
+
+use conformance::need;
+
+use super::*;
+
+#[test]
+fn a_prefix_comes_back_and_a_key_that_changes_meanwhile_is_left_alone() {
+    let place = Place::folder();
+    let server = place.launch().flags(["--max-txn-ops", "3"]).start();
+    let ctl = place.ctl(&server);
+    let run = |line: &str| ok(ctl.run(&line.split(' ').collect::<Vec<_>>()));
+    let [kept, ended] = [(); 2].map(|()| {
+        run("lease grant 600")
+            .split(' ')
+            .nth(1)
+            .expect("an id")
+            .to_owned()
+    });
+    for key in ["s/a", "s/b", "s/c", "s/same", "t"] {
+        run(&format!("put {key} old"));
+    }
+    run(&format!("put s/kept old --lease={kept}"));
+    run(&format!("put s/ended old --lease={ended}"));
+    let revision = until_stored(server.socket()).to_string();
+    for line in [
+        "del s/ --prefix",
+        "put s/same old",
+        "put s/b new",
+        "put s/\x1b[2J new",
+        "put t new",
+    ] {
+        run(line);
+    }
+    run(&format!("lease revoke {ended}"));
+    run("compact 12");
+    let (endpoint, before) = (server.address(), keys(&ctl));
+    let undo = [
+        "undo",
+        "--endpoints",
+        &endpoint,
+        "--prefix",
+        "s/",
+        "--revision",
+        &revision,
+    ];
+    let shown = place.ok(&[&undo[..], &["--dry-run"]].concat());
+    assert!(
+        shown.contains("bring back: 3. To change back: 1. To delete: 1. To skip: 1."),
+        "{shown}"
+    );
+    assert!(
+        shown.contains("lease has ended: s/ended") && !shown.contains('\x1b'),
+        "{shown}"
+    );
+    place.refuses(&undo, "--yes");
+    assert_eq!(keys(&ctl), before);
+
+    let child = place
+        .command(&undo)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn();
+    let mut child = child.expect("the tool starts");
+    let (mut output, mut said) = (
+        BufReader::new(child.stdout.take().expect("a pipe")),
+        String::new(),
+    );
+    output
+        .read_until(b'?', &mut Vec::new())
+        .expect("the question");
+    run("put s/c meanwhile");
+    child
+        .stdin
+        .take()
+        .expect("a pipe")
+        .write_all(b"y\n")
+        .expect("the answer");
+    output.read_to_string(&mut said).expect("the rest");
+    assert!(child.wait().expect("its end").success());
+    assert!(
+        said.contains("changed meanwhile: s/c\nKeys changed: 4. Left alone: 1."),
+        "{said}"
+    );
+    assert_eq!(
+        keys(&ctl),
+        "s/a old s/b old s/c meanwhile s/kept old s/same old t new"
+    );
+    assert!(run(&format!("lease timetolive {kept} --keys")).contains("s/kept"));
+
+    let other = Launch::new(&place.quorate).start();
+    let elsewhere = [
+        "undo",
+        "--endpoints",
+        &other.address(),
+        "--prefix",
+        "t",
+        "--at",
+        "now",
+        "-y",
+    ];
+    place.refuses(&elsewhere, "--other-cluster");
+    place.ok(&[&elsewhere[..], &["--other-cluster"]].concat());
+    assert_eq!(keys(&place.ctl(&other)), "t new");
+    assert_eq!(place.dir.path().read_dir().expect("a folder").count(), 1);
+}
+
+#[test]
+fn the_history_of_the_cluster_needs_no_repository_even_on_etcd() {
+    let (etcd, place) = (
+        need!("undo on etcd", programs::etcd_reference()),
+        Place::folder(),
+    );
+    let server = Server::start(&etcd);
+    let ctl = place.ctl(&server);
+    for batch in 0..3 {
+        let puts: String = (0..100)
+            .map(|key| format!("put s/{batch}{key:02} v\n"))
+            .collect();
+        ok(ctl.run_with(&["txn"], &format!("\n{puts}\n\n")));
+    }
+    let before = keys(&ctl);
+    ok(ctl.run(&["del", "s/", "--prefix"]));
+    ok(ctl.run(&["put", "s/new", "v"]));
+    let undo = |revision| {
+        let args = [
+            "backup",
+            "undo",
+            "--prefix=s/",
+            "--keep-new",
+            "-y",
+            "--revision",
+            revision,
+        ];
+        let done = Command::new(&place.quorate.path)
+            .env_clear()
+            .args(args)
+            .args(["--endpoints", &server.address()])
+            .output();
+        Answer::from(done.expect("the tool starts"))
+    };
+    assert!(ok(undo("4")).contains("Keys changed: 300."));
+    assert_eq!(keys(&ctl), format!("{before} s/new v"));
+    assert!(undo("99").err.contains("no revision 99 yet"));
+    ok(ctl.run(&["compact", "5"]));
+    assert!(undo("4").err.contains("--from URL"));
+}

@@ -1,0 +1,89 @@
+//! `quorate backup`: the table of commands. `backup` makes the decisions; `docs/backup.md` is the manual.
+
+mod changes;
+mod list;
+mod restore;
+mod scratch;
+mod snapshot;
+mod source;
+mod times;
+mod undo;
+mod verify;
+
+use std::ffi::OsString;
+
+use clap::{Arg, Command};
+
+use crate::CommandError;
+use crate::flags::{repeated, switch, text, unsigned};
+use crate::online::{chosen, service};
+
+fn source_flags() -> [Arg; 5] {
+    [
+        repeated(
+            "from",
+            "the members' --backup-url (default $ETCD_BACKUP_URL); repeat it for copies of one repository",
+        ),
+        repeated(
+            "identity",
+            "file with the secret key of age, for encrypted backups",
+        )
+        .short('i'),
+        text(
+            "credentials-file",
+            "file with the bucket's credentials, instead of variables",
+        ),
+        switch(
+            "use-metadata",
+            "without credentials, ask the cloud's metadata address",
+        ),
+        unsigned("line", "number of a line of history, as `list` shows it"),
+    ]
+}
+
+fn point_flags() -> [Arg; 4] {
+    [
+        text(
+            "at",
+            "a time, such as \"2026-12-26 14:03:07\" or \"10 minutes ago\"; local unless it has a zone",
+        ),
+        unsigned("revision", "a revision of the v3 keys"),
+        unsigned("index", "an index of the log, as messages name it"),
+        text(
+            "occurrence",
+            "earlier or later, for a time that a member's clock has shown twice",
+        ),
+    ]
+}
+
+/// The commands, for completion and the manual page too.
+pub(crate) fn command() -> Command {
+    let with_point = |command: Command| command.args(point_flags());
+    let commands = [
+        list::command(),
+        verify::command(),
+        with_point(restore::command()),
+        with_point(undo::command()),
+    ];
+    Command::new("backup")
+        .about("Shows, checks and restores the backups of --backup-url")
+        .subcommands(commands.map(|command| command.args(source_flags()).arg(crate::flags::rest())))
+}
+
+pub(crate) fn run(args: &[OsString]) -> Result<(), CommandError> {
+    let Some(given) = service::read(command(), args)? else {
+        return Ok(());
+    };
+    let (name, given) = chosen(&given);
+    if !crate::flags::Given::args(given).is_empty() {
+        return Err(CommandError::bad_args(format!(
+            "backup {name} takes only flags; write --from before the URL, and put a time into quotes"
+        )));
+    }
+    match name {
+        "list" => list::run(given),
+        "verify" => verify::run(given),
+        "restore" => restore::run(given),
+        _ => undo::run(given),
+    }
+}

@@ -1,0 +1,70 @@
+//! A directory for restored data that is needed only for a moment. It may have secrets in plain text, so it
+//! goes away after a signal too, and after a kill with the next one in the same place.
+
+use std::fs::{self, DirBuilder, File};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
+
+const PREFIX: &str = ".quorate-backup-";
+
+pub(super) struct Scratch {
+    pub(super) dir: PathBuf,
+    _lock: File,
+}
+
+impl Scratch {
+    pub(super) fn new(parent: &Path) -> Result<Scratch, String> {
+        for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
+            let is_ours = entry.file_name().to_string_lossy().starts_with(PREFIX);
+            let is_dir = entry.file_type().is_ok_and(|kind| kind.is_dir());
+            // An empty one may not have its lock yet.
+            let is_used = || fs::read_dir(entry.path()).is_ok_and(|mut all| all.next().is_some());
+            let is_left = || File::open(entry.path()).is_ok_and(|dir| dir.try_lock().is_ok());
+            if is_ours && is_dir && is_used() && is_left() {
+                let _ = fs::remove_dir_all(entry.path());
+            }
+        }
+        let dir = parent.join(format!(
+            "{PREFIX}{}-{}",
+            std::process::id(),
+            super::times::now()
+        ));
+        let create = || {
+            DirBuilder::new().mode(0o700).create(&dir)?;
+            let lock = File::open(&dir)?;
+            // Some file systems have no locks. There, nothing counts as left.
+            let _ = lock.try_lock();
+            let (mut signals, dir) = (Signals::new([SIGINT, SIGTERM, SIGHUP])?, dir.clone());
+            std::thread::Builder::new().spawn(move || {
+                let signal = signals.forever().next().unwrap_or(SIGINT);
+                // The other thread may add a file meanwhile.
+                let _ = (0..10).find(|_| fs::remove_dir_all(&dir).is_ok());
+                std::process::exit(128 + signal);
+            })?;
+            std::io::Result::Ok(lock)
+        };
+        let lock =
+            create().map_err(|why| format!("cannot write to {}: {why}", parent.display()))?;
+        Ok(Scratch { dir, _lock: lock })
+    }
+
+    /// In `$TMPDIR`, or else in `/var/tmp`: `/tmp` is often memory.
+    pub(super) fn temporary() -> Result<Scratch, String> {
+        match std::env::var_os("TMPDIR").filter(|dir| !dir.is_empty()) {
+            Some(dir) => Scratch::new(Path::new(&dir)),
+            None => {
+                Scratch::new(Path::new("/var/tmp")).or_else(|_| Scratch::new(Path::new("/tmp")))
+            }
+        }
+        .map_err(|why| format!("{why}; name another directory in TMPDIR"))
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.dir);
+    }
+}

@@ -1,0 +1,122 @@
+//! Writes a restored point as the file of `etcdctl snapshot save`.
+
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::ops::ControlFlow;
+use std::path::Path;
+use std::sync::{Arc, mpsc};
+
+use backup::Plan;
+use bytes::Bytes;
+use sha2::{Digest as _, Sha256};
+use state::ReadView;
+use storage::bolt::{Planner, Row};
+use storage::disk::{OsDisk, OsDiskUnsynced, parent_of};
+use storage::fault::Fault;
+
+use super::scratch::Scratch;
+use super::source::{Source, local, progress};
+use crate::offline::restore::bumped;
+use crate::print::say;
+
+/// Rows that wait for the thread that makes pages.
+const ROWS_AHEAD: usize = 64;
+const COMPACTED: &[u8] = b"scheduledCompactRev";
+
+pub(super) fn refuse_used(file: &Path) -> Result<(), String> {
+    match file.symlink_metadata() {
+        Ok(_) => Err(format!(
+            "{} exists; remove it, or name a new file",
+            file.display()
+        )),
+        Err(_) => Ok(()),
+    }
+}
+
+pub(super) fn say_bumped(revision: i64, bump: u64) {
+    if bump > 0 {
+        let bumped = revision.saturating_add_unsigned(bump);
+        say!(
+            "bumped:  to revision {bumped}; older ones count as compacted, so clients read their keys again"
+        );
+    }
+}
+
+pub(super) fn write(source: &Source, plan: &Plan, file: &Path, bump: u64) -> Result<(), String> {
+    let scratch = Scratch::new(parent_of(file))?;
+    let restored = source.restore(plan, Arc::new(OsDiskUnsynced), &scratch.dir, 0)?;
+    let new = scratch.dir.join("snapshot");
+    backend(&restored.view(), bump, &new).map_err(|fault| local(&fault))?;
+    refuse_used(file)?;
+    let finish = || {
+        let (mut new_file, mut hash) = (
+            File::options().read(true).append(true).open(&new)?,
+            Sha256::new(),
+        );
+        io::copy(&mut new_file, &mut hash)?;
+        new_file.write_all(&hash.finalize())?;
+        new_file.sync_all()?;
+        fs::rename(&new, file)?;
+        File::open(parent_of(file))?.sync_all()
+    };
+    finish().map_err(|error| local(&Fault::write_failed(file.display(), &error)))?;
+    say_bumped(restored.at.revision, bump);
+    say!(
+        "Wrote {}. `etcdutl snapshot restore` makes a member of it.",
+        file.display()
+    );
+    Ok(())
+}
+
+fn backend(view: &ReadView, bump: u64, path: &Path) -> Result<(), Fault> {
+    let mut planner = Planner::new(&view.snapshot_buckets());
+    rows(view, bump, |bucket, key, value| {
+        planner.row(bucket, key.len(), value.len());
+        ControlFlow::Continue(())
+    })?;
+    let plan = planner.finish();
+    let (mut advance, mut before) = (progress("writing", plan.bytes()), 0);
+    std::thread::scope(|scope| {
+        let (sender, receiver) = mpsc::sync_channel(ROWS_AHEAD);
+        scope.spawn(move || {
+            let read = rows(view, bump, |bucket, key, value| {
+                let [key, value] = [key, value].map(Bytes::copy_from_slice);
+                let sent = sender.send(Ok(Row { bucket, key, value }));
+                sent.map_or(ControlFlow::Break(()), ControlFlow::Continue)
+            });
+            read.or_else(|fault| sender.send(Err(fault))).is_ok()
+        });
+        storage::etcd::write_backend(&OsDisk, path, plan, receiver.into_iter(), &mut |at, _| {
+            advance(at - std::mem::replace(&mut before, at))
+        })
+    })
+}
+
+/// The rows of the file, with the number of their bucket: no alarms, and the two rows of a bump.
+fn rows(
+    view: &ReadView,
+    bump: u64,
+    mut visit: impl FnMut(usize, &[u8], &[u8]) -> ControlFlow<()>,
+) -> Result<(), Fault> {
+    let (buckets, revision) = (view.snapshot_buckets(), bumped(view.revision(), bump)?);
+    let mut visit = |bucket, key: &[u8], value: &[u8]| {
+        let number = buckets.iter().position(|name| *name == bucket);
+        visit(number.expect("it is listed"), key, value)
+    };
+    // Both come before the last row, which is the term.
+    let added = [
+        ("key", &revision[..], &[][..]),
+        ("meta", COMPACTED, &revision[..]),
+    ];
+    let mut added = added.into_iter().filter(|_| bump > 0).peekable();
+    view.snapshot_rows(|bucket, key, value| {
+        while let Some((bucket, key, value)) = added.next_if(|row| (row.0, row.1) <= (bucket, key))
+        {
+            visit(bucket, key, value)?;
+        }
+        if bucket == "alarm" || bump > 0 && (bucket, key) == ("meta", COMPACTED) {
+            return ControlFlow::Continue(());
+        }
+        visit(bucket, key, value)
+    })
+}

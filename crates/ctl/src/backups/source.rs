@@ -1,0 +1,245 @@
+//! Opens the repository that the flags name, finds their point in it, and explains what goes wrong.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use archive::{Access, Archive, Identity, Location};
+use backup::{
+    Failure, Inventory, Occurrence, Plan, Refusal, Restored, Site, Store as _, Target, Wish,
+};
+use clap::ArgMatches;
+use clap::parser::ValueSource;
+use storage::disk::Disk;
+use storage::fault::{Fault, FaultKind};
+use storage::human::size;
+
+use super::times::{self, show};
+use crate::CommandError;
+use crate::flags::Given as _;
+use crate::print::say;
+
+const PROGRESS_EVERY: Duration = Duration::from_secs(1);
+/// Clocks that differ by less than this get no remark.
+const CLOCKS_MS: u64 = 3_000;
+
+/// A repository, as it was listed.
+pub(super) struct Source {
+    pub(super) archive: Archive,
+    pub(super) inventory: Inventory,
+    has_identity: bool,
+}
+
+pub(super) fn is_given(given: &ArgMatches, flag: &str) -> bool {
+    given
+        .value_source(flag)
+        .is_some_and(|source| source != ValueSource::DefaultValue)
+}
+
+/// The value of a member's variable, which counts without the flag.
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+fn repeated<'g>(given: &'g ArgMatches, flag: &str) -> impl Iterator<Item = &'g String> {
+    given.get_many(flag).into_iter().flatten()
+}
+
+pub(super) fn urls(given: &ArgMatches) -> Vec<String> {
+    let mut urls: Vec<String> = repeated(given, "from").cloned().collect();
+    urls.extend(variable("ETCD_BACKUP_URL").filter(|_| urls.is_empty()));
+    urls
+}
+
+pub(super) fn line(given: &ArgMatches) -> Option<u32> {
+    is_given(given, "line").then(|| u32::try_from(given.unsigned("line")).unwrap_or(u32::MAX))
+}
+
+/// The point that the flags name.
+pub(super) fn wish(given: &ArgMatches) -> Result<Wish, CommandError> {
+    let named = ["at", "revision", "index"].map(|flag| is_given(given, flag));
+    let target = match named {
+        [false, false, false] => Target::Newest,
+        [true, false, false] => {
+            let time = times::read(given.text("at"), &chrono::Local, times::now());
+            Target::Time(time.map_err(|why| CommandError::bad_args(format!("--at: {why}")))?)
+        }
+        [false, true, false] => match i64::try_from(given.unsigned("revision")) {
+            Ok(revision @ 1..) => Target::Revision(revision),
+            _ => return Err(CommandError::bad_args("--revision: revisions count from 1")),
+        },
+        [false, false, true] => Target::Index(given.unsigned("index")),
+        _ => {
+            return Err(CommandError::bad_args(
+                "give only one of --at, --revision and --index",
+            ));
+        }
+    };
+    let occurrence = match given.text("occurrence") {
+        "" => None,
+        "earlier" => Some(Occurrence::Earlier),
+        "later" => Some(Occurrence::Later),
+        _ => return Err(CommandError::bad_args("--occurrence is earlier or later")),
+    };
+    Ok(Wish {
+        target,
+        line: line(given),
+        occurrence,
+    })
+}
+
+/// Returns a function that takes the bytes done since its last call, and sometimes prints their sum.
+pub(super) fn progress(doing: &str, total: u64) -> impl FnMut(u64) -> Result<(), Fault> {
+    let (mut done, mut shown) = (0, Instant::now());
+    move |bytes| {
+        done = total.min(done + bytes);
+        if shown.elapsed() >= PROGRESS_EVERY {
+            shown = Instant::now();
+            let percent = done * 100 / total.max(1);
+            eprintln!("{doing}: {percent}% ({} of {})", size(done), size(total));
+        }
+        Ok(())
+    }
+}
+
+/// A fault of this machine. Its own advice is for a member.
+pub(super) fn local(fault: &Fault) -> String {
+    match fault.kind() {
+        FaultKind::NoSpace => format!(
+            "{}; the disk is full. Free some space, or use another one; temporary files go where TMPDIR says",
+            fault.finding()
+        ),
+        _ => fault.finding().to_owned(),
+    }
+}
+
+fn bytes_of(plan: &Plan) -> u64 {
+    let objects = plan.base.parts.iter().chain(&plan.pieces);
+    objects.map(|object| object.size).sum()
+}
+
+impl Source {
+    pub(super) fn open(given: &ArgMatches) -> Result<Source, CommandError> {
+        let bad =
+            |flag: &'static str| move |why| CommandError::bad_args(format!("--{flag}: {why}"));
+        let copies = urls(given).into_iter().map(|url| Location::parse(&url));
+        let copies = copies.collect::<Result<Vec<_>, _>>().map_err(bad("from"))?;
+        if copies.is_empty() {
+            return Err(CommandError::bad_args(
+                "name the backups with --from URL; it is the members' ETCD_BACKUP_URL",
+            ));
+        }
+        let mut identities = Vec::new();
+        for file in repeated(given, "identity") {
+            identities.extend(Identity::read_all(Path::new(file)).map_err(bad("identity"))?);
+        }
+        let file = Some(given.text("credentials-file").to_owned()).filter(|file| !file.is_empty());
+        let file = file.or_else(|| variable("ETCD_BACKUP_CREDENTIALS_FILE"));
+        let uses_metadata = match is_given(given, "use-metadata") {
+            true => given.is_on("use-metadata"),
+            false => variable("ETCD_BACKUP_USE_METADATA").and_then(go::read_bool) == Some(true),
+        };
+        let access = Access::new(file.map(Into::into), uses_metadata);
+        let has_identity = !identities.is_empty();
+        let archive = Archive::reader(copies, &access, identities)?;
+        let inventory = archive.list()?;
+        for why in archive.unreachable() {
+            eprintln!("warning: {why}");
+        }
+        if inventory.lines.is_empty() {
+            return Err(Refusal::Empty(inventory.nested).text(&show).into());
+        }
+        if let Some(number) = line(given)
+            && !inventory.lines.keys().any(|line| line.number == number)
+        {
+            return Err(Refusal::NoLine(number).text(&show).into());
+        }
+        Ok(Source {
+            archive,
+            inventory,
+            has_identity,
+        })
+    }
+
+    /// Plans the way to a point, and prints it.
+    pub(super) fn plan(&self, wish: Wish) -> Result<Plan, CommandError> {
+        let plan = backup::plan(&self.inventory, wish).map_err(|why| why.text(&show))?;
+        let history = &self.inventory.lines[&plan.line];
+        let (newest, now) = (history.restorable().unwrap_or(plan.until), times::now());
+        if newest.time_ms > now + CLOCKS_MS {
+            let (newest, now) = (show(newest.time_ms), show(now));
+            eprintln!(
+                "warning: the clocks differ: the newest backup is from {newest}, and here it is {now}"
+            );
+        }
+        if let Target::Time(time) = wish.target {
+            if time > newest.time_ms.max(now) + CLOCKS_MS {
+                let (time, now, newest) = (show(time), show(now), newest.text(&show));
+                return Err(format!(
+                    "{time} is in the future: it is {now}. Check the zone. The newest point is {newest}, which is taken without --at"
+                )
+                .into());
+            }
+            say!("time:    {}", show(time));
+            if time > newest.time_ms {
+                say!(
+                    "         the backups have no change after {}",
+                    show(newest.time_ms)
+                );
+            }
+        }
+        say!(
+            "line:    {} of cluster {:x}",
+            plan.line.number,
+            plan.line.cluster_id
+        );
+        say!(
+            "base:    {}, {} keys",
+            plan.base.at.text(&show),
+            plan.base.keys
+        );
+        let objects = 1 + plan.base.parts.len() + plan.pieces.len();
+        say!("to read: {objects} objects, {}", size(bytes_of(&plan)));
+        Ok(plan)
+    }
+
+    /// Builds the state of a plan in `dir`, and prints its point.
+    pub(super) fn restore(
+        &self,
+        plan: &Plan,
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        salt: u32,
+    ) -> Result<Restored, String> {
+        let mut site = Site {
+            disk,
+            dir,
+            salt,
+            progress: &mut progress("restoring", bytes_of(plan)),
+        };
+        let restored = backup::restore(&self.archive, plan, &mut site);
+        let restored = restored.map_err(|failure| self.explain(&failure))?;
+        for damage in &restored.bypassed {
+            eprintln!("warning: {damage}; other objects have made up for it");
+        }
+        let keys = restored.view().key_count();
+        say!("point:   {}, {keys} keys", restored.at.text(&show));
+        Ok(restored)
+    }
+
+    pub(super) fn explain(&self, failure: &Failure) -> String {
+        match failure {
+            Failure::Broken(problem) => problem.text(&show),
+            Failure::Locked if self.has_identity => {
+                "the backups are encrypted to another key than that of --identity. Compare `age-keygen -y FILE` with the members' \
+                 --backup-recipients; if that was changed, give the old key and the new one"
+                    .to_owned()
+            }
+            Failure::Locked => {
+                "the backups are encrypted; name the file of the secret key with --identity".to_owned()
+            }
+            Failure::Store(why) => why.clone(),
+            Failure::Site(fault) => local(fault),
+        }
+    }
+}

@@ -1,0 +1,213 @@
+//! Reads times as people type them, and prints them with their zone. Times are milliseconds since 1970.
+
+use chrono::{
+    DateTime, FixedOffset, Local, MappedLocalTime, NaiveDate, NaiveDateTime, NaiveTime, TimeZone,
+};
+
+const FORMS: &str = r#"write "2026-12-26 14:03:07", "2026-12-26 14:03:07 +01:00", "14:03", "yesterday 14:03" or "10 minutes ago""#;
+
+/// In the local zone. [`read`] gives the same time back.
+pub(super) fn show(time_ms: u64) -> String {
+    show_in(&Local, time_ms)
+}
+
+fn show_in(zone: &impl TimeZone, time_ms: u64) -> String {
+    let time = DateTime::from_timestamp_millis(time_ms as i64).unwrap_or_default();
+    let time = time.with_timezone(zone).fixed_offset();
+    time.format("%Y-%m-%d %H:%M:%S%.f %:z").to_string()
+}
+
+pub(super) fn now() -> u64 {
+    Local::now().timestamp_millis().max(0) as u64
+}
+
+/// A time without a zone is one of `zone`.
+pub(super) fn read(typed: &str, zone: &impl TimeZone, now_ms: u64) -> Result<u64, String> {
+    let text = typed.split_whitespace().collect::<Vec<_>>().join(" ");
+    let text = text
+        .trim_matches(['"', '\'', '“', '”'])
+        .to_ascii_lowercase();
+    let unknown = || format!("{typed:?} is no time; {FORMS}");
+    if text == "now" {
+        return Ok(now_ms);
+    }
+    if let Some(length) = text.strip_suffix(" ago") {
+        return Ok(now_ms.saturating_sub(length_of(length).ok_or_else(unknown)?));
+    }
+    if let Some(seconds) = text.strip_prefix('@') {
+        return length_of(&format!("{seconds}s")).ok_or_else(unknown);
+    }
+    let now = DateTime::from_timestamp_millis(now_ms as i64).unwrap_or_default();
+    let today = now.with_timezone(zone).date_naive();
+    let (naive, rest) = calendar(&text, today).ok_or_else(unknown)?;
+    let time = match rest.trim() {
+        "" => zone
+            .from_local_datetime(&naive)
+            .map(|time| time.timestamp_millis()),
+        rest => {
+            let offset = offset_of(rest).ok_or_else(|| {
+                format!("{rest:?} is no zone that is known here; write UTC, or an offset such as +01:00. Hours count to 23")
+            })?;
+            offset
+                .from_local_datetime(&naive)
+                .map(|time| time.timestamp_millis())
+        }
+    };
+    let clamped = |time: i64| time.max(0) as u64;
+    match time {
+        MappedLocalTime::Single(time) => Ok(clamped(time)),
+        MappedLocalTime::Ambiguous(one, other) => {
+            let [one, other] = [one, other].map(|time| show_in(zone, clamped(time)));
+            Err(format!(
+                "{naive} occurs twice, because summer time ends; write {one:?} or {other:?}"
+            ))
+        }
+        MappedLocalTime::None => Err(format!(
+            "{naive} does not exist here, because summer time begins"
+        )),
+    }
+}
+
+/// Date and time at the start of `text`, and what follows.
+fn calendar(text: &str, today: NaiveDate) -> Option<(NaiveDateTime, &str)> {
+    let dated = ["%Y-%m-%d", "%Y/%m/%d"].iter().find_map(|form| {
+        let has_century = text.bytes().take_while(u8::is_ascii_digit).count() == 4;
+        NaiveDate::parse_and_remainder(text, form)
+            .ok()
+            .filter(|_| has_century)
+    });
+    let dated = dated
+        .or_else(|| Some((today.pred_opt()?, text.strip_prefix("yesterday")?)))
+        .or_else(|| Some((today, text.strip_prefix("today")?)));
+    let (date, rest) = dated.unwrap_or((today, text));
+    if rest.is_empty() {
+        return dated.map(|_| (date.and_time(NaiveTime::MIN), rest));
+    }
+    let rest = rest.trim_start_matches(['t', ' ', '_']);
+    let mut forms = ["%H:%M:%S%.f", "%H:%M"].iter();
+    let (time, rest) = forms.find_map(|form| NaiveTime::parse_and_remainder(rest, form).ok())?;
+    (!rest.starts_with([':', ','])).then_some((date.and_time(time), rest))
+}
+
+fn offset_of(text: &str) -> Option<FixedOffset> {
+    // Go prints the zone's name after the offset.
+    let named = text.split_once(' ').filter(|(_, name)| name.len() > 2);
+    let named = named.filter(|(_, name)| name.bytes().all(|b| b.is_ascii_alphabetic()));
+    match named.map_or(text, |(offset, _)| offset) {
+        "z" | "utc" | "gmt" => FixedOffset::east_opt(0),
+        hours if hours.len() == 3 => format!("{hours}:00").parse().ok(),
+        offset if offset.len() <= 6 => offset.parse().ok(),
+        _ => None,
+    }
+}
+
+/// "10 minutes", "1h30m", "an hour".
+fn length_of(text: &str) -> Option<u64> {
+    let one = text.strip_prefix("a ").or(text.strip_prefix("an "));
+    let text = one.map_or(text.to_owned(), |unit| format!("1 {unit}"));
+    let (mut rest, mut sum) = (text.as_str(), 0.0);
+    loop {
+        let (number, more) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit() && c != '.')?);
+        let more = more.trim_start();
+        let (unit, more) = more.split_at(
+            more.find(|c: char| !c.is_alphabetic())
+                .unwrap_or(more.len()),
+        );
+        let seconds = match unit {
+            "s" | "sec" | "secs" | "second" | "seconds" => 1,
+            "m" | "min" | "mins" | "minute" | "minutes" => 60,
+            "h" | "hr" | "hrs" | "hour" | "hours" => 3_600,
+            "d" | "day" | "days" => 86_400,
+            "w" | "week" | "weeks" => 7 * 86_400,
+            _ => return None,
+        };
+        sum += number.parse::<f64>().ok()? * f64::from(seconds) * 1e3;
+        rest = more
+            .trim_start_matches([' ', ','])
+            .trim_start_matches("and ");
+        if rest.is_empty() {
+            return Some((sum.round() as u64).min(1 << 47));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// 2026-12-26 13:03:07 UTC.
+    const NOW: u64 = 1_798_290_187_000;
+
+    fn zone() -> FixedOffset {
+        FixedOffset::east_opt(3_600).unwrap()
+    }
+
+    #[test]
+    fn times_are_read_as_people_and_programs_write_them() {
+        for (text, before_s) in [
+            ("2026-12-26 14:03:07", 0),
+            (" 2026-12-26T14:03:07\r", 0),
+            ("2026/12/26  14:03", 7),
+            ("2026-12-26T13:03:07Z", 0),
+            ("2026-12-26 13:03:07.000 UTC", 0),
+            ("2026-12-26 08:03:07-05", 0),
+            ("2026-12-26 18:33:07 +05:30", 0),
+            ("2026-12-26 14:03:07 +0100 CET", 0),
+            ("2026-12-26", 50_587),
+            ("14:03", 7),
+            ("Yesterday 14:03:07", 86_400),
+            ("now", 0),
+            ("“10 minutes ago”", 600),
+            ("1h30m ago", 5_400),
+            ("1 day, 2 hours and 3s ago", 93_603),
+            ("an hour ago", 3_600),
+            ("1.5 hours ago", 5_400),
+            ("@1798290180", 7),
+        ] {
+            assert_eq!(
+                read(text, &zone(), NOW),
+                Ok(NOW - before_s * 1_000),
+                "{text}"
+            );
+        }
+        assert_eq!(show_in(&zone(), NOW + 50), "2026-12-26 14:03:07.050 +01:00");
+    }
+
+    #[test]
+    fn a_time_that_could_mean_two_things_is_refused() {
+        for text in [
+            "",
+            "10",
+            "10m",
+            "ago",
+            "-5 minutes ago",
+            "26-12-26 14:03",
+            "12/11/2026",
+            "2026-02-30",
+            "2:03 pm",
+            "2026-12-26 14:03:07 CST",
+            "2026-12-26 14:03:77",
+            "2026-12-26 24:03",
+            "2 months ago",
+            "14:03 +01:00 pm",
+        ] {
+            assert!(read(text, &zone(), NOW).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn fuzz_times() {
+        let samples: [&[u8]; 3] = [
+            b"2026-12-26T14:03:07.5 +01:00",
+            b"1 day, 2h and 3s ago",
+            b"yesterday 14:03",
+        ];
+        fuzz::target("backup_time", &samples, |bytes| {
+            if let Ok(time) = read(&String::from_utf8_lossy(bytes), &zone(), NOW)
+                && time < 2 * NOW
+            {
+                assert_eq!(read(&show_in(&zone(), time), &zone(), 0), Ok(time));
+            }
+        });
+    }
+}

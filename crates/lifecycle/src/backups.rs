@@ -1,0 +1,54 @@
+//! Checks the options of backups. It makes no request, so a store that is gone never stops a start.
+
+use std::path::{Path, absolute};
+use std::time::Duration;
+
+use archive::{Access, Archive, Location, Recipient};
+use backup::Retention;
+use config::Config;
+use member::backups::Settings;
+use services::Mistake;
+
+/// `None`: no backups are asked for.
+pub(super) fn settings(config: &Config) -> Result<Option<Settings>, Mistake> {
+    let given = &config.backups;
+    if given.url.is_empty() {
+        return Ok(None);
+    }
+    let of_url = |why| Mistake("backup-url", why);
+    let mut location = Location::parse(&given.url).map_err(of_url)?;
+    if let Location::Folder(folder) = &mut location {
+        // The working directory of a service is its data directory, or the root.
+        if folder.is_relative() {
+            let why = "write the whole path of the folder, or a URL such as s3://BUCKET/FOLDER";
+            return Err(of_url(why.to_owned()));
+        }
+        if is_within(folder, &config.data_dir) {
+            let why =
+                "backups inside the data directory would be lost with it; name another folder";
+            return Err(of_url(why.to_owned()));
+        }
+    }
+    let recipients = Recipient::read_all(&given.recipients);
+    let recipients = recipients.map_err(|why| Mistake("backup-recipients", why))?;
+    let interval = given
+        .interval
+        .filter(|time| *time >= Duration::from_secs(1));
+    let interval = interval.ok_or(Mistake("backup-interval", "it must be at least 1s".into()))?;
+    let keep_log = (given.keep_log).ok_or(Mistake("backup-keep-log", "it is negative".into()))?;
+    let access = Access::new(given.credentials_file.clone(), given.uses_metadata);
+    Ok(Some(Settings {
+        archive: Archive::writer(location, &access, recipients).map_err(of_url)?,
+        interval,
+        proves: given.verifies,
+        retention: Retention {
+            log_ms: keep_log.as_millis() as u64,
+            days: given.keep_daily,
+            weeks: given.keep_weekly,
+        },
+    }))
+}
+
+fn is_within(folder: &Path, data_dir: &Path) -> bool {
+    absolute(data_dir).is_ok_and(|data_dir| folder.starts_with(data_dir))
+}

@@ -1,0 +1,46 @@
+//! The log lines of backups.
+
+use std::time::Duration;
+
+use backup::Note;
+
+pub(super) fn time(time_ms: u64) -> String {
+    go::rfc3339::seconds(Duration::from_millis(time_ms)).to_string()
+}
+
+pub(super) fn log(note: &Note) {
+    let elapsed = |ms: &u64| go::show_elapsed(Duration::from_millis(*ms));
+    match note {
+        Note::Began(line) => tracing::info!(folder = %line, "began a new line of backups"),
+        Note::Continued(line) => tracing::info!(folder = %line, "continues the backups"),
+        Note::Based(at) => {
+            tracing::info!(
+                index = at.index,
+                revision = at.revision,
+                "stored a base of the backups"
+            );
+        }
+        Note::Proven => tracing::info!("restored the newest backup, and found it right"),
+        Note::Recovered => tracing::info!("backups work again"),
+        Note::Gap(good) => tracing::warn!(
+            "last-good-point" = good.map_or("none".to_owned(), |good| good.text(&time)),
+            "the backups have a gap; a new base follows, and the moments between can't be restored"
+        ),
+        Note::Damaged(problem) => tracing::error!(
+            damage = problem.text(&time),
+            "found damage in the backups; a new base follows. Check the store, and what else writes to it"
+        ),
+        Note::Failed(why) => tracing::warn!(
+            error = why,
+            "backups fail; the cluster goes on, and this member keeps trying"
+        ),
+        Note::Slow(ms) => tracing::warn!(
+            behind = elapsed(ms),
+            "backups are behind; the store is slow or does not answer"
+        ),
+        Note::ClockWentBack(ms) => tracing::warn!(
+            by = elapsed(ms),
+            "the clock went back; a restore to a time that occurs twice will ask which one is meant"
+        ),
+    }
+}

@@ -1,0 +1,115 @@
+//! Gives the tasks of backups what they need from the member, and keeps a proof from harming it.
+
+use std::path::Path;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+
+use backup::{Failure, History, Host, Report, Site};
+use replica::Request;
+use storage::disk::{Disk as _, OsDiskUnsynced};
+use storage::fault::{Fault, FaultKind};
+use storage::human::size;
+
+use crate::Member;
+use crate::backups::{Backups, random};
+
+/// The directory of a proof, in that of the member.
+const PROOF_DIR: &str = "backup-proof.tmp";
+/// Memory of a proof, besides its index; and that of a key, besides its record.
+const PROOF_BYTES: u64 = 12 << 20;
+const KEY_BYTES: u64 = 128;
+/// A proof leaves this much of the disk to the member.
+const DISK_RESERVE: u64 = 256 << 20;
+const ELSEWHERE: &str =
+    "run `quorate backup verify` on another machine, and set --backup-verify=false";
+const STOPPED: &str = "this member uploads no more";
+
+pub(super) struct Surroundings<'a> {
+    pub(super) backups: &'a Backups,
+    pub(super) member: &'a Weak<Member>,
+    /// That of the task.
+    pub(super) epoch: u64,
+}
+
+/// Removes what a proof has left, also one that was killed.
+pub fn clear_proof(member_dir: &Path) {
+    // The next proof reports a failure.
+    let _ = std::fs::remove_dir_all(member_dir.join(PROOF_DIR));
+}
+
+/// Checks that the member can spare this much memory and disk.
+fn check_room(member: &Member, memory_bytes: u64, disk_bytes: u64) -> Result<(), String> {
+    let (memory, dir) = (&member.settings().memory, &member.settings().member_dir);
+    if memory.is_tight() || memory.headroom() < memory_bytes {
+        return Err(format!(
+            "this member lacks the memory for a second index; give it more, or {ELSEWHERE}"
+        ));
+    }
+    let needed = disk_bytes + DISK_RESERVE;
+    if OsDiskUnsynced
+        .free_space(dir)
+        .is_ok_and(|free| free < needed)
+    {
+        let (needed, dir) = (size(needed), dir.display());
+        return Err(format!(
+            "that needs {needed} in {dir}; free them, or {ELSEWHERE}"
+        ));
+    }
+    Ok(())
+}
+
+impl Host for Surroundings<'_> {
+    fn catch_up(&self) -> Result<(), String> {
+        let member = self.member.upgrade().ok_or(STOPPED)?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_time()
+            .build();
+        let answer = runtime.map_err(|why| why.to_string())?.block_on(async {
+            tokio::select! {
+                answer = member.ask(Request::ReadBarrier) => answer.map(drop).map_err(|why| why.text),
+                () = member.is_closing() => Err(STOPPED),
+                () = tokio::time::sleep(member.settings().request_timeout) => Err("there is no quorum"),
+            }
+        });
+        answer.map_err(str::to_owned)
+    }
+
+    fn goes_on(&self) -> bool {
+        self.backups.epoch.load(Ordering::Relaxed) == self.epoch
+    }
+
+    fn keep_readable(&self, is_on: bool) {
+        self.backups.archive.keep_readable(is_on);
+    }
+
+    fn verify(&self, history: &History, first: u64) -> Result<Report, String> {
+        // It keeps the data directory locked.
+        let member = self.member.upgrade().ok_or(STOPPED)?;
+        let (member_dir, view) = (&member.settings().member_dir, member.view.load_full());
+        let index_bytes = view.live_bytes() + view.key_count() * KEY_BYTES;
+        let index_bytes = index_bytes.min(member.settings().memory.used());
+        check_room(&member, PROOF_BYTES + index_bytes, view.file_bytes())?;
+        drop(view);
+        let dir = member_dir.join(PROOF_DIR);
+        clear_proof(member_dir);
+        std::fs::create_dir(&dir).map_err(|why| format!("{}: {why}", dir.display()))?;
+        let mut site = Site {
+            disk: Arc::new(OsDiskUnsynced),
+            dir: &dir,
+            salt: random(),
+            progress: &mut |_| {
+                let wanted = self.goes_on().then_some(()).ok_or(STOPPED.to_owned());
+                let allowed = wanted.and_then(|()| check_room(&member, 0, 0));
+                allowed.map_err(|why| Fault::new(FaultKind::NoMemory, why))
+            },
+        };
+        let report = backup::verify(&self.backups.archive, history, first, &mut site);
+        clear_proof(member_dir);
+        crate::allocator_trim::ask();
+        report.map_err(|failure| match failure {
+            Failure::Store(why) => why,
+            Failure::Site(fault) => fault.finding().to_owned(),
+            Failure::Broken(_) | Failure::Locked => unreachable!("they are part of the report"),
+        })
+    }
+}

@@ -1,0 +1,85 @@
+//! Runs the jobs of backups: one thread sends the log, another one does all else. Neither is ever waited
+//! for, because a store may hang.
+
+mod host;
+
+use std::io;
+use std::sync::{Arc, Weak};
+use std::thread;
+use std::time::Duration;
+
+use backup::Uploader;
+
+use crate::backups::Backups;
+use crate::{Member, allocator_trim};
+
+pub use host::clear_proof;
+
+/// Sleep of a thread without work.
+const PAUSE: Duration = Duration::from_millis(100);
+/// Tasks run with this niceness, so that clients come first.
+const NICENESS: i32 = 10;
+
+/// Runs a job. `None`: none was due.
+type Turn = fn(&Backups, &Weak<Member>) -> Option<()>;
+
+/// Starts the threads, if the member has backups. They end with it.
+///
+/// # Errors
+/// The system has no thread.
+pub fn start(member: &Arc<Member>) -> io::Result<()> {
+    let Some(backups) = &member.backups else {
+        return Ok(());
+    };
+    tracing::info!(
+        url = %backups.archive.location(),
+        encrypted = backups.archive.encrypts(),
+        "backups are on; the leader uploads them"
+    );
+    let lanes: [(&str, Turn); 2] = [("backup-log", upload), ("backup", work)];
+    for (name, turn) in lanes {
+        let (backups, member) = (backups.clone(), Arc::downgrade(member));
+        thread::Builder::new().name(name.into()).spawn(move || {
+            while (member.upgrade()).is_some_and(|member| backups.look(member.raft.get())) {
+                if turn(&backups, &member).is_none() {
+                    allocator_trim::give();
+                    thread::sleep(PAUSE);
+                }
+            }
+        })?;
+    }
+    Ok(())
+}
+
+fn upload(backups: &Backups, _: &Weak<Member>) -> Option<()> {
+    let uploaded = backups.with(Uploader::next_upload)??.run(&backups.archive);
+    backups.with(|uploader, now| uploader.uploaded(uploaded, now))
+}
+
+fn work(backups: &Backups, member: &Weak<Member>) -> Option<()> {
+    let next = |uploader: &mut Uploader, now| Some((uploader.next_task(now)?, uploader.epoch()));
+    let (task, epoch) = backups.with(next)??;
+    let host = host::Surroundings {
+        backups,
+        member,
+        epoch,
+    };
+    let mut task = Some(task);
+    let mut run = || {
+        task.take()
+            .expect("it runs once")
+            .run(&backups.archive, &host)
+    };
+    // A thread can't regain its priority, and this one takes the lock.
+    let done = thread::scope(|scope| {
+        let builder = thread::Builder::new().name("backup-task".into());
+        let thread = builder.spawn_scoped(scope, || {
+            let own = Some(rustix::thread::gettid());
+            let _ = rustix::process::setpriority_process(own, NICENESS);
+            run()
+        });
+        thread.map(|thread| thread.join().expect("no task panics"))
+    });
+    let done = done.unwrap_or_else(|_| run());
+    backups.with(|uploader, now| uploader.done(done, now))
+}

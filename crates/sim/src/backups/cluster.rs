@@ -1,0 +1,266 @@
+//! A committed log, and members that apply it late, lead for too long and lose their memory. Each has a
+//! real [`Uploader`].
+
+use std::cell::Cell;
+use std::path::Path;
+use std::sync::Arc;
+
+use backup::{
+    Done, Failure, History, Host, Note, Now, Options, Report, Site, Status, Task, Upload, Uploaded,
+    Uploader,
+};
+use prost::Message as _;
+use proto::etcdserverpb::InternalRaftRequest;
+use proto::raftpb::Entry;
+use state::{Params, ReadView, State};
+use storage::disk::{Disk as _, MemDisk};
+use storage::segments::SegmentsOptions;
+
+use super::store::FaultyStore;
+use crate::dice::Dice;
+
+/// The simulated clocks begin in 2027.
+const EPOCH_MS: u64 = 1_800_000_000_000;
+
+/// An entry, and what was true after it.
+pub(super) struct Committed {
+    entry: Entry,
+    pub(super) view: Arc<ReadView>,
+    pub(super) time_ms: u64,
+}
+
+/// A job of one of a member's two threads, and when it goes on.
+enum Lane<J, R> {
+    Idle,
+    Runs(u64, J),
+    Returns(u64, R),
+}
+
+pub(super) struct Node {
+    pub(super) uploader: Uploader,
+    pub(super) applied: usize,
+    pub(super) applied_ms: u64,
+    /// The term that it believes to lead.
+    pub(super) leads: Option<u64>,
+    /// It applies nothing, and does not learn of a new leader.
+    pub(super) is_cut_off: bool,
+    /// Its wall clock is this far ahead.
+    pub(super) skew_ms: i64,
+    uploads: Lane<Upload, Uploaded>,
+    tasks: Lane<Task, Done>,
+}
+
+pub(super) struct Cluster {
+    pub(super) options: Options,
+    pub(super) store: FaultyStore,
+    pub(super) now_ms: u64,
+    /// By index. The first one stands for the empty state.
+    pub(super) log: Vec<Committed>,
+    pub(super) nodes: Vec<Node>,
+    pub(super) leader: usize,
+    /// Longest time before a job runs, and again before it returns.
+    pub(super) lag_ms: u64,
+    pub(super) notes: Vec<Note>,
+    pub(super) dice: Dice,
+    term: u64,
+    state: State,
+}
+
+/// Runs `work` with an empty directory on `disk`.
+pub(super) fn with_site<T>(disk: Arc<MemDisk>, work: impl FnOnce(&mut Site<'_>) -> T) -> T {
+    let dir = Path::new("restored");
+    storage::disk::create_dir_durable(&*disk, dir).expect("an empty disk");
+    assert!(disk.list(dir).is_ok_and(|names| names.is_empty()));
+    work(&mut Site {
+        disk,
+        dir,
+        salt: 0,
+        progress: &mut |_| Ok(()),
+    })
+}
+
+struct Surroundings<'a> {
+    store: &'a FaultyStore,
+    has_quorum: bool,
+    must_catch_up: Cell<bool>,
+}
+
+impl Host for Surroundings<'_> {
+    fn catch_up(&self) -> Result<(), String> {
+        self.must_catch_up.set(self.has_quorum);
+        self.has_quorum.then_some(()).ok_or("no quorum".to_owned())
+    }
+
+    fn goes_on(&self) -> bool {
+        true
+    }
+
+    fn keep_readable(&self, _: bool) {}
+
+    fn verify(&self, history: &History, first: u64) -> Result<Report, String> {
+        let verify = |site: &mut Site<'_>| backup::verify(self.store, history, first, site);
+        with_site(Arc::new(MemDisk::new()), verify).map_err(|failure| match failure {
+            Failure::Store(why) => why,
+            other => panic!("a proof has failed: {other:?}"),
+        })
+    }
+}
+
+impl Cluster {
+    /// Three members, of which the first leads.
+    pub(super) fn new(options: Options, store: FaultyStore, dice: Dice) -> Cluster {
+        let (disk, segments) = (Arc::new(MemDisk::new()), SegmentsOptions::default());
+        let state =
+            State::create(Params::default(), disk, "data", segments).expect("an empty disk");
+        let now_ms = store.now_ms.get().max(EPOCH_MS);
+        let mut cluster = Cluster {
+            log: vec![Committed {
+                entry: Entry::default(),
+                view: Arc::new(state.view()),
+                time_ms: now_ms,
+            }],
+            options,
+            store,
+            now_ms,
+            nodes: Vec::new(),
+            leader: 0,
+            lag_ms: 0,
+            notes: Vec::new(),
+            dice,
+            term: 0,
+            state,
+        };
+        cluster.nodes = (0..3).map(|_| cluster.node_at(0, 0)).collect();
+        cluster.elect(0);
+        cluster
+    }
+
+    fn now(&self, skew_ms: i64) -> Now {
+        Now {
+            mono_ms: self.now_ms + EPOCH_MS,
+            wall_ms: self.now_ms.saturating_add_signed(skew_ms),
+        }
+    }
+
+    fn node_at(&mut self, applied: usize, skew_ms: i64) -> Node {
+        let options = Options {
+            salt: self.dice.any() as u32,
+            ..self.options
+        };
+        Node {
+            uploader: Uploader::new(options, self.log[applied].view.clone(), self.now(skew_ms)),
+            applied,
+            applied_ms: self.now_ms,
+            leads: None,
+            is_cut_off: false,
+            skew_ms,
+            uploads: Lane::Idle,
+            tasks: Lane::Idle,
+        }
+    }
+
+    /// Starts a member anew from a checkpoint. Its jobs are lost.
+    pub(super) fn restart(&mut self, node: usize, applied: usize) {
+        self.nodes[node] = self.node_at(applied, self.nodes[node].skew_ms);
+        if node == self.leader {
+            self.elect(node);
+        }
+    }
+
+    pub(super) fn elect(&mut self, node: usize) {
+        (self.leader, self.term) = (node, self.term + 1);
+        (self.nodes[node].leads, self.nodes[node].is_cut_off) = (Some(self.term), false);
+        self.append(None);
+    }
+
+    pub(super) fn commit(&mut self, request: &InternalRaftRequest) {
+        self.append(Some(request.encode_to_vec()));
+    }
+
+    fn append(&mut self, data: Option<Vec<u8>>) {
+        let entry = Entry {
+            term: Some(self.term),
+            index: Some(self.log.len() as u64),
+            data: data.map(Into::into),
+            ..Entry::default()
+        };
+        self.state.apply(&entry).expect("no fault");
+        let (view, time_ms) = (Arc::new(self.state.view()), self.now_ms);
+        self.log.push(Committed {
+            entry,
+            view,
+            time_ms,
+        });
+    }
+
+    /// Brings a member to the end of the log: by its entries, or by a snapshot.
+    pub(super) fn catch_up(&mut self, node: usize, by_snapshot: bool) {
+        let (now, last) = (self.now(self.nodes[node].skew_ms), self.log.len() - 1);
+        let node = &mut self.nodes[node];
+        let missed = self.log[node.applied + 1..].iter().filter(|_| !by_snapshot);
+        let entries: Vec<Entry> = missed.map(|committed| committed.entry.clone()).collect();
+        node.uploader
+            .published(&entries, self.log[last].view.clone(), now);
+        if node.applied < last {
+            (node.applied, node.applied_ms) = (last, self.now_ms);
+        }
+    }
+
+    pub(super) fn status(&self, node: usize) -> Status {
+        let node = &self.nodes[node];
+        node.uploader.status(self.now(node.skew_ms))
+    }
+
+    /// Lets time pass, and each member take a turn.
+    pub(super) fn step(&mut self, elapsed_ms: u64) {
+        self.now_ms += elapsed_ms;
+        self.store.pass(self.now_ms);
+        for node in 0..self.nodes.len() {
+            if !self.nodes[node].is_cut_off {
+                self.nodes[node].leads.take_if(|term| *term < self.term);
+                if self.lag_ms == 0 || self.dice.chance(800) {
+                    self.catch_up(node, false);
+                }
+            }
+            self.turn(node);
+        }
+    }
+
+    fn turn(&mut self, number: usize) {
+        let (now, now_ms) = (self.now(self.nodes[number].skew_ms), self.now_ms);
+        let later = now_ms + self.dice.below(self.lag_ms + 1);
+        let (node, store) = (&mut self.nodes[number], &self.store);
+        node.uploader.lead(node.leads, now);
+        let host = Surroundings {
+            store,
+            has_quorum: !node.is_cut_off,
+            must_catch_up: Cell::new(false),
+        };
+        node.uploads = match std::mem::replace(&mut node.uploads, Lane::Idle) {
+            Lane::Idle => {
+                (node.uploader.next_upload(now)).map_or(Lane::Idle, |job| Lane::Runs(later, job))
+            }
+            Lane::Runs(due, job) if due <= now_ms => Lane::Returns(later, job.run(store)),
+            Lane::Returns(due, uploaded) if due <= now_ms => {
+                node.uploader.uploaded(uploaded, now);
+                Lane::Idle
+            }
+            waiting => waiting,
+        };
+        node.tasks = match std::mem::replace(&mut node.tasks, Lane::Idle) {
+            Lane::Idle => {
+                (node.uploader.next_task(now)).map_or(Lane::Idle, |job| Lane::Runs(later, job))
+            }
+            Lane::Runs(due, job) if due <= now_ms => Lane::Returns(later, job.run(store, &host)),
+            Lane::Returns(due, done) if due <= now_ms => {
+                node.uploader.done(done, now);
+                Lane::Idle
+            }
+            waiting => waiting,
+        };
+        self.notes.extend(node.uploader.notes(now));
+        if host.must_catch_up.get() {
+            self.catch_up(number, false);
+        }
+    }
+}

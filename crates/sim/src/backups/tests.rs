@@ -1,0 +1,426 @@
+//! Random seeds, and the failures that other backup tools have had.
+
+use backup::{Kind, Object, Occurrence, Piece};
+use state::membership::Member;
+use state::{Params, State};
+use storage::catalog::Catalog;
+
+use super::*;
+
+const HOUR_MS: u64 = 3_600_000;
+const DAY_MS: u64 = 24 * HOUR_MS;
+const FOUND_BUGS: [u64; 1] = [579];
+
+#[test]
+fn every_reported_point_can_be_restored() {
+    let seeds = std::env::var("QUORATE_SEEDS").map_or(25, |seeds| seeds.parse().unwrap());
+    let seeds = (1..=seeds).chain(FOUND_BUGS);
+    let failures: Vec<String> = seeds.filter_map(|seed| run(seed).err()).collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+fn cluster_on(store: FaultyStore, cluster_id: u64) -> Cluster {
+    let options = Options {
+        cluster_id,
+        salt: 0,
+        interval_ms: DAY_MS,
+        proves: true,
+        retention: Retention {
+            log_ms: DAY_MS,
+            days: 7,
+            weeks: 5,
+        },
+        sizes: Sizes::default(),
+    };
+    let dice = Dice::new(cluster_id + store.requests.get(), CONCERN);
+    let mut cluster = Cluster::new(options, store, dice);
+    idle(&mut cluster, 3);
+    cluster
+}
+
+fn cluster() -> Cluster {
+    cluster_on(FaultyStore::new(Dice::new(0, 0)), 7)
+}
+
+fn idle(cluster: &mut Cluster, seconds: u64) {
+    (0..10 * seconds).for_each(|_| cluster.step(100));
+}
+
+/// Writes once a second.
+fn work(cluster: &mut Cluster, seconds: u64) {
+    for _ in 0..seconds {
+        write(cluster);
+        idle(cluster, 1);
+    }
+}
+
+fn assert_complete(cluster: &Cluster) {
+    let index = check_restore(cluster, Target::Newest).unwrap();
+    assert!(
+        !cluster
+            .log
+            .last()
+            .unwrap()
+            .view
+            .differs_from(&cluster.log[index].view)
+    );
+}
+
+fn objects(cluster: &Cluster) -> Vec<Object> {
+    cluster.store.objects.borrow().keys().copied().collect()
+}
+
+fn pieces(cluster: &Cluster) -> Vec<(Object, Piece)> {
+    let pieces = objects(cluster)
+        .into_iter()
+        .filter_map(|object| match object.kind {
+            Kind::Log(piece) => Some((object, piece)),
+            _ => None,
+        });
+    pieces.collect()
+}
+
+fn bases(cluster: &Cluster) -> usize {
+    inventory(cluster)
+        .lines
+        .values()
+        .map(|history| history.bases().len())
+        .sum()
+}
+
+fn wish(target: Target) -> Wish {
+    Wish {
+        target,
+        line: None,
+        occurrence: None,
+    }
+}
+
+fn index_of(cluster: &Cluster, wish: Wish) -> Result<usize, String> {
+    restore(cluster, wish, Arc::new(MemDisk::new())).map(|restored| restored.at.index as usize)
+}
+
+#[test]
+fn the_overlap_of_two_leaders_can_be_restored() {
+    let mut cluster = cluster();
+    cluster.store.is_gone.set(true);
+    work(&mut cluster, 5);
+    cluster.nodes[0].is_cut_off = true;
+    cluster.elect(1);
+    write(&mut cluster);
+    cluster.store.is_gone.set(false);
+    work(&mut cluster, 10);
+    let pieces = pieces(&cluster);
+    assert!(
+        pieces
+            .windows(2)
+            .any(|pair| pair[1].1.first <= pair[0].1.last.index)
+    );
+    for index in 1..cluster.log.len() - 3 {
+        assert_eq!(
+            check_restore(&cluster, Target::Index(index as u64)),
+            Ok(index)
+        );
+    }
+    assert_eq!(bases(&cluster), 1);
+}
+
+#[test]
+fn the_name_of_a_base_has_the_revision_of_its_rows() {
+    let mut cluster = cluster();
+    (cluster.options.interval_ms, cluster.lag_ms) = (1_000, 2_000);
+    cluster.restart(0, 0);
+    work(&mut cluster, 60);
+    let inventory = inventory(&cluster);
+    let bases = inventory.lines.values().next().unwrap().bases();
+    assert!(bases.len() > 3);
+    for base in bases {
+        let restored = restore(
+            &cluster,
+            wish(Target::Index(base.at.index)),
+            Arc::new(MemDisk::new()),
+        );
+        assert_eq!(restored.unwrap().view().revision(), base.at.revision);
+    }
+}
+
+/// Damages a piece in the middle, and waits for the next proof.
+fn assert_found_early(damage: impl Fn(&Cluster, Object, Piece), finding: &str) {
+    let mut cluster = cluster();
+    work(&mut cluster, 30);
+    let (object, piece) = pieces(&cluster)[10];
+    damage(&cluster, object, piece);
+    assert!(
+        index_of(&cluster, wish(Target::Newest))
+            .unwrap_err()
+            .contains(finding)
+    );
+    assert!(check_restore(&cluster, Target::Index(piece.first - 1)).is_ok());
+    cluster.step(DAY_MS);
+    idle(&mut cluster, 10);
+    let found = cluster.notes.iter().find_map(|note| match note {
+        Note::Damaged(problem) => Some(problem),
+        _ => None,
+    });
+    assert!(found.unwrap().what.contains(finding), "{found:?}");
+    assert!(found.unwrap().good.unwrap().index <= piece.last.index);
+    work(&mut cluster, 3);
+    assert_complete(&cluster);
+    assert_eq!(cluster.status(0).damage, None);
+}
+
+#[test]
+fn a_hole_is_found_before_the_day_of_the_restore() {
+    let remove = |cluster: &Cluster, object, _| cluster.store.remove(&object).unwrap();
+    assert_found_early(remove, "hole");
+}
+
+#[test]
+fn a_short_or_changed_object_is_found_before_the_day_of_the_restore() {
+    let change = |cluster: &Cluster, object, keeps: usize| {
+        let mut objects = cluster.store.objects.borrow_mut();
+        let (bytes, _) = objects.get_mut(&object).unwrap();
+        *bytes = [&bytes[..bytes.len() - 2], &b"??"[..keeps]].concat().into();
+    };
+    assert_found_early(
+        |cluster, object, _| change(cluster, object, 0),
+        "bytes instead of",
+    );
+    assert_found_early(|cluster, object, _| change(cluster, object, 2), "checksum");
+}
+
+#[test]
+fn a_log_that_leads_to_another_revision_is_found_before_the_day_of_the_restore() {
+    let rename = |cluster: &Cluster, object: Object, mut piece: Piece| {
+        let (bytes, _) = cluster.store.objects.borrow_mut().remove(&object).unwrap();
+        piece.last.revision += 1;
+        cluster
+            .store
+            .put(object.line, Kind::Log(piece), bytes)
+            .unwrap();
+    };
+    assert_found_early(rename, "leads to revision");
+}
+
+#[test]
+fn an_hour_of_small_writes_leaves_few_objects() {
+    let mut cluster = cluster();
+    work(&mut cluster, 3_600);
+    assert!(objects(&cluster).len() < 200, "{}", objects(&cluster).len());
+    assert_complete(&cluster);
+}
+
+#[test]
+fn an_idle_cluster_writes_nothing_and_asks_little() {
+    let mut cluster = cluster();
+    work(&mut cluster, 10);
+    idle(&mut cluster, 60);
+    let before = objects(&cluster);
+    for _ in 0..23 {
+        cluster.store.requests.set(0);
+        for _ in 0..360 {
+            cluster.commit(&pb::InternalRaftRequest {
+                lease_checkpoint: Some(pb::LeaseCheckpointRequest::default()),
+                ..Default::default()
+            });
+            cluster.step(10_000);
+        }
+        assert!(cluster.store.requests.get() <= 2);
+    }
+    assert_eq!(objects(&cluster), before);
+}
+
+#[test]
+fn restarts_and_new_leaders_upload_nothing_again() {
+    let mut cluster = cluster();
+    for round in 0..6 {
+        work(&mut cluster, 5);
+        cluster.restart(round % 3, cluster.log.len() - 4);
+        cluster.elect((round + round / 3) % 3);
+    }
+    work(&mut cluster, 5);
+    assert_eq!((bases(&cluster), inventory(&cluster).lines.len()), (1, 1));
+    assert!(
+        pieces(&cluster)
+            .windows(2)
+            .all(|pair| pair[1].1.first == pair[0].1.last.index + 1)
+    );
+    assert_complete(&cluster);
+}
+
+#[test]
+fn retention_goes_by_age_whoever_has_uploaded() {
+    let mut cluster = cluster();
+    for round in 0..60 * 4 {
+        // A member that knows nothing of the earlier ones.
+        cluster.restart(round % 3, cluster.log.len() - 2);
+        cluster.elect(round % 3);
+        work(&mut cluster, 8);
+        idle(&mut cluster, 25);
+        cluster.step(6 * HOUR_MS);
+    }
+    let inventory = inventory(&cluster);
+    let history = inventory.lines.values().next().unwrap();
+    let ages = history
+        .bases()
+        .into_iter()
+        .map(|base| (cluster.now_ms - base.at.time_ms) / DAY_MS);
+    let ages: Vec<u64> = ages.collect();
+    assert!((28..36).contains(&ages[0]) && ages.len() <= 13, "{ages:?}");
+    assert!((1..6).all(|day| ages.contains(&day)), "{ages:?}");
+    assert!(
+        ages.windows(2).all(|pair| pair[0] - pair[1] <= 8),
+        "{ages:?}"
+    );
+    assert!(history.spans().last().unwrap().from.time_ms < cluster.now_ms - DAY_MS);
+    assert!(inventory.is_sound() && objects(&cluster).len() < 150);
+    for base in history.bases() {
+        check_restore(&cluster, Target::Index(base.at.index)).unwrap();
+    }
+}
+
+#[test]
+fn a_store_that_is_gone_for_long_costs_a_gap_and_a_new_base() {
+    let mut cluster = cluster();
+    cluster.options.sizes.tail_bytes = 200;
+    cluster.restart(0, 0);
+    work(&mut cluster, 5);
+    cluster.store.is_gone.set(true);
+    work(&mut cluster, 100);
+    assert!(cluster.status(0).behind_ms > 95_000 && cluster.status(0).trouble.is_some());
+    cluster.store.is_gone.set(false);
+    idle(&mut cluster, 40);
+    assert_complete(&cluster);
+    assert_eq!(
+        (cluster.status(0).behind_ms, cluster.status(0).trouble),
+        (0, None)
+    );
+    assert!(
+        cluster
+            .notes
+            .iter()
+            .any(|note| matches!(note, Note::Gap(_)))
+    );
+    let refusal = index_of(&cluster, wish(Target::Index(50))).unwrap_err();
+    assert!(refusal.contains("between two that are kept"), "{refusal}");
+}
+
+#[test]
+fn another_cluster_writes_nothing_and_an_heir_begins_a_line() {
+    let mut first = cluster();
+    work(&mut first, 10);
+    let (before, line) = (objects(&first), first.status(0).line.unwrap());
+    let mut stranger = cluster_on(first.store, 8);
+    work(&mut stranger, 10);
+    assert!(
+        stranger
+            .status(0)
+            .trouble
+            .unwrap()
+            .contains("backups of cluster 7")
+    );
+    assert_eq!(objects(&stranger), before);
+
+    let mut heir = cluster_on(stranger.store, line.heir(&[1]));
+    work(&mut heir, 10);
+    assert_eq!(heir.status(0).line.unwrap().number, 2);
+    assert!(objects(&heir).starts_with(&before));
+    assert_complete(&heir);
+}
+
+#[test]
+fn a_cluster_that_begins_again_empty_does_not_hide_its_old_data() {
+    let mut first = cluster();
+    work(&mut first, 30);
+    let mut again = cluster_on(first.store, 7);
+    work(&mut again, 3);
+    let refusal = index_of(&again, wish(Target::Newest)).unwrap_err();
+    assert!(
+        refusal.contains("--line 1") && refusal.contains("--line 2"),
+        "{refusal}"
+    );
+}
+
+#[test]
+fn a_time_names_the_entries_up_to_it_or_asks_which_is_meant() {
+    let mut cluster = cluster();
+    work(&mut cluster, 30);
+    let time_ms = cluster.log[20].time_ms + 500;
+    assert_eq!(index_of(&cluster, wish(Target::Time(time_ms))), Ok(20));
+    let early = index_of(&cluster, wish(Target::Time(1))).unwrap_err();
+    assert!(early.contains("the oldest is"), "{early}");
+
+    cluster.nodes[1].skew_ms = -20_000;
+    cluster.elect(1);
+    work(&mut cluster, 30);
+    let at = |occurrence| {
+        let wish = wish(Target::Time(time_ms));
+        index_of(&cluster, Wish { occurrence, ..wish })
+    };
+    assert!(at(None).unwrap_err().contains("occurs twice"));
+    assert_eq!(at(Some(Occurrence::Earlier)), Ok(20));
+    assert_eq!(at(Some(Occurrence::Later)), Ok(41));
+}
+
+#[test]
+fn a_clock_that_leaps_ahead_removes_nothing() {
+    let mut cluster = cluster();
+    for _ in 0..4 {
+        cluster.step(DAY_MS);
+        work(&mut cluster, 30);
+    }
+    let before = bases(&cluster);
+    cluster.nodes[0].skew_ms = 400 * DAY_MS as i64;
+    cluster.step(7 * HOUR_MS);
+    work(&mut cluster, 60);
+    assert_eq!(bases(&cluster), before);
+}
+
+#[test]
+fn a_founded_store_opens_with_the_same_keys() {
+    let mut cluster = cluster();
+    work(&mut cluster, 300);
+    let members = [Member {
+        id: 9,
+        ..Member::default()
+    }];
+    for bump in [0, 1 << 40] {
+        let disk = Arc::new(MemDisk::new());
+        let restored = restore(&cluster, wish(Target::Newest), disk.clone()).unwrap();
+        let before = restored.view();
+        restored.found(&members, 1, bump).unwrap();
+        let (_, stored) = Catalog::open(disk.clone(), "restored").unwrap();
+        let state = State::open(
+            Params::default(),
+            stored.unwrap(),
+            disk,
+            "restored",
+            Default::default(),
+        );
+        let after = state.unwrap().view();
+        assert_eq!(
+            (after.applied(), after.revision()),
+            ((1, 1), before.revision() + bump as i64)
+        );
+        assert!(after.members().members.keys().eq([&9]));
+        let facts = |view: &ReadView| {
+            let all = pb::RangeRequest {
+                key: vec![0].into(),
+                range_end: vec![0].into(),
+                ..Default::default()
+            };
+            let mut rows = rows(view);
+            rows.retain(|(bucket, ..)| {
+                ["lease", "authRoles"].contains(bucket) || *bucket == "key" && bump == 0
+            });
+            (
+                view.range(&all).unwrap().kvs,
+                rows,
+                view.v2().value(b"/1/3").map(<[u8]>::to_vec),
+            )
+        };
+        assert_eq!(facts(&after), facts(&before));
+        assert!(facts(&after).2.is_some());
+        assert!(bump > 0 || after.live_bytes() <= before.live_bytes() + 500);
+    }
+}
