@@ -44,6 +44,7 @@ for part in "$@"; do
             ;;
         simulator)
             target/release/quorate-sim --ci --fresh
+            QUORATE_SEEDS=2000 cargo test --locked -p sim --lib backups
             scripts/planted-defects.sh --search
             ;;
         packages)

@@ -16,21 +16,6 @@ pub struct Access {
     pub uses_metadata: bool,
 }
 
-impl Access {
-    /// With the variables of this process.
-    #[must_use]
-    pub fn new(file: Option<PathBuf>, uses_metadata: bool) -> Access {
-        let texts = std::env::vars_os().filter_map(|(name, value)| {
-            Some((name.into_string().ok()?, value.into_string().ok()?))
-        });
-        Access {
-            variables: texts.collect(),
-            file,
-            uses_metadata,
-        }
-    }
-}
-
 /// Values by names in lower case, with the cloud's prefix. It has no `Debug`, so that it can't be logged.
 pub(crate) struct Settings(pub(crate) BTreeMap<String, String>);
 
@@ -110,7 +95,8 @@ impl Settings {
             let pair = line.trim_start_matches("export ").split_once('=');
             let (name, value) = pair.ok_or_else(|| format!("line {number} is not NAME=VALUE"))?;
             let name = name.trim().to_ascii_lowercase();
-            if is_wanted {
+            // It may be the member's file of options.
+            if is_wanted && !name.starts_with("etcd_") {
                 let name = name.strip_prefix(cloud.prefix()).unwrap_or(&name);
                 found.set(&format!("{}{name}", cloud.prefix()), unquoted(value.trim()));
             }

@@ -14,6 +14,8 @@ pub struct Backups {
     pub recipients: String,
     pub credentials_file: Option<PathBuf>,
     pub uses_metadata: bool,
+    /// The environment, which may have credentials.
+    pub variables: Vec<(String, String)>,
     /// Both are `None` if they are negative.
     pub interval: Option<Duration>,
     pub keep_log: Option<Duration>,
@@ -33,6 +35,7 @@ impl Backups {
             url: given.text("backup-url"),
             recipients: given.text("backup-recipients"),
             credentials_file: path(given, "backup-credentials-file"),
+            variables: Vec::new(),
             uses_metadata: given.flag("backup-use-metadata"),
             interval: duration("backup-interval"),
             keep_log: duration("backup-keep-log"),

@@ -30,6 +30,7 @@ pub fn read_embedded(
     // etcd does this only for a member with a name.
     config.derive_cluster();
     config.names_bound_ports = true;
+    config.backups.variables.clone_from(&env.env);
     let without_effect = config.not_yet().into_iter();
     report
         .notes

@@ -201,7 +201,9 @@ pub fn read(args: &[String], env: &Env<'_>) -> Outcome {
 /// `file` is where the variables came from. `None`: `report` has the mistakes.
 fn load(flags: Given, env: &Env<'_>, file: &EnvFile, report: &mut Report) -> Option<Config> {
     let given = gather(flags, env, file, report)?;
-    Config::new(given, env.default_host, report)
+    let mut config = Config::new(given, env.default_host, report)?;
+    config.backups.variables.clone_from(&env.env);
+    Some(config)
 }
 
 /// The first half of [`load`]: the options, not yet checked against each other.

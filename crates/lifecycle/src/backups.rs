@@ -36,7 +36,11 @@ pub(super) fn settings(config: &Config) -> Result<Option<Settings>, Mistake> {
         .filter(|time| *time >= Duration::from_secs(1));
     let interval = interval.ok_or(Mistake("backup-interval", "it must be at least 1s".into()))?;
     let keep_log = (given.keep_log).ok_or(Mistake("backup-keep-log", "it is negative".into()))?;
-    let access = Access::new(given.credentials_file.clone(), given.uses_metadata);
+    let access = Access {
+        variables: given.variables.clone(),
+        file: given.credentials_file.clone(),
+        uses_metadata: given.uses_metadata,
+    };
     Ok(Some(Settings {
         archive: Archive::writer(location, &access, recipients).map_err(of_url)?,
         interval,

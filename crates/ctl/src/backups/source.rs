@@ -139,7 +139,11 @@ impl Source {
             true => given.is_on("use-metadata"),
             false => variable("ETCD_BACKUP_USE_METADATA").and_then(go::read_bool) == Some(true),
         };
-        let access = Access::new(file.map(Into::into), uses_metadata);
+        let access = Access {
+            variables: config::Env::of_this_process().env,
+            file: file.map(Into::into),
+            uses_metadata,
+        };
         let has_identity = !identities.is_empty();
         let archive = Archive::reader(copies, &access, identities)?;
         let inventory = archive.list()?;

@@ -9,14 +9,22 @@ use rustix::process::Signal;
 
 use super::*;
 
+const PARTS: [&str; 4] = ["s3", "filer", "master", "volume"];
 const SECRET: &str = "s3cr3t/of+the+test";
 
-struct Weed(Child);
+/// The server and its ports.
+struct Weed(Child, [u16; 8]);
 
 impl Drop for Weed {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
+        // It has a socket in /tmp for most ports.
+        for (part, port) in PARTS.iter().flat_map(|part| [part; 2]).zip(self.1) {
+            for kind in ["", "-grpc"] {
+                let _ = std::fs::remove_file(format!("/tmp/seaweedfs-{part}{kind}-{port}.sock"));
+            }
+        }
     }
 }
 
@@ -45,7 +53,7 @@ fn start(weed: &Program) -> (Weed, Place) {
         "actions": ["Read", "List", "Write"],
     }] });
     std::fs::write(place.path("users.json"), users.to_string()).expect("a file");
-    let names = ["s3", "filer", "master", "volume"].iter();
+    let names = PARTS.iter();
     let names = names.flat_map(|name| [format!("-{name}.port"), format!("-{name}.port.grpc")]);
     let child = Command::new(&weed.path)
         .args([
@@ -70,9 +78,9 @@ fn start(weed: &Program) -> (Weed, Place) {
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn();
-    let weed = Weed(child.expect("it starts"));
-    wait::until(2 * LIMIT, "SeaweedFS", || {
-        let _ = http(at(ports[2]), "POST", "/buckets/backups/", "");
+    let weed = Weed(child.expect("it starts"), ports);
+    wait::until(LIMIT, "SeaweedFS", || {
+        let _ = http(at(ports[2]), "PUT", "/buckets/backups/other.txt", "");
         http_get(at(ports[0]), "/").is_ok()
             && place.run(&["list"]).err.contains("no complete backup")
     });
@@ -142,4 +150,34 @@ fn a_store_that_hangs_holds_up_neither_writes_nor_the_stop() {
     );
     server.stop(Signal::TERM).expect("it stops");
     assert!(server.log().contains("closed etcd server"));
+}
+
+#[test]
+fn check_config_finds_the_credentials_in_its_file_and_asks_no_server() {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let place = bucket_at(listener.local_addr().expect("an address"));
+    let ([client, peer], file) = (free_ports(), place.path("etcd.conf"));
+    let mut lines = format!(
+        "ETCD_BACKUP_URL=s3://bucket\nETCD_DATA_DIR={}\nETCD_LISTEN_PEER_URLS=http://127.0.0.1:{peer}\n\
+         ETCD_LISTEN_CLIENT_URLS=http://127.0.0.1:{client}\nETCD_ADVERTISE_CLIENT_URLS=http://127.0.0.1:{client}\n",
+        place.path("data")
+    );
+    let check = |lines: &str| {
+        std::fs::write(&file, lines).expect("a file");
+        let done = Command::new(&place.quorate.path)
+            .env_clear()
+            .args(["check-config", &file])
+            .output();
+        Answer::from(done.expect("the tool starts"))
+    };
+    assert!(format!("{:?}", check(&lines)).contains("there are no credentials"));
+    lines.extend(
+        place
+            .variables
+            .iter()
+            .map(|(name, value)| format!("{name}={value}\n")),
+    );
+    assert!(!ok(check(&lines)).contains(SECRET));
+    listener.set_nonblocking(true).expect("a mode");
+    assert!(listener.accept().is_err());
 }
