@@ -2,6 +2,8 @@
 
 import assert from 'node:assert/strict';
 import { createHash } from 'node:crypto';
+import { mkdirSync, mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
 import { test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Member, base64, cluster, open, until } from './harness.js';
@@ -31,6 +33,18 @@ test('it shows a cluster that is well, with graphs and the largest folders', asy
   await press('Measure');
   await page.getByRole('row', { name: /^\/config\/ 1 98 KiB 1/ }).waitFor();
   await review('usage');
+});
+
+test('it shows the backups, and why they fail', async (t) => {
+  const folder = mkdtempSync(`${tmpdir()}/quorate-backups-`);
+  t.after(() => rmSync(folder, { recursive: true, force: true }));
+  const [member] = await cluster(1, [`--backup-url=${folder}/<b>/new`]);
+  const { page, sees, review } = await open(t, `${member.url}/console/`);
+  await sees('create or mount the folder above it');
+  mkdirSync(`${folder}/<b>`);
+  await page.getByRole('row', { name: /<b>\/new now 1 .* ago$/ }).waitFor();
+  await sees('The cluster is well');
+  await review('backups');
 });
 
 test('it moves the leader, compacts, disarms, and downloads a snapshot', async (t) => {

@@ -80,5 +80,8 @@ test('each problem of a member is named', () => {
     [{ applied: 1 }, /8,999 entries behind/], [{ size: 9, quota: 10 }, /quota/], [{ memory: 8, memoryLimit: 10 }, /of memory/], [{ isMemoryShort: true }, /short/],
     [{ syncSeconds: 1 }, /disk/], [{ roundTripSeconds: 1 }, /network/], [{ damagedFiles: 1 }, /damaged/], [{ isOutOfService: true }, /differs/],
     [{ certificatesEnd: now - 1 }, /has expired/], [{ certificatesEnd: now + 5 * 86400 }, /expires in 5 days/],
+    [{ backups: { damage: 'a hole' } }, /backups are damaged/], [{ backups: { trouble: 'gone' } }, /backups of m2 fail/], [{ backups: { behindSeconds: 600 } }, /backups are .* behind/],
   ]) assert.match(found(report), text);
+  const members = [null, { url: 's3://a' }].map((backups, at) => ({ id: `${at}`, name: '', clientURLs: ['u'], report: { leader: '0', backups } }));
+  assert.match(judge({ members, alarms: [] }).problems[0].what, /differ in their backups/);
 });

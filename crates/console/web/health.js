@@ -6,7 +6,11 @@ import { duration, size, t } from './i18n.js';
  * A member of etcd tells only some of these.
  * @typedef {{ program: string, leader?: string, applied?: number, revision?: string, keys?: number, size?: number, quota?: number,
  *   memory?: number, memoryLimit?: number, isMemoryShort?: boolean, isOutOfService?: boolean, syncSeconds?: number | null,
- *   roundTripSeconds?: number | null, damagedFiles?: number, certificatesEnd?: number | null }} Report
+ *   roundTripSeconds?: number | null, damagedFiles?: number, certificatesEnd?: number | null, backups?: Backups | null }} Report
+ */
+/**
+ * @typedef {{ url: string, isEncrypted: boolean, isUploading: boolean, revision: string | null, behindSeconds: number,
+ *   provenSeconds: number | null, trouble: string | null, damage: string | null }} Backups
  */
 /** @typedef {{ id: string, name: string, peerURLs: string[], clientURLs: string[], isLearner: boolean, report: Report | null, error: string | null }} Member */
 /** @typedef {{ time: number, reads: number, writes: number, syncs: number[], roundTrips: number[], size: number, memory: number }} Sample */
@@ -19,6 +23,7 @@ import { duration, size, t } from './i18n.js';
 const LAG_MAX = 5000;
 const SYNC_SECONDS_MAX = 0.1;
 const ROUND_TRIP_SECONDS_MAX = 0.1;
+const BACKUP_SECONDS_MAX = 60;
 const CERTIFICATE_SECONDS_MIN = 14 * 86400;
 
 /** @param {Member} member */
@@ -35,7 +40,8 @@ function problemsOf(member, applied, now) {
   const [who, { report }] = [nameOf(member), member];
   if (!report && !member.clientURLs.length) return [{ kind: 'warn', what: t('{0} was added, but has not started.', who), advice: t('Start it, or remove it.') }];
   if (!report) return [{ kind: 'bad', what: t('{0} does not answer.', who), advice: t('Start it, or check the network to it. If its data is lost, replace it.') }];
-  const { quota = 0, memory = 0, memoryLimit = Infinity, syncSeconds, roundTripSeconds, damagedFiles = 0 } = report;
+  const { quota = 0, memory = 0, memoryLimit = Infinity, syncSeconds, roundTripSeconds, damagedFiles = 0, backups } = report;
+  const behind = backups?.behindSeconds ?? 0;
   const [lag, left] = [applied - (report.applied ?? applied), (report.certificatesEnd ?? Infinity) - now];
   /** @type {[unknown, Problem['kind'], string, string][]} */
   const rules = [
@@ -49,6 +55,9 @@ function problemsOf(member, applied, now) {
     [damagedFiles, 'warn', t('{0} has found damaged files.', who), t('It repairs them from the others. Check its disk, and replace it if this happens again.')],
     [left <= 0, 'bad', t('A certificate of {0} has expired.', who), t('Replace its files. The member reads them while it runs.')],
     [left > 0 && left < CERTIFICATE_SECONDS_MIN, 'warn', t('A certificate of {0} expires in {1}.', who, duration(left)), t('Replace its files. The member reads them while it runs.')],
+    [backups?.damage, 'bad', t('The backups are damaged.'), t('A new copy of all data follows. Check the store, and run "quorate backup verify".')],
+    [backups?.trouble, 'warn', t('The backups of {0} fail.', who), backups?.trouble ?? ''],
+    [behind > BACKUP_SECONDS_MAX, 'warn', t('The backups are {0} behind.', duration(behind)), t('Check the store, and the network to it.')],
   ];
   return rules.flatMap(([holds, kind, what, advice]) => (holds ? [{ kind, what, advice }] : []));
 }
@@ -68,6 +77,9 @@ export function judge({ members: unsorted, alarms, hour }) {
   if (kinds.has('NOSPACE')) problems.push({ kind: 'bad', what: t('The alarm NOSPACE refuses new data.'), advice: t('Delete keys and compact, or raise --quota-backend-bytes.') });
   if (kinds.has('CORRUPT')) problems.push({ kind: 'bad', what: t('The alarm CORRUPT is on.'), advice: t('Replace the member whose data differs, then disarm the alarm.') });
   problems.push(...members.flatMap((member) => problemsOf(member, applied, hour?.at(-1)?.time ?? Date.now() / 1000)));
+  if (new Set(reports.filter((report) => report.backups !== undefined).map((report) => report.backups?.url)).size > 1) {
+    problems.push({ kind: 'warn', what: t('The members differ in their backups.'), advice: t('Give all the same ETCD_BACKUP_URL. Only the leader uploads.') });
+  }
   // An alarm stops all writes, unless its member has gone out of service alone.
   const isStopped = alarms.some((alarm) => alarm.kind !== 'CORRUPT' || !members.find(({ id }) => id === alarm.member)?.report?.isOutOfService);
   /** @type {'good' | 'warn' | 'bad'} */

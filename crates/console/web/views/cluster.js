@@ -1,7 +1,7 @@
 // The first page: is the cluster well, and what is to be done if not?
 
 import { get } from '../api.js';
-import { card, failure, fill, h, isAbort, note, row, sleep, table } from '../dom.js';
+import { badge, card, failure, fill, h, isAbort, note, row, sleep, table } from '../dom.js';
 import { graph } from '../graph.js';
 import { judge, nameOf } from '../health.js';
 import { clock, duration, number, size, t } from '../i18n.js';
@@ -46,6 +46,19 @@ function hourCard({ hour, members, self }) {
     graph(t('Memory'), series((now) => now.memory), size)));
 }
 
+/** @param {import('../health.js').Member | undefined} leader */
+function backupsCard(leader) {
+  const backups = leader?.report?.backups;
+  if (backups === null) return card(t('Backups'), [], note(t('There are none. Set ETCD_BACKUP_URL on all members, and they make themselves.')));
+  if (!backups) return undefined;
+  const ago = (/** @type {number} */ seconds) => t('{0} ago', duration(seconds));
+  const newest = backups.behindSeconds < 2 ? t('now') : ago(backups.behindSeconds);
+  return card(t('Backups'), [badge(backups.isEncrypted ? t('encrypted') : t('not encrypted'))],
+    table(t('Backups'), [t('Place'), t('Newest point'), t('Revision'), t('Last proof')],
+      [row(backups.url, backups.revision ? newest : '–', backups.revision ?? '–', backups.provenSeconds === null ? '–' : ago(backups.provenSeconds))]),
+    backups.damage && note(backups.damage));
+}
+
 /** @param {Overview} overview */
 function slowCard({ slow }) {
   const rows = slow?.map((call) => row(clock(call.time), call.method.split('/').pop(), duration(call.seconds), call.cause ?? '–'));
@@ -77,7 +90,7 @@ export function show(element, _, signal) {
         const verdict = judge(overview);
         // A graph stays while somebody points at it.
         const hour = state.querySelector('.card:has(svg:hover)') ?? hourCard(overview);
-        update(state, [summary(overview, verdict), membersCard(overview, verdict), hour, slowCard(overview), clusterActions(overview, !!verdict.leader)]);
+        update(state, [summary(overview, verdict), membersCard(overview, verdict), backupsCard(verdict.leader), hour, slowCard(overview), clusterActions(overview, !!verdict.leader)]);
         if (isFirst) element.append(usageCard(signal));
         isFirst = false;
         fill(problem);
