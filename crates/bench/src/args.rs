@@ -144,6 +144,8 @@ pub enum Command {
     Console(crate::console::Settings),
     /// Measure DNS for services, beside Consul and CoreDNS; needs dnsperf
     Services(crate::services::Settings),
+    /// Measure what backups cost and lose, and a restore beside that of etcd
+    Backups(crate::backups::Settings),
     /// Draw the JSON of a comparison as SVG, or print it as a Markdown table
     Plot {
         /// File written by `compare --out`
@@ -458,6 +460,7 @@ impl Command {
             | Command::Store(_)
             | Command::Console(_)
             | Command::Services(_)
+            | Command::Backups(_)
             | Command::Plot { .. } => return None,
         })
     }

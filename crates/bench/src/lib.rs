@@ -12,6 +12,7 @@
 #![deny(unsafe_code)]
 
 pub mod args;
+pub mod backups;
 mod batch;
 pub mod cluster;
 pub mod compare;

@@ -44,6 +44,11 @@ fn run(command: &Command) -> Result<ExitCode> {
             print!("{}", services::run(settings)?);
             return Ok(ExitCode::SUCCESS);
         }
+        Command::Backups(settings) => {
+            servers::clean_up_on_signal()?;
+            print!("{}", bench::backups::run(settings)?);
+            return Ok(ExitCode::SUCCESS);
+        }
         Command::Store(settings) => return run_store(settings),
         Command::Plot { input, svg } => return run_plot(input, svg.as_deref()),
         _ => {}
