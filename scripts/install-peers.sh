@@ -258,10 +258,12 @@ consumers() {
         ./coredns -version && ./prometheus --version
 }
 
+# shellcheck disable=SC2317 # "part" calls it.
 age() {
     deb age && mv root/usr/bin/age root/usr/bin/age-keygen . && rm -rf root debs && ./age --version
 }
 
+# shellcheck disable=SC2317
 seaweedfs() {
     micromamba create --yes --quiet --root-prefix "$scratch/mamba" --prefix "$1/conda" --override-channels --channel conda-forge \
         --no-deps seaweedfs=4.18 && cp conda/bin/weed . && rm -rf conda && ./weed version

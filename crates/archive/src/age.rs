@@ -117,7 +117,9 @@ fn unwrap(header: &str, identity: &Identity) -> Option<Vec<u8>> {
 }
 
 /// The signed part of the header, its signature, the salt and the chunks.
-fn split(file: &[u8]) -> Option<(&str, Vec<u8>, &[u8; 16], &[u8])> {
+type Parts<'a> = (&'a str, Vec<u8>, &'a [u8; 16], &'a [u8]);
+
+fn split(file: &[u8]) -> Option<Parts<'_>> {
     let mut places = file.windows(5).take(HEADER_BYTES_MAX);
     let (header, rest) = file.split_at(places.position(|bytes| bytes == b"\n--- ")? + 4);
     let (signature, rest) = rest[1..].split_first_chunk::<43>()?;

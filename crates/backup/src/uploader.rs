@@ -233,14 +233,18 @@ impl Uploader {
         self.epoch
     }
 
-    /// Hurries all entries into the store, for a member that stops. Returns whether there is no reason to
-    /// wait: all is there, or the store fails.
-    pub fn flush(&mut self) -> bool {
+    /// Hurries the entries so far into the store, for a member that stops.
+    pub fn flush(&mut self) {
         self.flush_to = self.tail.last.index;
+        self.uploads.not_before = 0;
+    }
+
+    /// Whether there is no reason to wait after [`Uploader::flush`]: all is there, or the store fails.
+    #[must_use]
+    pub fn is_flushed(&self) -> bool {
         if self.leads.is_none() || self.uploads.failures > 1 {
             return true;
         }
-        self.uploads.not_before = 0;
         let Some(course) = &self.course else {
             return self.tasks.failures > 0;
         };

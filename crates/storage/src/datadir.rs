@@ -232,6 +232,7 @@ impl DataDir {
     /// # Errors
     /// A fault of the disk.
     pub fn stage(&self) -> Result<PathBuf, Fault> {
+        assert_eq!(self.state, State::Fresh, "a member exists already");
         let staging = self.layout.staging_dir();
         let store = staging.join("store");
         if !self

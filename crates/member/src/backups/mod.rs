@@ -121,8 +121,9 @@ impl Backups {
     /// Waits, for a short time, until the store has all entries.
     pub fn flush(&self, raft: impl Fn() -> replica::Status) {
         let deadline = Instant::now() + FLUSH_MAX;
+        self.with(|uploader, _| uploader.flush());
         while self.look(raft())
-            && self.with(|uploader, _| uploader.flush()) == Some(false)
+            && self.with(|uploader, _| uploader.is_flushed()) == Some(false)
             && Instant::now() < deadline
         {
             thread::sleep(Duration::from_millis(10));

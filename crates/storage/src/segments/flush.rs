@@ -113,6 +113,10 @@ impl Segments {
 
     /// Makes the next flush repeat all marks of dead records, for a commit that clears the catalog.
     pub fn repeat_marks(&mut self) {
+        assert!(
+            self.flush_in_flight.is_none(),
+            "no other commit is under way"
+        );
         for ledger in &mut self.ledgers {
             ledger.is_unsaved = ledger.dead_bytes > 0;
         }
