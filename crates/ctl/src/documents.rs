@@ -99,7 +99,7 @@ fn cluster_commands() -> [Command; 4] {
         online::service::command(),
         online::agent::command(),
     ]
-    .map(online::service::with_cluster_flags)
+    .map(online::own::with_cluster_flags)
 }
 
 fn server_table(name: &'static str, options: &[ServerOption]) -> Command {

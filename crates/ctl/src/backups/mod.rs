@@ -16,7 +16,7 @@ use clap::{Arg, Command};
 
 use crate::CommandError;
 use crate::flags::{repeated, switch, text, unsigned};
-use crate::online::{chosen, service};
+use crate::online::{chosen, own};
 
 fn source_flags() -> [Arg; 5] {
     [
@@ -71,7 +71,7 @@ pub(crate) fn command() -> Command {
 }
 
 pub(crate) fn run(args: &[OsString]) -> Result<(), CommandError> {
-    let Some(given) = service::read(command(), args)? else {
+    let Some(given) = own::read(command(), args)? else {
         return Ok(());
     };
     let (name, given) = chosen(&given);

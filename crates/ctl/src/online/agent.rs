@@ -9,9 +9,9 @@ use services::Settings;
 use services::agent::{Agent, Options};
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::service;
 use super::session::Session;
 use super::turn::Signals;
+use super::{own, service};
 use crate::CommandError;
 use crate::flags::{self, Given as _};
 
@@ -67,8 +67,8 @@ pub(crate) fn command() -> Command {
 }
 
 pub(crate) fn run(args: &[OsString]) -> Result<(), CommandError> {
-    match service::read(command(), args)? {
-        Some(given) => service::with_log(serve(&given)),
+    match own::read(command(), args)? {
+        Some(given) => own::with_log(serve(&given)),
         None => Ok(()),
     }
 }

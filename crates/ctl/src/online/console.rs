@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use clap::Command;
 
-use super::service;
+use super::own;
 use super::session::Session;
 use crate::CommandError;
 use crate::flags::{self, Given as _};
@@ -28,7 +28,7 @@ pub(crate) fn command() -> Command {
 }
 
 pub(crate) fn run(args: &[OsString]) -> Result<(), CommandError> {
-    let Some(given) = &service::read(command(), args)? else {
+    let Some(given) = &own::read(command(), args)? else {
         return Ok(());
     };
     let port = u16::try_from(given.number("port"));

@@ -23,6 +23,7 @@ mod lock;
 mod make_mirror;
 mod member;
 mod move_leader;
+pub(crate) mod own;
 mod promotion;
 mod put;
 mod quorum;

@@ -1,5 +1,4 @@
-//! `quorate service`: the table of commands, and `list`. The flags for the cluster are those of `etcdctl`,
-//! with its variables and defaults.
+//! `quorate service`: the table of commands, and `list`.
 
 mod child;
 mod register;
@@ -9,22 +8,11 @@ use std::ffi::OsString;
 use clap::{Arg, ArgMatches, Command};
 use services::{Listing, Prefix, Source};
 
-use super::session::{self, Session};
-use super::variables;
-use crate::defaults::Defaults;
+use super::own::{read, with_log};
+use super::session::Session;
+use crate::CommandError;
 use crate::flags::{self, Given as _};
-use crate::line::{Line, Syntax};
 use crate::print::{Format, harmless, say};
-use crate::{CommandError, usage};
-
-/// Flags of `etcdctl` that mean nothing here.
-const UNUSED: [&str; 5] = [
-    "command-timeout",
-    "hex",
-    "max-recv-bytes",
-    "max-request-bytes",
-    "write-out",
-];
 
 /// The commands, for completion and the manual page too.
 pub(crate) fn command() -> Command {
@@ -48,46 +36,6 @@ pub(super) fn prefix_flag() -> Arg {
 fn prefix(given: &ArgMatches) -> Result<Prefix, CommandError> {
     let prefix = Prefix::parse(given.text("services-prefix"));
     prefix.map_err(|why| CommandError::bad_args(format!("--services-prefix: {why}")))
-}
-
-/// A command of `quorate` with the flags that reach a cluster.
-pub(crate) fn with_cluster_flags(command: Command) -> Command {
-    let flags = session::flags().into_iter();
-    command.args(flags.map(|flag| {
-        let is_unused = UNUSED.contains(&flag.get_id().as_str());
-        flag.hide(is_unused)
-    }))
-}
-
-/// Reads the arguments behind the name of a command of `quorate`. `None`: the help was printed.
-pub(crate) fn read(
-    command: Command,
-    args: &[OsString],
-) -> Result<Option<ArgMatches>, CommandError> {
-    let words = [&[command.get_name().into()], args].concat();
-    let table = with_cluster_flags(Command::new("quorate")).subcommand(command);
-    let mut line = Line::read(table, Syntax::Cobra, &words);
-    Defaults::read()?.apply(&mut line);
-    for warning in variables::apply(&mut line, std::env::vars_os())? {
-        eprintln!("warning: {warning}");
-    }
-    let given = usage::parse(&mut line, &[])?;
-    Ok(given.map(|given| super::chosen(&given).1.clone()))
-}
-
-/// Runs a command that may last, with a log on standard error.
-pub(super) fn with_log(
-    work: impl Future<Output = Result<(), CommandError>>,
-) -> Result<(), CommandError> {
-    let log = logging::Logger::open(&logging::LogConfig::default());
-    log.map_err(|why| format!("cannot open the log: {why}"))?
-        .install();
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    runtime
-        .map_err(|why| format!("no event loop: {why}"))?
-        .block_on(work)
 }
 
 pub(crate) fn run(args: &[OsString]) -> Result<(), CommandError> {
