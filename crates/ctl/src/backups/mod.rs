@@ -67,11 +67,16 @@ pub(crate) fn command() -> Command {
     ];
     Command::new("backup")
         .about("Shows, checks and restores the backups of --backup-url")
+        .after_help("A member makes backups if it has --backup-url.")
         .subcommands(commands.map(|command| command.args(source_flags()).arg(crate::flags::rest())))
 }
 
 pub(crate) fn run(args: &[OsString]) -> Result<(), CommandError> {
-    let Some(given) = own::read(command(), args)? else {
+    let read = match args.iter().any(|arg| arg == "undo") {
+        true => own::read,
+        false => own::read_offline,
+    };
+    let Some(given) = read(command(), args)? else {
         return Ok(());
     };
     let (name, given) = chosen(&given);

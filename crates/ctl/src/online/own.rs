@@ -33,8 +33,25 @@ pub(crate) fn read(
     command: Command,
     args: &[OsString],
 ) -> Result<Option<ArgMatches>, CommandError> {
+    read_below(with_cluster_flags(Command::new("quorate")), command, args)
+}
+
+/// The same for a command that reaches no cluster. Its help leaves out those flags.
+pub(crate) fn read_offline(
+    command: Command,
+    args: &[OsString],
+) -> Result<Option<ArgMatches>, CommandError> {
+    let root = with_cluster_flags(Command::new("quorate"));
+    read_below(root.mut_args(|flag| flag.hide(true)), command, args)
+}
+
+fn read_below(
+    root: Command,
+    command: Command,
+    args: &[OsString],
+) -> Result<Option<ArgMatches>, CommandError> {
     let words = [&[command.get_name().into()], args].concat();
-    let table = with_cluster_flags(Command::new("quorate")).subcommand(command);
+    let table = root.subcommand(command);
     let mut line = Line::read(table, Syntax::Cobra, &words);
     Defaults::read()?.apply(&mut line);
     for warning in variables::apply(&mut line, std::env::vars_os())? {
