@@ -104,7 +104,7 @@ impl Settings {
         if found.0.is_empty() {
             let wanted = cloud.usual_variables();
             return Err(format!(
-                "it has no settings, or none for the profile {profile:?}; write {wanted} into it"
+                "it has no settings, or none for the profile {profile:?}; write {wanted} into it, or name the profile in AWS_PROFILE"
             ));
         }
         // A token belongs to its key.

@@ -1,10 +1,12 @@
 //! A repository in a folder. `object_store` has one too, but it fails on a `lost+found` that it may not read,
 //! and never removes the halves of files that a crash leaves.
 
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use backup::{Listed, Object};
@@ -20,9 +22,11 @@ const ABANDONED: Duration = Duration::from_secs(3_600);
 const DEPTH_MAX: usize = 2;
 
 pub(crate) struct Folder {
-    pub(crate) root: PathBuf,
+    root: PathBuf,
     /// Whether a listing may create the folder, and clean it up.
-    pub(crate) is_written: bool,
+    is_written: bool,
+    /// The root and the lines that were there. They are not made again in silence.
+    known: Mutex<BTreeSet<PathBuf>>,
 }
 
 /// Creates a folder for its owner alone, durably. Its parent must exist, because a missing one is most
@@ -44,6 +48,31 @@ fn found<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
 }
 
 impl Folder {
+    pub(crate) fn new(root: PathBuf, is_written: bool) -> Folder {
+        Folder {
+            root,
+            is_written,
+            known: Mutex::default(),
+        }
+    }
+
+    /// Creates a folder, unless it was there and has vanished. That of a line is refused only once.
+    fn prepare(&self, dir: &Path) -> io::Result<()> {
+        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        if !known.contains(dir) {
+            create(dir)?;
+            known.insert(dir.to_owned());
+        } else if found(fs::metadata(dir))?.is_none() {
+            known.retain(|other| other != dir || *other == self.root);
+            let why = format!(
+                "{} has vanished; mount it again, or create it",
+                dir.display()
+            );
+            return Err(io::Error::other(why));
+        }
+        Ok(())
+    }
+
     fn explain(&self, why: io::Error) -> String {
         let advice = match why.kind() {
             _ if !self.is_written => "",
@@ -93,10 +122,8 @@ impl Folder {
         let path = self.root.join(name);
         let (dir, unfinished) = (path.parent(), self.root.join(format!("{name}{UNFINISHED}")));
         let dir = dir.expect("a name is below the root");
-        if !dir.is_dir() {
-            create(&self.root)?;
-            create(dir)?;
-        }
+        self.prepare(&self.root)?;
+        self.prepare(dir)?;
         // Two members that write one name write the same bytes, so neither may cut the file.
         let mut options = File::options();
         options.write(true).create(true).truncate(false).mode(0o600);
@@ -113,7 +140,7 @@ impl Folder {
 impl Place for Folder {
     fn list(&self, visit: Visit<'_>) -> Result<(), String> {
         let created = match self.is_written {
-            true => create(&self.root),
+            true => self.prepare(&self.root),
             false => Ok(()),
         };
         let listed = created.and_then(|()| self.walk("", visit));

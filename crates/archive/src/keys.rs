@@ -103,6 +103,11 @@ impl Identity {
         let keys: Vec<Identity> = lines(&text).filter_map(Identity::parse).collect();
         if keys.is_empty() {
             let path = path.display();
+            if is_secret(&text) {
+                return Err(format!(
+                    "the key in {path} is cut or mistyped; it must be a line of its own, with 74 letters"
+                ));
+            }
             return Err(format!(
                 "{path} has no secret key of age, which is a line that begins with AGE-SECRET-KEY-1; if the file has a passphrase, \
                  use <(age -d FILE)"

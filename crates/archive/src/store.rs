@@ -65,10 +65,7 @@ impl Archive {
     ) -> Result<Archive, String> {
         let open = |location: Location| {
             let place: Box<dyn Place> = match &location {
-                Location::Folder(root) => Box::new(Folder {
-                    root: root.clone(),
-                    is_written: recipients.is_some(),
-                }),
+                Location::Folder(root) => Box::new(Folder::new(root.clone(), recipients.is_some())),
                 Location::Bucket {
                     cloud,
                     name,
@@ -101,6 +98,14 @@ impl Archive {
     #[must_use]
     pub fn encrypts(&self) -> bool {
         !self.0.recipients.is_empty()
+    }
+
+    /// See [`backup::Options::recipients`].
+    #[must_use]
+    pub fn recipients_sum(&self) -> u32 {
+        let mut keys: Vec<_> = self.0.recipients.iter().map(|key| key.0).collect();
+        keys.sort_unstable();
+        crc32c::crc32c(keys.as_flattened())
     }
 
     /// While it is on, bases are also encrypted to a new key that lives only in memory, so that a member

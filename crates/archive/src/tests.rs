@@ -279,10 +279,10 @@ fn files_of_every_length_open_whole_or_not_at_all() {
 }
 
 #[test]
-fn fuzz_age() {
+fn changed_files_of_age_never_give_other_content() {
     let key = [Identity::parse(&pair(1).1).unwrap()];
     let sample = age::encrypt(b"content", &[key[0].recipient]);
-    fuzz::target("backup_age", &[&sample], |bytes| {
+    fuzz::target("backup-age", &[&sample], |bytes| {
         assert!(
             age::decrypt(bytes, key.iter())
                 .ok()
@@ -292,14 +292,14 @@ fn fuzz_age() {
 }
 
 #[test]
-fn fuzz_settings() {
+fn changed_settings_never_panic() {
     let samples: [&[u8]; 4] = [
         b"s3://bucket/a/b",
         b"file:///a%20b",
         b"[default]\nexport aws_token = 'a' # b\n",
         b"<Code>a</Code><Message>b\n</Message>",
     ];
-    fuzz::target("backup_settings", &samples, |bytes| {
+    fuzz::target("backup-settings", &samples, |bytes| {
         let text = String::from_utf8_lossy(bytes);
         assert!(
             Location::parse(&text)

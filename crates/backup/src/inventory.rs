@@ -34,6 +34,7 @@ pub struct Base {
     pub head: Object,
     pub at: Point,
     pub keys: u64,
+    pub recipients: u32,
     pub parts: Vec<Object>,
     /// Parts that are missing or cut, the head included.
     pub missing: u64,
@@ -83,6 +84,26 @@ impl Inventory {
         Ok(())
     }
 
+    /// Only the lines of a cluster, and of those that it was restored from.
+    #[must_use]
+    pub fn past_of(&self, cluster_id: u64) -> Inventory {
+        let (mut past, mut clusters) = (Inventory::default(), vec![cluster_id]);
+        for (line, history) in self.lines.iter().rev() {
+            if clusters.iter().any(|id| line.is_kin(*id)) {
+                clusters.push(line.cluster_id);
+                past.lines.insert(*line, history.clone());
+            }
+        }
+        past
+    }
+
+    /// The highest revision that clients may have seen, in any line.
+    #[must_use]
+    pub fn revision_max(&self) -> i64 {
+        let tips = self.lines.values().filter_map(History::tip);
+        tips.map(|tip| tip.revision).max().unwrap_or(0)
+    }
+
     /// Whether all lines are unbroken. A listing that ran beside a clean-up may deny it wrongly.
     #[must_use]
     pub fn is_sound(&self) -> bool {
@@ -127,6 +148,7 @@ impl History {
                 id,
                 parts: count,
                 keys,
+                recipients,
             } = head.kind
             else {
                 return None;
@@ -138,6 +160,7 @@ impl History {
                 head: *head,
                 at,
                 keys,
+                recipients,
                 missing: u64::from(count) - parts.len() as u64
                     + u64::from(listed.size != head.size),
                 parts,
@@ -195,7 +218,7 @@ impl History {
     /// The newest point that any object names.
     pub(crate) fn tip(&self) -> Option<Point> {
         let points = self.objects.keys().filter_map(|object| match object.kind {
-            Kind::Base { at, .. } => Some(at),
+            Kind::Base { at, .. } | Kind::Hashes(at) => Some(at),
             Kind::Log(piece) => Some(piece.last),
             _ => None,
         });
@@ -286,6 +309,13 @@ impl History {
                 holes.push((before + 1, piece.first - 1));
             }
             end = end.max(Some(piece.last.index));
+        }
+        // Hashes are stored after the log that leads to them.
+        if let (Some(end), Some(tip)) =
+            (end.max(bases.last().map(|base| base.at.index)), self.tip())
+            && end < tip.index
+        {
+            holes.push((end + 1, tip.index));
         }
         holes
     }

@@ -120,6 +120,7 @@ pub(crate) enum Work {
         at: Point,
         view: Arc<ReadView>,
         id: u32,
+        recipients: u32,
         part_bytes: usize,
         is_to_prove: bool,
     },
@@ -163,6 +164,7 @@ impl Task {
                 at,
                 view,
                 id,
+                recipients,
                 part_bytes,
                 is_to_prove,
             } => {
@@ -171,7 +173,7 @@ impl Task {
                     true => store.put(line, kind, content),
                     false => Err(UNWANTED.to_owned()),
                 };
-                Outcome::Based(at, base(&view, at, id, part_bytes, put))
+                Outcome::Based(at, base(&view, at, (id, recipients), part_bytes, put))
             }
             Work::Hashes(line, at, view) => Outcome::Tidied(
                 hashes(&view).and_then(|hashes| store.put(line, Kind::Hashes(at), hashes)),
@@ -201,7 +203,7 @@ fn hashes(view: &ReadView) -> Result<Bytes, String> {
 fn base(
     view: &ReadView,
     at: Point,
-    id: u32,
+    (id, recipients): (u32, u32),
     part_bytes: usize,
     put: impl Fn(Kind, Bytes) -> Result<(), String>,
 ) -> Result<(), String> {
@@ -232,6 +234,7 @@ fn base(
         id,
         parts,
         keys,
+        recipients,
     };
     put(head, hashes(view)?)
 }

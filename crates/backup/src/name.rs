@@ -102,6 +102,8 @@ pub enum Kind {
         id: u32,
         parts: u32,
         keys: u64,
+        /// See [`crate::Options::recipients`].
+        recipients: u32,
     },
     /// Rows of the base at `index`. Numbers count from 0.
     Part {
@@ -177,11 +179,12 @@ impl Object {
             mark: mark as u32,
         };
         let kind = match (word, numbers, numbers.split_first_chunk()) {
-            ("base", _, Some((at, &[id, parts, keys]))) => Kind::Base {
+            ("base", _, Some((at, &[id, parts, keys, recipients]))) => Kind::Base {
                 at: point(at),
                 id: id as u32,
                 parts: parts as u32,
                 keys,
+                recipients: recipients as u32,
             },
             ("part", &[index, id, number], _) => Kind::Part {
                 index,
@@ -228,7 +231,8 @@ impl fmt::Display for Object {
                 id,
                 parts,
                 keys,
-            } => write!(f, "base-{}-{id}-{parts}-{keys}", point(at)),
+                recipients,
+            } => write!(f, "base-{}-{id}-{parts}-{keys}-{recipients}", point(at)),
             Kind::Part { index, id, number } => write!(f, "part-{index:012}-{id}-{number:05}"),
             Kind::Log(piece) => {
                 let (first, follows, begins) = (piece.first, piece.follows, u8::from(piece.begins));

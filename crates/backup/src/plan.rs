@@ -185,7 +185,8 @@ fn choose(lines: &[(&Line, &History)], target: Target) -> Result<Line, Refusal> 
     fitting.retain(|(line, span)| match target {
         Target::Newest => {
             // A cluster that lost its disks starts empty. Its data is not what the operator wants.
-            let has_more = span.to.revision > newest.1.to.revision;
+            let has_more =
+                line.cluster_id == newest.0.cluster_id && span.to.revision > newest.1.to.revision;
             let is_last = begun.iter().rev().take(2).any(|(last, _)| last == line);
             *line == newest.0 || is_at_once(span) || has_more && is_last
         }

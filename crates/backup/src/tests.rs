@@ -6,7 +6,7 @@ use crate::content::{self, Reader};
 use crate::{DAY_MS, Hashes, Inventory, Listed, Object, Retention, Target, Wish};
 
 const NAMES: [&str; 6] = [
-    "v1-line0001-00000000000000aa/base-000000000005-2-3-1800000000000-77-9-1-2-80-123.zst",
+    "v1-line0001-00000000000000aa/base-000000000005-2-3-1800000000000-77-9-1-2-0-80-123.zst",
     "v1-line0001-00000000000000aa/part-000000000005-9-00000-500-4.zst",
     "v1-line0001-00000000000000aa/log-000000000009-2-7-1800000002000-78-6-1800000001000-77-1-60-5.zst.age",
     "v1-line0001-00000000000000aa/log-000000000012-2-9-1800000004000-79-10-1800000003000-78-0-60-5.zst",
@@ -57,13 +57,13 @@ fn foreign_names_are_ignored_and_newer_ones_refused() {
 }
 
 #[test]
-fn fuzz_listings() {
+fn changed_listings_never_make_retention_lose_the_newest_point() {
     let retention = Retention {
         log_ms: 0,
         days: 1,
         weeks: 1,
     };
-    fuzz::target("backup_listing", &[NAMES.join("\n").as_bytes()], |bytes| {
+    fuzz::target("backup-listing", &[NAMES.join("\n").as_bytes()], |bytes| {
         let Ok(mut inventory) = inventory_of(String::from_utf8_lossy(bytes).lines()) else {
             return;
         };
@@ -97,7 +97,7 @@ fn fuzz_listings() {
 }
 
 #[test]
-fn fuzz_contents() {
+fn changed_contents_never_panic() {
     let (mut entries, mut rows) = (Vec::new(), Vec::new());
     let entry = Entry {
         index: Some(3),
@@ -113,7 +113,7 @@ fn fuzz_contents() {
     let hashes =
         content::compress(&[r#"{"revision":1,"keys":2,"v2":3,"users":4,"leases":5,"members":6}"#]);
     Hashes::from_content(&hashes).unwrap();
-    fuzz::target("backup_content", &[&entries, &rows, &hashes], |bytes| {
+    fuzz::target("backup-content", &[&entries, &rows, &hashes], |bytes| {
         let (mut entries, mut rows) = (Reader(bytes), Reader(bytes));
         while let Ok(Some(_)) = entries.entry() {}
         while let Ok(Some(value)) = rows.row(&mut Vec::new(), &mut Vec::new()) {

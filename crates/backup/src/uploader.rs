@@ -43,6 +43,8 @@ pub struct Options {
     pub cluster_id: u64,
     /// Random. The ids of bases count on from it.
     pub salt: u32,
+    /// A sum of the keys to which the store encrypts; 0 without any. A change of it calls for a base.
+    pub recipients: u32,
     /// Time between two bases, and between two proofs.
     pub interval_ms: u64,
     pub proves: bool,
@@ -306,6 +308,8 @@ impl Uploader {
                 self.schedule.tidy_soon(now);
             }
             self.advanced();
+        } else {
+            self.schedule.survey_at = 0;
         }
         self.ended(|this| &mut this.uploads, uploaded.outcome.err(), now);
     }

@@ -1,4 +1,4 @@
-//! Keeps a member from founding a cluster beside the data of an old one.
+//! Keeps a member from founding a cluster beside the data of an old one, or on half a restore.
 //!
 //! Packages disagree about the data directory: Debian's has `/var/lib/etcd/default`, Red Hat's and ours
 //! `/var/lib/etcd/default.etcd`, upstream's unit and kubeadm `/var/lib/etcd`. A member with the wrong one
@@ -20,6 +20,13 @@ const SUFFIX: &str = ".etcd";
 /// Fails if the start would found a cluster although a neighbour of the data directory has a member.
 pub(super) fn check(config: &Config) -> Result<(), String> {
     let layout = Layout::new(&config.data_dir, None);
+    if layout.is_half_restored(&OsDisk).unwrap_or(false) {
+        let dir = config.data_dir.display();
+        return Err(format!(
+            "data directory {dir}: a restore into it has not ended, so no member is started. If it was broken off, run it again. \
+             To begin without its data, remove {dir}/member.tmp."
+        ));
+    }
     if config.bootstrap.existing || layout.has_member(&OsDisk).unwrap_or(true) {
         return Ok(());
     }

@@ -33,6 +33,9 @@ use crate::disk::{self, Disk, Lock, Open, parent_of};
 use crate::fault::{Fault, FaultKind};
 use crate::wal::{self, Identity, Recovered, Wal};
 
+/// An empty directory in `member.tmp/`: see [`Layout::is_half_restored`].
+const RESTORE_MARK: &str = "restore";
+
 /// Paths of the data directory and the log directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Layout {
@@ -92,6 +95,11 @@ impl Layout {
     /// Where etcd keeps its keys. It makes the directory before it finds that it can't read our log.
     pub fn etcds_dir(&self) -> PathBuf {
         self.member_dir().join("snap")
+    }
+
+    /// Whether a restore was broken off, or still runs. A start must not found an empty member then.
+    pub fn is_half_restored(&self, disk: &dyn Disk) -> io::Result<bool> {
+        disk.exists(&self.staging_dir().join(RESTORE_MARK))
     }
 
     fn staging_dir(&self) -> PathBuf {
@@ -226,12 +234,18 @@ impl DataDir {
         &self.layout
     }
 
-    /// Makes and returns the store directory of a member that is being created. For a caller that
-    /// must fill it before it knows the identity; [`DataDir::create`] keeps its content.
+    /// Marks the creation as a restore, and returns the new store directory. [`DataDir::create`] keeps its
+    /// content, so the caller may fill it before it knows the identity.
     ///
     /// # Errors
     /// A fault of the disk.
-    pub fn stage(&self) -> Result<PathBuf, Fault> {
+    pub fn begin_restore(&self) -> Result<PathBuf, Fault> {
+        let store = self.stage()?;
+        create_dir(&*self.disk, &self.layout.staging_dir().join(RESTORE_MARK))?;
+        Ok(store)
+    }
+
+    fn stage(&self) -> Result<PathBuf, Fault> {
         assert_eq!(self.state, State::Fresh, "a member exists already");
         let staging = self.layout.staging_dir();
         let store = staging.join("store");
@@ -280,6 +294,14 @@ impl DataDir {
             .rename(&staging, &member)
             .map_err(|error| Fault::write_failed(member.display(), &error))?;
         sync_dir(&*self.disk, &self.layout.data_dir)?;
+        if self
+            .disk
+            .exists(&member.join(RESTORE_MARK))
+            .unwrap_or(false)
+        {
+            // Here it means nothing, so it may stay.
+            let _ = self.disk.remove(&member.join(RESTORE_MARK));
+        }
         self.state = State::Member;
         Ok(())
     }

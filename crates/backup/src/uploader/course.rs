@@ -15,6 +15,7 @@ pub(super) struct Course {
     pub(super) run: Run,
     /// The newest base.
     pub(super) base: Option<Point>,
+    pub(super) base_recipients: u32,
     pub(super) restorable: Option<Point>,
     /// Index of the newest base that was proven, and the time of the last proof by [`Now::mono_ms`].
     pub(super) proven: u64,
@@ -71,7 +72,7 @@ pub(super) fn line_of(
 impl Course {
     /// Goes on where `history` ends, if the tail reaches back that far.
     pub(super) fn new(line: Line, history: &History, tail: &Tail, now: Now) -> Course {
-        let base = history.bases().last().map(|base| base.at);
+        let base = history.bases().pop();
         let (restorable, proof) = (history.restorable(), history.proof());
         let mut course = Course {
             line,
@@ -79,7 +80,8 @@ impl Course {
             floor: tail.last.index,
             begins: true,
             run: Run::default(),
-            base,
+            base_recipients: base.as_ref().map_or(0, |base| base.recipients),
+            base: base.map(|base| base.at),
             restorable,
             proven: proof.map_or(0, |(index, _)| index),
             proven_ms: proof.map(|(_, time_ms)| now.at(time_ms)),

@@ -1,5 +1,9 @@
 //! Schedules the work besides the log: listings, bases, hashes, proofs and clean-ups.
 
+use std::sync::Arc;
+
+use state::ReadView;
+
 use super::course::{Course, line_of};
 use super::{Note, Now, Uploader};
 use crate::jobs::{Outcome, Work};
@@ -21,7 +25,7 @@ const FOREIGN_PAUSE_MS: u64 = 60_000;
 /// Times are by [`Now::mono_ms`].
 #[derive(Default)]
 pub(super) struct Schedule {
-    survey_at: u64,
+    pub(super) survey_at: u64,
     /// What the store had when the running listing began.
     expected: Option<Point>,
     surplus: Vec<Object>,
@@ -33,6 +37,8 @@ pub(super) struct Schedule {
     basing: (u64, bool),
     /// Index and time of the newest hashes.
     hashed: (u64, u64),
+    /// The data to hash when the store has the log up to there.
+    to_hash: Option<(Point, Arc<ReadView>)>,
     /// The newest base is ours, and waits for its proof.
     is_fresh: bool,
     proof_not_before: u64,
@@ -68,6 +74,8 @@ impl Uploader {
     /// The next task, if one is due.
     pub fn next_task(&mut self, now: Now) -> Option<Task> {
         self.leads?;
+        // A view keeps memory and files.
+        (self.schedule.to_hash).take_if(|_| self.uploads.failures > 0);
         if self.tasks.is_busy || now.mono_ms < self.tasks.not_before {
             return None;
         }
@@ -98,6 +106,7 @@ impl Uploader {
         let log_bytes = self.tail.total_bytes - schedule.based.1;
         let is_long = log_bytes >= options.sizes.base_after_bytes.max(2 * view.live_bytes());
         let wants_base = !course.is_whole()
+            || course.base_recipients != options.recipients
             || is_changed && (is_long || is_older(schedule.based.0, options.interval_ms))
             || wants_proof && !schedule.is_fresh && (is_changed || course.proven < base);
         let is_provable = schedule.is_fresh && now.mono_ms >= schedule.proof_not_before;
@@ -119,6 +128,7 @@ impl Uploader {
                 at,
                 view,
                 id: self.options.salt,
+                recipients: self.options.recipients,
                 part_bytes: self.options.sizes.part_bytes,
                 is_to_prove,
             });
@@ -126,10 +136,13 @@ impl Uploader {
         let pause = schedule.hashed.1.saturating_sub(schedule.based.0);
         let pause = pause.clamp(HASHES_AFTER_MS.0, HASHES_AFTER_MS.1);
         let is_unhashed = self.tail.changed > schedule.hashed.0.max(base);
-        (is_unhashed && course.is_whole() && is_older(schedule.hashed.1, pause)).then(|| {
+        if is_unhashed && course.is_whole() && is_older(schedule.hashed.1, pause) {
             (schedule.hashed, self.flush_to) = ((at.index, now.mono_ms), at.index);
-            Work::Hashes(line, at, view)
-        })
+            schedule.to_hash = Some((at, view));
+        }
+        let stored = course.restorable.map_or(0, |point| point.index);
+        let (at, view) = schedule.to_hash.take_if(|(at, _)| at.index <= stored)?;
+        Some(Work::Hashes(line, at, view))
     }
 
     /// Takes the result of [`Uploader::next_task`].
@@ -186,6 +199,8 @@ impl Uploader {
             self.schedule.based = (based, self.tail.total_bytes);
             self.schedule.hashed = (restorable.map_or(0, |point| point.index), now.mono_ms);
             self.behind_since.get_or_insert(now.mono_ms);
+            // Otherwise a member that restarts from a checkpoint could not join the log.
+            self.flush_to = self.tail.last.index;
             if is_gap {
                 self.fell_behind(restorable, now);
             } else {
@@ -233,6 +248,7 @@ impl Uploader {
             return;
         };
         course.based(at);
+        course.base_recipients = self.options.recipients;
         course.damage.take_if(|_| !self.options.proves);
         (schedule.based, schedule.is_fresh) =
             ((schedule.began, schedule.basing.0), schedule.basing.1);

@@ -53,10 +53,13 @@ fn to_text((line, history): (&Line, &History)) -> String {
         line.cluster_id,
         size(history.bytes()),
         history.objects.len(),
-        if is_encrypted(history) {
-            ", encrypted"
-        } else {
-            ""
+        match (
+            is_encrypted(history),
+            history.objects.keys().all(|object| object.is_encrypted)
+        ) {
+            (true, true) => ", encrypted",
+            (true, false) => ", partly encrypted",
+            (false, _) => "",
         }
     )];
     let spans = history.spans();

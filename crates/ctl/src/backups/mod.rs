@@ -1,5 +1,6 @@
 //! `quorate backup`: the table of commands. `backup` makes the decisions; `docs/backup.md` is the manual.
 
+mod bump;
 mod changes;
 mod list;
 mod restore;

@@ -4,13 +4,14 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use backup::Plan;
+use backup::{Plan, Target};
 use clap::{ArgMatches, Command};
 use state::membership::{Member, id_to_hex};
 use storage::datadir::{DataDir, Layout, Permissions, State};
 use storage::disk::OsDisk;
 use storage::wal::{self, Identity};
 
+use super::bump::Bump;
 use super::snapshot;
 use super::source::{self, Source, is_given, local};
 use crate::CommandError;
@@ -35,7 +36,7 @@ pub(super) fn command() -> Command {
             text("initial-cluster", "all members of the new cluster, as NAME=PEER-URL,… (default: this one alone)"),
             text("initial-advertise-peer-urls", "this member's peer URLs (default: those in --initial-cluster, or http://localhost:2380)"),
             text("initial-cluster-token", "token of the new cluster").default_value("etcd-cluster"),
-            unsigned("bump-revision", "add this to the revision and compact, so that clients with a cache notice; 0 keeps the history")
+            unsigned("bump-revision", "add this to the revision and compact, so that clients with a cache notice; 0 keeps the history. Without the flag it is added as often as it takes to pass all lines")
                 .default_value("1000000000"),
             switch("dry-run", "show what would be read, try the key, and write nothing"),
         ])
@@ -45,7 +46,7 @@ pub(super) fn command() -> Command {
 struct Founding {
     members: Vec<Member>,
     own: u64,
-    bump: u64,
+    bump: Bump,
 }
 
 fn members(given: &ArgMatches) -> Result<(Vec<Member>, u64), String> {
@@ -95,6 +96,10 @@ pub(super) fn run(given: &ArgMatches) -> Result<(), CommandError> {
     }
     let source = Source::open(given)?;
     let plan = source.plan(wish)?;
+    let bump = match is_given(given, "bump-revision") {
+        true => Bump::Exactly(bump),
+        false => Bump::Beyond(source.inventory.revision_max(), bump),
+    };
     let tried = backup::try_key(&source.archive, &plan);
     tried.map_err(|failure| source.explain(&failure))?;
     match (layout, file) {
@@ -106,6 +111,12 @@ pub(super) fn run(given: &ArgMatches) -> Result<(), CommandError> {
         )?),
         (_, Some(file)) if !is_dry => Ok(snapshot::write(&source, &plan, &file, bump)?),
         _ => {
+            let word = if wish.target == Target::Newest {
+                "point:  "
+            } else {
+                "at most:"
+            };
+            say!("{word} {}", plan.until.text(&super::times::show));
             say!("Nothing was written, because of --dry-run.");
             Ok(())
         }
@@ -123,41 +134,45 @@ fn create(source: &Source, plan: &Plan, layout: Layout, founding: &Founding) -> 
         eprintln!("warning: {warning}");
     }
     let filled = fill(source, plan, &mut data_dir, founding);
-    let (index, cluster_id) = filled.map_err(|why| match data_dir.abandon() {
+    let (flags, cluster_id) = filled.map_err(|why| match data_dir.abandon() {
         Ok(()) => format!("{why}\nNothing was written to {}.", dir.display()),
         Err(left) => format!("{why}\nand it could not be cleaned up: {left}"),
     })?;
-    advise(&dir, founding, cluster_id, (plan.line.number, index));
+    advise(&dir, founding, cluster_id, &flags);
     Ok(())
 }
 
-/// Returns the restored index and the new cluster's id.
+/// Returns the flags that give the same result again, and the new cluster's id.
 fn fill(
     source: &Source,
     plan: &Plan,
     data_dir: &mut DataDir,
     Founding { members, own, bump }: &Founding,
-) -> Result<(u64, u64), String> {
-    let store = data_dir.stage().map_err(|fault| local(&fault))?;
+) -> Result<(String, u64), String> {
+    let store = data_dir.begin_restore().map_err(|fault| local(&fault))?;
     let restored = source.restore(plan, Arc::new(OsDisk), &store, *own as u32)?;
-    let at = restored.at;
+    let (at, bump) = (restored.at, bump.at(restored.at.revision));
     let ids = members.iter().map(|member| member.id);
     let identity = Identity {
         cluster_id: plan
             .line
-            .heir(&ids.chain([at.index, *bump]).collect::<Vec<_>>()),
+            .heir(&ids.chain([at.index, bump]).collect::<Vec<_>>()),
         member_id: *own,
     };
     let created = data_dir.create(identity, wal::Options::default(), |wal, _| {
-        restored.found(members, FOUNDING_TERM, *bump)?;
+        restored.found(members, FOUNDING_TERM, bump)?;
         fill_log(wal, members)
     });
     created.map_err(|fault| local(&fault))?;
-    snapshot::say_bumped(at.revision, *bump);
-    Ok((at.index, identity.cluster_id))
+    super::bump::say(at.revision, bump);
+    let (line, index) = (plan.line.number, at.index);
+    Ok((
+        format!("--line {line} --index {index} --bump-revision {bump}"),
+        identity.cluster_id,
+    ))
 }
 
-fn advise(dir: &Path, founding: &Founding, cluster_id: u64, (line, index): (u32, u64)) {
+fn advise(dir: &Path, founding: &Founding, cluster_id: u64, flags: &str) {
     let own = founding
         .members
         .iter()
@@ -170,9 +185,7 @@ fn advise(dir: &Path, founding: &Founding, cluster_id: u64, (line, index): (u32,
         id_to_hex(cluster_id)
     );
     if founding.members.len() > 1 {
-        say!(
-            "The other members need the same point: restore them with --line {line} --index {index}."
-        );
+        say!("The other members need the same point: restore them with {flags}.");
     }
     if rustix::process::geteuid().is_root() {
         say!("For etcd.service, first run: chown -R etcd:etcd {dir}");

@@ -14,6 +14,7 @@ use storage::bolt::{Planner, Row};
 use storage::disk::{OsDisk, OsDiskUnsynced, parent_of};
 use storage::fault::Fault;
 
+use super::bump::Bump;
 use super::scratch::Scratch;
 use super::source::{Source, local, progress};
 use crate::offline::restore::bumped;
@@ -33,19 +34,10 @@ pub(super) fn refuse_used(file: &Path) -> Result<(), String> {
     }
 }
 
-pub(super) fn say_bumped(revision: i64, bump: u64) {
-    if bump > 0 {
-        let bumped = revision.saturating_add_unsigned(bump);
-        say!(
-            "bumped:  to revision {bumped}; older ones count as compacted, so clients read their keys again"
-        );
-    }
-}
-
-pub(super) fn write(source: &Source, plan: &Plan, file: &Path, bump: u64) -> Result<(), String> {
+pub(super) fn write(source: &Source, plan: &Plan, file: &Path, bump: Bump) -> Result<(), String> {
     let scratch = Scratch::new(parent_of(file))?;
     let restored = source.restore(plan, Arc::new(OsDiskUnsynced), &scratch.dir, 0)?;
-    let new = scratch.dir.join("snapshot");
+    let (new, bump) = (scratch.dir.join("snapshot"), bump.at(restored.at.revision));
     backend(&restored.view(), bump, &new).map_err(|fault| local(&fault))?;
     refuse_used(file)?;
     let finish = || {
@@ -60,7 +52,7 @@ pub(super) fn write(source: &Source, plan: &Plan, file: &Path, bump: u64) -> Res
         File::open(parent_of(file))?.sync_all()
     };
     finish().map_err(|error| local(&Fault::write_failed(file.display(), &error)))?;
-    say_bumped(restored.at.revision, bump);
+    super::bump::say(restored.at.revision, bump);
     say!(
         "Wrote {}. `etcdutl snapshot restore` makes a member of it.",
         file.display()

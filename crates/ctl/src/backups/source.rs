@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use archive::{Access, Archive, Identity, Location};
 use backup::{
-    Failure, Inventory, Occurrence, Plan, Refusal, Restored, Site, Store as _, Target, Wish,
+    Failure, Inventory, Line, Occurrence, Plan, Refusal, Restored, Site, Store as _, Target, Wish,
 };
 use clap::ArgMatches;
 use clap::parser::ValueSource;
@@ -150,7 +150,19 @@ impl Source {
         for why in archive.unreachable() {
             eprintln!("warning: {why}");
         }
-        if inventory.lines.is_empty() {
+        let lines: Vec<_> = inventory.lines.keys().collect();
+        let are_rivals =
+            |pair: &&[&Line]| pair[0].number == pair[1].number && urls(given).len() > 1;
+        if let Some(pair) = lines.windows(2).find(are_rivals) {
+            let (one, other) = (pair[0].cluster_id, pair[1].cluster_id);
+            return Err(format!("--from names the backups of two clusters, {one:x} and {other:x}; repeat it only for copies").into());
+        }
+        if lines.is_empty() && archive.location().to_string().contains("v1-line") {
+            return Err("this is the folder of one line; name the folder above it"
+                .to_owned()
+                .into());
+        }
+        if lines.is_empty() {
             return Err(Refusal::Empty(inventory.nested).text(&show).into());
         }
         if let Some(number) = line(given)

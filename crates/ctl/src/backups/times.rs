@@ -1,7 +1,8 @@
 //! Reads times as people type them, and prints them with their zone. Times are milliseconds since 1970.
 
 use chrono::{
-    DateTime, FixedOffset, Local, MappedLocalTime, NaiveDate, NaiveDateTime, NaiveTime, TimeZone,
+    DateTime, Datelike as _, FixedOffset, Local, MappedLocalTime, NaiveDate, NaiveDateTime,
+    NaiveTime, TimeZone,
 };
 
 const FORMS: &str = r#"write "2026-12-26 14:03:07", "2026-12-26 14:03:07 +01:00", "14:03", "yesterday 14:03" or "10 minutes ago""#;
@@ -39,6 +40,9 @@ pub(super) fn read(typed: &str, zone: &impl TimeZone, now_ms: u64) -> Result<u64
     }
     let now = DateTime::from_timestamp_millis(now_ms as i64).unwrap_or_default();
     let today = now.with_timezone(zone).date_naive();
+    let text = reordered(&text, today.year())
+        .unwrap_or(text)
+        .replace(',', ".");
     let (naive, rest) = calendar(&text, today).ok_or_else(unknown)?;
     let time = match rest.trim() {
         "" => zone
@@ -68,6 +72,31 @@ pub(super) fn read(typed: &str, zone: &impl TimeZone, now_ms: u64) -> Result<u64
     }
 }
 
+/// Puts a date with the name of its month, as `date` and `journalctl` print it, into the usual order.
+fn reordered(text: &str, mut year: i32) -> Option<String> {
+    let (mut month, mut day, mut time, mut zone) = (None, None, None, Vec::new());
+    for word in text.split(' ').map(|word| word.trim_end_matches(',')) {
+        let is_number = word.bytes().all(|byte| byte.is_ascii_digit());
+        match word.len() {
+            1 | 2 if is_number && day.is_none() => day = Some(word),
+            4 if is_number => year = word.parse().ok()?,
+            _ if word.contains(':') && time.is_none() => time = Some(word),
+            _ if word.parse::<chrono::Weekday>().is_ok() => {}
+            _ => match word.parse::<chrono::Month>() {
+                Ok(name) => month = Some(name.number_from_month()),
+                Err(_) => zone.push(word),
+            },
+        }
+    }
+    Some(format!(
+        "{year:04}-{}-{} {} {}",
+        month?,
+        day?,
+        time?,
+        zone.join(" ")
+    ))
+}
+
 /// Date and time at the start of `text`, and what follows.
 fn calendar(text: &str, today: NaiveDate) -> Option<(NaiveDateTime, &str)> {
     let dated = ["%Y-%m-%d", "%Y/%m/%d"].iter().find_map(|form| {
@@ -86,7 +115,7 @@ fn calendar(text: &str, today: NaiveDate) -> Option<(NaiveDateTime, &str)> {
     let rest = rest.trim_start_matches(['t', ' ', '_']);
     let mut forms = ["%H:%M:%S%.f", "%H:%M"].iter();
     let (time, rest) = forms.find_map(|form| NaiveTime::parse_and_remainder(rest, form).ok())?;
-    (!rest.starts_with([':', ','])).then_some((date.and_time(time), rest))
+    (!rest.starts_with([':', '.'])).then_some((date.and_time(time), rest))
 }
 
 fn offset_of(text: &str) -> Option<FixedOffset> {
@@ -156,6 +185,10 @@ mod tests {
             ("2026-12-26", 50_587),
             ("14:03", 7),
             ("Yesterday 14:03:07", 86_400),
+            ("Sat Dec 26 13:03:07 UTC 2026", 0),
+            ("Sat, 26 Dec 2026 14:03:07 +0100", 0),
+            ("Dec 26 14:03:07", 0),
+            ("14:03:07,000", 0),
             ("now", 0),
             ("“10 minutes ago”", 600),
             ("1h30m ago", 5_400),
@@ -196,13 +229,13 @@ mod tests {
     }
 
     #[test]
-    fn fuzz_times() {
+    fn changed_times_are_printed_as_they_are_read() {
         let samples: [&[u8]; 3] = [
             b"2026-12-26T14:03:07.5 +01:00",
             b"1 day, 2h and 3s ago",
             b"yesterday 14:03",
         ];
-        fuzz::target("backup_time", &samples, |bytes| {
+        fuzz::target("backup-time", &samples, |bytes| {
             if let Ok(time) = read(&String::from_utf8_lossy(bytes), &zone(), NOW)
                 && time < 2 * NOW
             {

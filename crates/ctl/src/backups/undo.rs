@@ -6,14 +6,14 @@ use std::io::{self, Write as _};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use backup::{Restored, Target, Wish};
+use backup::{History, Inventory, Point, Restored, Store as _, Target, Wish};
 use clap::{ArgMatches, Command};
 use proto::error;
 use proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{
     Compare, DeleteRangeRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, PutRequest,
-    RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
+    RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
 };
 use proto::methods::Method;
 use storage::disk::OsDiskUnsynced;
@@ -33,6 +33,8 @@ const SHOWN_MAX: u64 = 20;
 const TXN_CHANGES: usize = 128;
 const TXN_BYTES: usize = 512 << 10;
 const LEASES_MAX: usize = 100_000;
+/// Time for which the newest changes are waited for.
+const UPLOAD_MAX: Duration = Duration::from_secs(3);
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
 pub(super) fn command() -> Command {
@@ -77,11 +79,11 @@ pub(super) fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let session = Session::new(given)?;
     let channel = runtime.block_on(session.channel())?;
     let cluster = Cluster { session, channel };
-    let (cluster_id, revision) = runtime.block_on(probe(&cluster, given, wish, &range))?;
+    let (header, revision) = runtime.block_on(probe(&cluster, given, wish, &range))?;
     let scratch = Scratch::temporary()?;
     let restored = match revision {
         Some(_) => None,
-        None => Some(restore(given, wish, cluster_id, &scratch)?.view()),
+        None => Some(restore(given, wish, &header, &scratch)?.view()),
     };
     let past = match &restored {
         Some(view) => Moment::Restored(view),
@@ -119,27 +121,34 @@ fn no_file(why: io::Error) -> String {
     )
 }
 
-/// Returns the cluster's id, and the wished revision if the cluster still has it.
+/// Returns the cluster's id and newest revision, and the wished revision if the cluster still has it.
 async fn probe(
     cluster: &Cluster,
     given: &ArgMatches,
     wish: Wish,
     range: &RangeRequest,
-) -> Result<(u64, Option<i64>), CommandError> {
+) -> Result<(ResponseHeader, Option<i64>), CommandError> {
     let at = |revision| RangeRequest {
         revision,
         limit: 1,
         keys_only: true,
         ..range.clone()
     };
-    let now: RangeResponse = cluster.call(Method::Range, &at(0)).await?;
+    let now: RangeResponse = match cluster.call(Method::Range, &at(0)).await {
+        Err(why) if why.is(&error::USER_EMPTY) => {
+            return Err("the cluster asks for a user; add --user NAME"
+                .to_owned()
+                .into());
+        }
+        answer => answer?,
+    };
     let (header, has_backups) = (
         now.header.unwrap_or_default(),
         !source::urls(given).is_empty(),
     );
     let is_own = wish.line.is_none() && !given.is_on("other-cluster");
     let (Target::Revision(revision), true) = (wish.target, is_own) else {
-        return Ok((header.cluster_id, None));
+        return Ok((header, None));
     };
     match cluster
         .call::<RangeResponse>(Method::Range, &at(revision))
@@ -147,9 +156,9 @@ async fn probe(
     {
         Ok(_) => {
             say!("point:   revision {revision}, from the cluster's own history");
-            Ok((header.cluster_id, Some(revision)))
+            Ok((header, Some(revision)))
         }
-        Err(why) if why.is(&error::COMPACTED) && has_backups => Ok((header.cluster_id, None)),
+        Err(why) if why.is(&error::COMPACTED) && has_backups => Ok((header, None)),
         Err(why) if why.is(&error::COMPACTED) => Err(format!(
             "the cluster has compacted revision {revision}; name its backups with --from URL"
         )
@@ -166,25 +175,49 @@ async fn probe(
 fn restore(
     given: &ArgMatches,
     wish: Wish,
-    cluster_id: u64,
+    live: &ResponseHeader,
     scratch: &Scratch,
 ) -> Result<Restored, CommandError> {
-    let source = Source::open(given)?;
-    let plan = source.plan(wish)?;
-    let is_kin = source
-        .inventory
-        .lines
-        .keys()
-        .any(|line| line.is_kin(cluster_id));
-    if !is_kin && !given.is_on("other-cluster") {
-        return Err(format!(
-            "these are the backups of cluster {:x}, and --endpoints leads to cluster {cluster_id:x}. Check both; if that is meant, add \
-             --other-cluster",
-            plan.line.cluster_id
-        )
-        .into());
+    let (mut source, begun) = (Source::open(given)?, Instant::now());
+    while !given.is_on("other-cluster") {
+        let past = source.inventory.past_of(live.cluster_id);
+        let mut lines = source.inventory.lines.keys().rev();
+        let named = lines.find(|line| wish.line.is_none_or(|number| number == line.number));
+        if let Some(line) = named.filter(|line| {
+            past.lines.is_empty() || wish.line.is_some() && !past.lines.contains_key(line)
+        }) {
+            return Err(format!(
+                "these are the backups of cluster {:x}, and --endpoints leads to cluster {:x}. Check both; if that is meant, add \
+                 --other-cluster",
+                line.cluster_id, live.cluster_id
+            )
+            .into());
+        }
+        source.inventory = past;
+        let Some(newest) = behind(&source.inventory, wish, live) else {
+            break;
+        };
+        if begun.elapsed() > UPLOAD_MAX {
+            return Err(format!(
+                "the backups are behind: they end at {}, and the cluster is at revision {}. An undo from them would also take back \
+                 changes from before that time. Find the last good revision with `etcdctl get --rev`, and name it with --revision",
+                newest.text(&super::times::show),
+                live.revision
+            )
+            .into());
+        }
+        std::thread::sleep(Duration::from_millis(500));
+        source.inventory = source.archive.list()?;
     }
+    let plan = source.plan(wish)?;
     Ok(source.restore(&plan, Arc::new(OsDiskUnsynced), &scratch.dir, 0)?)
+}
+
+/// The newest point, if the cluster has later changes that may be from before the wished time.
+fn behind(past: &Inventory, wish: Wish, live: &ResponseHeader) -> Option<Point> {
+    let newest = past.lines.values().rev().find_map(History::restorable)?;
+    let is_later = matches!(wish.target, Target::Time(time_ms) if time_ms >= newest.time_ms);
+    (is_later && wish.line.is_none() && newest.revision < live.revision).then_some(newest)
 }
 
 fn ask(count: u64) -> Result<(), CommandError> {
@@ -245,8 +278,11 @@ impl Undo<'_> {
         ];
         let mut past = Pages::new(past, range);
         let (mut present, mut counts) = (Pages::new(Moment::Live(self.cluster, 0), range), [0; 4]);
-        loop {
+        for number in 0_u64.. {
             let [then, now] = past.join(&mut present).await?;
+            if (number, &then, &now) == (0, &None, &None) {
+                say!("No key has this prefix, neither then nor now.");
+            }
             let (kind, pair) = match (&then, &now) {
                 (None, None) => break,
                 (None, Some(_)) if self.keeps_new => continue,

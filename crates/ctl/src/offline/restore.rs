@@ -134,9 +134,11 @@ fn create(layout: Layout, founding: &Founding, reader: &Reader) -> Result<V2Keys
         eprintln!("warn\t{warning}");
     }
     let mut v2_keys = V2Keys::Absent;
-    let created = data_dir.create(founding.identity, wal::Options::default(), |wal, store| {
-        v2_keys = fill_store(store, founding, reader)?;
-        fill_log(wal, &founding.members)
+    let created = data_dir.begin_restore().and_then(|_| {
+        data_dir.create(founding.identity, wal::Options::default(), |wal, store| {
+            v2_keys = fill_store(store, founding, reader)?;
+            fill_log(wal, &founding.members)
+        })
     });
     if let Err(fault) = created {
         let cleared = data_dir.abandon();

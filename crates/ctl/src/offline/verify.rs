@@ -96,7 +96,7 @@ fn reserve(layout: &Layout) -> Result<Option<Box<dyn Lock>>, String> {
     }
     if !exists(&layout.member_dir())? {
         let unfinished = if exists(&data_dir.join("member.tmp"))? {
-            " (member.tmp is one whose creation did not end; the next start begins anew)"
+            " (member.tmp is one whose creation did not end; after a restore, run that again; else the next start begins anew)"
         } else {
             ""
         };

@@ -58,6 +58,7 @@ impl Backups {
         let options = Options {
             cluster_id,
             salt: random(),
+            recipients: settings.archive.recipients_sum(),
             interval_ms: settings.interval.as_millis() as u64,
             proves: settings.proves,
             retention: settings.retention,

@@ -49,6 +49,7 @@ fn options(dice: &mut Dice) -> Options {
     Options {
         cluster_id: 7,
         salt: 0,
+        recipients: 0,
         interval_ms: dice.between(5_000, 60_000),
         proves: dice.chance(700),
         retention: Retention {

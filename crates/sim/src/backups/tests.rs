@@ -23,6 +23,7 @@ fn cluster_on(store: FaultyStore, cluster_id: u64) -> Cluster {
     let options = Options {
         cluster_id,
         salt: 0,
+        recipients: 0,
         interval_ms: DAY_MS,
         proves: true,
         retention: Retention {
@@ -423,4 +424,29 @@ fn a_founded_store_opens_with_the_same_keys() {
         assert!(facts(&after).2.is_some());
         assert!(bump > 0 || after.live_bytes() <= before.live_bytes() + 500);
     }
+}
+
+#[test]
+fn other_keys_call_for_a_new_base() {
+    let mut cluster = cluster();
+    for (recipients, expected) in [(0, 1), (5, 2), (5, 2), (6, 3)] {
+        cluster.options.recipients = recipients;
+        cluster.restart(0, cluster.log.len() - 1);
+        idle(&mut cluster, 3);
+        assert_eq!(bases(&cluster), expected);
+    }
+}
+
+#[test]
+fn hashes_show_that_the_end_of_the_log_is_gone() {
+    let mut cluster = cluster();
+    work(&mut cluster, 30);
+    for (object, _) in pieces(&cluster) {
+        cluster.store.remove(&object).unwrap();
+    }
+    assert!(
+        index_of(&cluster, wish(Target::Newest))
+            .unwrap_err()
+            .contains("are missing")
+    );
 }

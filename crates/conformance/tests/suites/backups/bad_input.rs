@@ -91,6 +91,9 @@ fn a_point_that_is_not_there_and_a_directory_in_use_are_refused() {
         (keys(&place.ctl(&stranger)), place.files("")),
         ("own 1".to_owned(), files)
     );
+    let other = Place::folder();
+    until_stored(other.launch().start().socket());
+    place.refuses(&["list", "--from", &other.url], "two clusters");
     place.url = text(place.dir.path()).to_owned();
     place.refuses(&["list"], "in its folder \"backups\"");
 }
@@ -132,12 +135,47 @@ fn a_store_that_comes_back_gets_what_it_has_missed() {
     put(&place, &server, "a", "1");
     until_logged(&server, "found it right");
     fs::rename(&mount, &away).expect("it goes");
+    fs::create_dir(&mount).expect("what is left of a mount");
     let failures = || metric(server.socket(), "quorate_backup_failures_total");
     let before = failures();
     ok(place.ctl(&server).run(&["put", "b", "2"]));
     wait::until(LIMIT, "a failure", || failures() > before);
     assert!(seconds(server.socket(), "quorate_backup_restorable_age_seconds") > 0.0);
+    // The backups lack b, which is older than this time.
+    let undo = [
+        "undo",
+        "--endpoints",
+        &server.address(),
+        "--all-keys",
+        "--at",
+        "now",
+        "--yes",
+    ];
+    place.refuses(
+        &[&undo[..], &["--from", &format!("{away}/backups")]].concat(),
+        "the backups are behind",
+    );
     fs::rename(&away, &mount).expect("it comes back");
+    until_stored(server.socket());
+    assert_eq!(
+        keys(&place.ctl(&place.boot(Launch::new(&place.quorate), &[]))),
+        "a 1 b 2"
+    );
+}
+
+#[test]
+fn a_member_notices_at_its_next_upload_that_its_folder_was_emptied() {
+    let place = Place::folder();
+    let server = place.launch().start();
+    put(&place, &server, "a", "1");
+    let line = place
+        .files("base")
+        .pop()
+        .expect("a base")
+        .with_file_name("");
+    fs::rename(line, place.path("away")).expect("it goes");
+    ok(place.ctl(&server).run(&["put", "b", "2"]));
+    until_logged(&server, "found damage in the backups");
     until_stored(server.socket());
     assert_eq!(
         keys(&place.ctl(&place.boot(Launch::new(&place.quorate), &[]))),
@@ -179,13 +217,19 @@ fn a_restore_that_is_killed_or_meets_a_full_disk_leaves_no_member() {
             .stdout(std::process::Stdio::null())
             .spawn()
             .expect("it starts");
-        while !dir.join("member.tmp/store").exists()
+        while !dir.join("member.tmp/restore").exists()
             && child.try_wait().expect("a status").is_none()
         {}
         let _ = child.kill();
         child.wait().expect("its end");
-        !dir.join("member").exists()
+        dir.join("member.tmp/restore").exists()
     });
+    let ended = Launch::new(&place.quorate).data_dir(&dir).run_to_end();
+    assert!(
+        ended.output.contains("a restore into it has not ended"),
+        "{}",
+        ended.output
+    );
     let restored = place.boot(Launch::new(&place.quorate).data_dir(&dir), &[]);
     assert!(keys(&place.ctl(&restored)) == before);
 

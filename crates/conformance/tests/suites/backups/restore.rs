@@ -95,6 +95,12 @@ fn a_time_or_a_revision_is_restored_and_the_old_line_stays_as_it_was() {
     assert!(stale.err.contains("compacted"), "{stale:?}");
     assert!(place.files("").starts_with(&files));
     assert_eq!(keys(&place.ctl(&place.boot(plain(), &[]))), "a 1 b 2 c 3");
+    // Clients of the heir must notice a second restore, too.
+    let second = place.boot(plain(), &["--line", "1", "--revision", "2"]);
+    assert_eq!(
+        metric(second.socket(), "etcd_debugging_mvcc_current_revision"),
+        2_000_000_002
+    );
     // In the hour that occurs twice, only a time with its zone is one.
     let again = place.run(&["restore", "--at", local, "--dry-run"]);
     assert!(

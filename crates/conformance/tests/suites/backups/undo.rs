@@ -91,6 +91,23 @@ fn a_prefix_comes_back_and_a_key_that_changes_meanwhile_is_left_alone() {
     );
     assert!(run(&format!("lease timetolive {kept} --keys")).contains("s/kept"));
 
+    // The line of a trial is newer, and not this cluster's past.
+    until_stored(server.socket());
+    let trial = place.boot(place.launch(), &[]);
+    put(&place, &trial, "u", "trial");
+    let shown = place.ok(&[
+        "undo",
+        "--endpoints",
+        &endpoint,
+        "--all-keys",
+        "--at",
+        "now",
+    ]);
+    assert!(
+        shown.contains("line:    1") && shown.contains("Nothing was changed"),
+        "{shown}"
+    );
+
     let other = Launch::new(&place.quorate).start();
     let elsewhere = [
         "undo",
