@@ -17,7 +17,7 @@ pub use host::clear_proof;
 
 /// Sleep of a thread without work.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Tasks run with this niceness, so that clients come first.
+/// Jobs run with this niceness, so that clients come first.
 const NICENESS: i32 = 10;
 
 /// Runs a job. `None`: none was due.
@@ -52,7 +52,8 @@ pub fn start(member: &Arc<Member>) -> io::Result<()> {
 }
 
 fn upload(backups: &Backups, _: &Weak<Member>) -> Option<()> {
-    let uploaded = backups.with(Uploader::next_upload)??.run(&backups.archive);
+    let upload = backups.with(Uploader::next_upload)??;
+    let uploaded = nicely(|| upload.run(&backups.archive));
     backups.with(|uploader, now| uploader.uploaded(uploaded, now))
 }
 
@@ -64,22 +65,23 @@ fn work(backups: &Backups, member: &Weak<Member>) -> Option<()> {
         member,
         epoch,
     };
-    let mut task = Some(task);
-    let mut run = || {
-        task.take()
-            .expect("it runs once")
-            .run(&backups.archive, &host)
-    };
-    // A thread can't regain its priority, and this one takes the lock.
-    let done = thread::scope(|scope| {
-        let builder = thread::Builder::new().name("backup-task".into());
+    let done = nicely(|| task.run(&backups.archive, &host));
+    backups.with(|uploader, now| uploader.done(done, now))
+}
+
+/// Runs a job on a thread of its own, because none can regain its priority, and the caller takes a lock
+/// that the apply worker needs.
+fn nicely<T: Send>(job: impl FnOnce() -> T + Send) -> T {
+    let mut job = Some(job);
+    let mut run = || job.take().expect("it runs once")();
+    let result = thread::scope(|scope| {
+        let builder = thread::Builder::new().name("backup-job".into());
         let thread = builder.spawn_scoped(scope, || {
             let own = Some(rustix::thread::gettid());
             let _ = rustix::process::setpriority_process(own, NICENESS);
             run()
         });
-        thread.map(|thread| thread.join().expect("no task panics"))
+        thread.map(|thread| thread.join().expect("no job panics"))
     });
-    let done = done.unwrap_or_else(|_| run());
-    backups.with(|uploader, now| uploader.done(done, now))
+    result.unwrap_or_else(|_| run())
 }
