@@ -22,6 +22,8 @@ impl State {
     /// # Errors
     /// The bump is too large.
     pub fn refound(self, members: &[Member], term: u64, bump: u64) -> Result<CheckpointJob, Fault> {
+        assert!(self.fault.is_none(), "an entry may be applied in part");
+        assert!(!members.is_empty(), "a cluster has a member");
         let mut rows = (*self.tables.rows()).clone();
         rows.retain(|(table, _), _| *table != Table::Alarm);
         let _ = self.leases.as_view().rows(|key, value| {
