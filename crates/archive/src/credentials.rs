@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use crate::location::Cloud;
 use crate::read_text;
 
-/// Where credentials may come from.
+/// The sources of credentials.
 #[derive(Clone, Default)]
 pub struct Access {
     /// The environment.

@@ -1,4 +1,4 @@
-//! What a repository has, from the names of its objects alone.
+//! Describes a repository by the names of its objects alone.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ pub struct Inventory {
     pub nested: Option<String>,
 }
 
-/// What a listing says of an object besides its name.
+/// Size and time of an object in a listing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Listed {
     pub size: u64,

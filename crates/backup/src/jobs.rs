@@ -85,7 +85,7 @@ impl Upload {
     }
 }
 
-/// What a [`Task`] needs from its member.
+/// The member's services for a [`Task`].
 pub trait Host {
     /// Waits until the member has applied all that is committed.
     ///

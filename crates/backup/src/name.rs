@@ -63,7 +63,7 @@ pub struct Point {
     pub index: u64,
     pub term: u64,
     pub revision: i64,
-    /// When the uploading member applied the entry, since 1970.
+    /// Time at which the uploading member applied the entry, since 1970.
     pub time_ms: u64,
     /// Differs between two histories that have other entries at this index. 0: unknown.
     pub mark: u32,
@@ -148,7 +148,7 @@ impl Object {
     /// Checks the stored bytes.
     ///
     /// # Errors
-    /// What is wrong with them.
+    /// Their size or their checksum is wrong.
     pub fn check(&self, stored: &[u8]) -> Result<(), String> {
         if stored.len() as u64 != self.size {
             return Err(self.wrong_size(stored.len() as u64));

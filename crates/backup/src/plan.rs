@@ -22,7 +22,7 @@ pub enum Occurrence {
     Later,
 }
 
-/// What the operator asks for.
+/// The operator's request.
 #[derive(Clone, Copy, Debug)]
 pub struct Wish {
     pub target: Target,
@@ -31,7 +31,7 @@ pub struct Wish {
     pub occurrence: Option<Occurrence>,
 }
 
-/// How to restore a point.
+/// The objects that restore a point.
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub line: Line,

@@ -21,7 +21,7 @@ use crate::{
 
 /// Bytes of entries between two checkpoints.
 const CHECKPOINT_BYTES: usize = 8 << 20;
-/// What an entry costs until then, besides its data.
+/// Memory of an entry until the next checkpoint, besides its data.
 const ENTRY_BYTES: usize = 64;
 /// A segment is rewritten when at most this share of its bytes is live.
 const REWRITE_SHARE: f64 = 0.5;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{Base, DAY_MS, HOUR_MS, History, Inventory, Kind, Object};
 
-/// How far back a restore must reach. The last two bases of each line, and the log after them, stay in any case.
+/// The ages that a restore must reach. The last two bases of each line, and the log after them, stay in any case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Retention {
     /// To any moment.

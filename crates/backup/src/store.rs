@@ -1,4 +1,4 @@
-//! What this crate needs from the place where a repository lies.
+//! The interface to the folder or bucket of a repository.
 
 use bytes::Bytes;
 

@@ -23,7 +23,7 @@ struct Chunk {
     last: Point,
     /// The clock jumped back before its first entry.
     is_after_jump: bool,
-    /// When its first change of the data came, and the index of its last one.
+    /// Time of its first change of the data, and the index of its last one.
     change: Option<(u64, u64)>,
 }
 
@@ -149,7 +149,7 @@ impl Tail {
         }))
     }
 
-    /// When the first change after `index` came, or a little earlier.
+    /// Time of the first change after `index`, or a little earlier.
     pub(crate) fn first_change_after(&self, index: u64) -> Option<u64> {
         let mut changes = self.chunks.iter().filter_map(|chunk| chunk.change);
         let change = changes.find(|(_, last)| *last > index);

@@ -110,7 +110,7 @@ pub struct Status {
     pub is_proven: bool,
     /// A failure that has not passed.
     pub trouble: Option<String>,
-    /// What the last proof has found.
+    /// Damage found by the last proof.
     pub damage: Option<Problem>,
     pub failures: u64,
     pub damages: u64,
@@ -140,7 +140,7 @@ pub struct Uploader {
     uploads: Lane,
     tasks: Lane,
     schedule: tasks::Schedule,
-    /// When the oldest change came that can't be restored yet.
+    /// Time of the oldest change that can't be restored yet.
     behind_since: Option<u64>,
     /// Entries up to this index are uploaded even if they change nothing.
     flush_to: u64,

@@ -32,7 +32,7 @@ pub struct Settings {
     /// Folder with etcd and etcdutl
     #[arg(long)]
     pub etcd: PathBuf,
-    /// Where the repositories are made; best on another disk than the members
+    /// Folder for the repositories; best on another disk than the members
     #[arg(long, default_value_os_t = std::env::temp_dir())]
     pub store: PathBuf,
     /// Keys of the restore, of 64 bytes with values of 256; a tenth as many entries follow

@@ -26,7 +26,7 @@ const FOREIGN_PAUSE_MS: u64 = 60_000;
 #[derive(Default)]
 pub(super) struct Schedule {
     pub(super) survey_at: u64,
-    /// What the store had when the running listing began.
+    /// The newest restorable point when the running listing began.
     expected: Option<Point>,
     surplus: Vec<Object>,
     began: u64,

@@ -120,7 +120,7 @@ fn read(view: &ReadView, request: &RangeRequest) -> Result<RangeResponse, String
     })
 }
 
-/// What becomes of a key.
+/// The planned change of one key.
 #[derive(Clone, Message)]
 pub(super) struct Change {
     #[prost(bytes = "bytes", tag = 1)]

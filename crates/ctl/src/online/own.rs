@@ -1,4 +1,4 @@
-//! What the commands share that etcd does not have. Their flags for the cluster are those of `etcdctl`,
+//! Shared parts of the commands that etcd lacks. Their flags for the cluster are those of `etcdctl`,
 //! with its variables and defaults.
 
 use std::ffi::OsString;
