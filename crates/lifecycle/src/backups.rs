@@ -16,8 +16,8 @@ pub(super) fn settings(config: &Config) -> Result<Option<Settings>, Mistake> {
         return Ok(None);
     }
     let of_url = |why| Mistake("backup-url", why);
-    let mut location = Location::parse(&given.url).map_err(of_url)?;
-    if let Location::Folder(folder) = &mut location {
+    let location = Location::parse(&given.url).map_err(of_url)?;
+    if let Location::Folder(folder) = &location {
         // The working directory of a service is its data directory, or the root.
         if folder.is_relative() {
             let why = "write the whole path of the folder, or a URL such as s3://BUCKET/FOLDER";

@@ -98,6 +98,12 @@ impl Place {
         server
     }
 
+    /// The keys of a member that is restored with these flags.
+    #[track_caller]
+    fn restored_keys(&self, more: &[&str]) -> String {
+        keys(&self.ctl(&self.boot(Launch::new(&self.quorate), more)))
+    }
+
     /// The files of all lines whose names begin with `kind`, in order.
     fn files(&self, kind: &str) -> Vec<PathBuf> {
         let paths = |dir: PathBuf| {

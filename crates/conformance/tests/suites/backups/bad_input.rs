@@ -54,16 +54,14 @@ fn damage_is_named_with_the_last_good_point_and_a_copy_makes_up_for_it() {
             .rsplit("--index ")
             .next()
             .and_then(|rest| rest.split(' ').next());
-        let good = place.boot(
-            Launch::new(&place.quorate),
-            &["--index", index.expect("an offer")],
+        assert_eq!(
+            place.restored_keys(&["--index", index.expect("an offer")]),
+            "a 1 b 1"
         );
-        assert_eq!(keys(&place.ctl(&good)), "a 1 b 1");
         place.ok(&["verify", "--from", &copy, "--from", &place.path("gone")]);
     }
     assert!(place.ok(&["list"]).contains("DAMAGE"));
-    let whole = place.boot(Launch::new(&place.quorate), &["--from", &copy]);
-    assert_eq!(keys(&place.ctl(&whole)), "a 1 b 1 c 1 d 1");
+    assert_eq!(place.restored_keys(&["--from", &copy]), "a 1 b 1 c 1 d 1");
 }
 
 #[test]
@@ -157,10 +155,7 @@ fn a_store_that_comes_back_gets_what_it_has_missed() {
     );
     fs::rename(&away, &mount).expect("it comes back");
     until_stored(server.socket());
-    assert_eq!(
-        keys(&place.ctl(&place.boot(Launch::new(&place.quorate), &[]))),
-        "a 1 b 2"
-    );
+    assert_eq!(place.restored_keys(&[]), "a 1 b 2");
 }
 
 #[test]
@@ -177,10 +172,7 @@ fn a_member_notices_at_its_next_upload_that_its_folder_was_emptied() {
     ok(place.ctl(&server).run(&["put", "b", "2"]));
     until_logged(&server, "found damage in the backups");
     until_stored(server.socket());
-    assert_eq!(
-        keys(&place.ctl(&place.boot(Launch::new(&place.quorate), &[]))),
-        "a 1 b 2"
-    );
+    assert_eq!(place.restored_keys(&[]), "a 1 b 2");
 }
 
 #[test]
@@ -194,10 +186,7 @@ fn a_member_finds_damage_and_stores_a_new_base() {
     wait::until(LIMIT, "sound backups", || place.run(&["verify"]).code == 0);
     assert_eq!(metric(server.socket(), "quorate_backup_damages_total"), 1);
     put(&place, &server, "a", "1");
-    assert_eq!(
-        keys(&place.ctl(&place.boot(Launch::new(&place.quorate), &[]))),
-        "a 1"
-    );
+    assert_eq!(place.restored_keys(&[]), "a 1");
 }
 
 #[test]
