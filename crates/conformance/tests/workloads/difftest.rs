@@ -128,7 +128,7 @@ fn the_corpus_of_old_divergences_and_poison_passes() {
         }
     }
     assert!(
-        count >= 7,
+        count >= 8,
         "only {count} files of the corpus could be replayed"
     );
     let mut command = tools.command();

@@ -2,9 +2,8 @@
 //!
 //! 1. *Decide.* Choose every branch, those of nested transactions too, by the state before the
 //!    transaction.
-//! 2. *Check.* Find every reason to reject the transaction before changing anything. The check
-//!    follows the order of execution, because an earlier operation may delete a key that a later
-//!    one needs.
+//! 2. *Check.* Find every reason to reject the transaction before changing anything: first etcd's
+//!    reasons, so that the error is etcd's, then a put that needs a key which was deleted before it.
 //! 3. *Execute.* From here on, only the disk can fail.
 //!
 //! Source of the rules: upstream `server/etcdserver/txn/txn.go`.
@@ -42,7 +41,30 @@ pub(crate) struct Plan<'a> {
     nested: Vec<Plan<'a>>,
 }
 
-impl Plan<'_> {
+impl<'a> Plan<'a> {
+    /// Visits the operations in the order of their execution, up to the first error.
+    fn try_for_each(
+        &self,
+        visit: &mut impl FnMut(&'a Request) -> Result<(), ReadError>,
+    ) -> Result<(), ReadError> {
+        let mut nested = self.nested.iter();
+        for op in self.ops {
+            match &op.request {
+                Some(Request::RequestTxn(_)) => {
+                    let plan = nested.next().expect("each nested transaction has its plan");
+                    plan.try_for_each(visit)?;
+                }
+                Some(request) => visit(request)?,
+                None => return reject(&error::KEY_NOT_FOUND),
+            }
+        }
+        assert!(
+            nested.next().is_none(),
+            "a nested transaction is not checked"
+        );
+        Ok(())
+    }
+
     /// Ranges with which etcd decides and checks the transaction.
     pub(crate) fn checks(&self) -> u32 {
         let puts = self.ops.iter().map(|op| match &op.request {
@@ -90,7 +112,15 @@ pub(crate) fn check(
     leases: &lease::Table,
     plan: &Plan<'_>,
 ) -> Result<(), ReadError> {
-    check_ops(reader, leases, plan, &mut Vec::new())
+    plan.try_for_each(&mut |request| match request {
+        Request::RequestRange(range) => {
+            planted!(TxnAppliedInPart => return Ok(()));
+            check_range(reader, range)
+        }
+        Request::RequestPut(put) => check_put(reader, leases, put),
+        _ => Ok(()),
+    })?;
+    check_deleted(plan)
 }
 
 /// A change made by an earlier operation of the same transaction.
@@ -99,44 +129,26 @@ enum Effect<'a> {
     Deleted(Keys<'a>),
 }
 
-fn check_ops<'a>(
-    reader: &Reader<'_>,
-    leases: &lease::Table,
-    plan: &Plan<'a>,
-    done: &mut Vec<Effect<'a>>,
-) -> Result<(), ReadError> {
-    let mut nested = plan.nested.iter();
-    for op in plan.ops {
-        match &op.request {
-            Some(Request::RequestRange(range)) => {
-                planted!(TxnAppliedInPart => continue);
-                check_range(reader, range)?;
+/// Rejects a put that needs a key which an earlier operation deletes. etcd up to 3.7 only looks at
+/// the state before the transaction: it crashes at such a put, and again at every restart.
+fn check_deleted(plan: &Plan<'_>) -> Result<(), ReadError> {
+    let mut done = Vec::new();
+    plan.try_for_each(&mut |request| {
+        match request {
+            Request::RequestDeleteRange(delete) => {
+                done.push(Effect::Deleted(Keys::new(&delete.key, &delete.range_end)));
             }
-            Some(Request::RequestPut(put)) => {
-                check_put(reader, leases, put)?;
-                if (put.ignore_value || put.ignore_lease) && is_deleted(done, &put.key) {
-                    // The key exists before the transaction, but an earlier operation deletes it.
-                    // etcd up to 3.7 only looks at the state before the transaction: it crashes
-                    // here, and again at every restart.
+            // Puts before the first deletion make no difference.
+            Request::RequestPut(put) if !done.is_empty() => {
+                if (put.ignore_value || put.ignore_lease) && is_deleted(&done, &put.key) {
                     return reject(&error::KEY_NOT_FOUND);
                 }
                 done.push(Effect::Put(&put.key));
             }
-            Some(Request::RequestDeleteRange(delete)) => {
-                done.push(Effect::Deleted(Keys::new(&delete.key, &delete.range_end)));
-            }
-            Some(Request::RequestTxn(_)) => {
-                let plan = nested.next().expect("each nested transaction has its plan");
-                check_ops(reader, leases, plan, done)?;
-            }
-            None => return reject(&error::KEY_NOT_FOUND),
+            _ => {}
         }
-    }
-    assert!(
-        nested.next().is_none(),
-        "a nested transaction is not checked"
-    );
-    Ok(())
+        Ok(())
+    })
 }
 
 /// Whether the last of these changes to `key` is a deletion.

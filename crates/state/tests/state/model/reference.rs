@@ -68,7 +68,9 @@ impl Model {
         match request {
             Request::RequestTxn(txn) => {
                 let path = self.path(txn);
-                self.check(txn, &mut path.iter(), &mut Vec::new())?;
+                if self.check(txn, &mut path.iter(), &mut Vec::new())? {
+                    return Err(&error::KEY_NOT_FOUND);
+                }
                 let mut response = self.execute(txn, &mut path.iter())?;
                 response.header = header(self.seen());
                 Ok(Response::ResponseTxn(response))
@@ -334,13 +336,15 @@ impl Model {
         path
     }
 
+    /// etcd's refusal, or else whether a put needs a key that was deleted before it.
     fn check(
         &self,
         txn: &pb::TxnRequest,
         path: &mut dyn Iterator<Item = &bool>,
         changed: &mut Vec<(Vec<u8>, Option<Vec<u8>>)>,
-    ) -> Result<(), Refused> {
+    ) -> Result<bool, Refused> {
         let taken = *path.next().expect("a branch");
+        let mut needs_deleted = false;
         for op in if taken { &txn.success } else { &txn.failure } {
             match op.request.as_ref().ok_or(&error::KEY_NOT_FOUND)? {
                 Request::RequestRange(range) if range.revision > self.revision => {
@@ -360,21 +364,20 @@ impl Model {
                         Some(end) => put.key >= from && put.key < end,
                     };
                     let last = changed.iter().rev().find(touches);
-                    if (put.ignore_value || put.ignore_lease)
-                        && last.is_some_and(|(_, end)| end.is_some())
-                    {
-                        return Err(&error::KEY_NOT_FOUND);
-                    }
+                    needs_deleted |= (put.ignore_value || put.ignore_lease)
+                        && last.is_some_and(|(_, end)| end.is_some());
                     changed.push((put.key.to_vec(), None));
                 }
                 Request::RequestDeleteRange(delete) => {
                     changed.push((delete.key.to_vec(), Some(delete.range_end.to_vec())));
                 }
-                Request::RequestTxn(nested) => self.check(nested, path, changed)?,
+                Request::RequestTxn(nested) => {
+                    needs_deleted |= self.check(nested, path, changed)?
+                }
                 _ => {}
             }
         }
-        Ok(())
+        Ok(needs_deleted)
     }
 
     fn execute(
