@@ -182,7 +182,7 @@ fn usage(args: &[String], usual: &str) -> Exit {
 
 /// The content decides. The name does so only if the content has both forms, or neither.
 fn is_yaml(path: &str, bytes: &[u8]) -> bool {
-    let text = yaml::decode(bytes);
+    let text = machine::text_file::decode(bytes);
     match (yaml::has_keys(&text), yaml::has_variables(&text)) {
         (has_keys, has_variables) if has_keys != has_variables => has_keys,
         _ => [".yml", ".yaml", ".json"]

@@ -85,7 +85,7 @@ impl Env<'static> {
         Env {
             program: String::new(),
             env: Vec::new(),
-            read_file: &read_small_file,
+            read_file: &|path| machine::text_file::read(path),
             default_host: &default_host,
         }
     }
@@ -243,27 +243,6 @@ fn default_host() -> Option<String> {
 /// Resolves `host:port`, for [`Config::check_bootstrap`].
 pub fn resolve(host_port: &str) -> Option<String> {
     transport::dns::first_address(host_port).map(|address| address.to_string())
-}
-
-/// Largest configuration file that is read.
-const FILE_BYTES_MAX: u64 = 1 << 20;
-
-/// Reads a configuration file.
-///
-/// # Errors
-/// It can't be read, or is too large to be one.
-pub fn read_small_file(path: &str) -> io::Result<Vec<u8>> {
-    use std::io::Read as _;
-    let mut bytes = Vec::new();
-    std::fs::File::open(path)?
-        .take(FILE_BYTES_MAX + 1)
-        .read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(io::Error::other(
-            "larger than 1 MiB, the limit for a configuration file",
-        ));
-    }
-    Ok(bytes)
 }
 
 fn from_file(path: &str, env: &Env<'_>, file: &EnvFile, report: &mut Report) -> Given {

@@ -17,7 +17,6 @@ mod keys;
 mod plain;
 mod values;
 
-pub(super) use document::decode;
 pub use plain::read_documents;
 
 use std::collections::BTreeMap;
@@ -41,7 +40,7 @@ const IDLE_MAX: usize = 1000;
 
 /// Reads the content of the file `path`.
 pub(super) fn read(path: &str, bytes: &[u8], report: &mut Report) -> Given {
-    let text = decode(bytes);
+    let text = machine::text_file::decode(bytes);
     let mut reader = Reader {
         path,
         given: Given::default(),

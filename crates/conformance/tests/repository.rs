@@ -15,13 +15,14 @@ use std::path::{Path, PathBuf};
 /// The crates that each crate may use (normal and build dependencies). Core crates first.
 const ARROWS: &[(&str, &[&str])] = &[
     ("go", &[]),
+    ("machine", &[]),
     ("proto", &[]),
     ("storage", &["proto"]),
     ("state", &["go", "proto", "storage"]),
     ("replica", &["proto", "storage", "state"]),
     ("migrate", &["proto", "storage", "state"]),
     ("backup", &["proto", "storage", "state"]),
-    ("archive", &["backup", "transport"]),
+    ("archive", &["backup", "machine", "transport"]),
     ("http2", &[]),
     ("logging", &["go"]),
     ("transport", &["go", "proto", "logging", "http2"]),
@@ -36,7 +37,10 @@ const ARROWS: &[(&str, &[&str])] = &[
         "proxy",
         &["go", "client", "discovery", "proto", "transport", "logging"],
     ),
-    ("config", &["go", "state", "logging", "transport"]),
+    (
+        "config",
+        &["go", "machine", "state", "logging", "transport"],
+    ),
     ("member", MEMBER),
     ("api", API),
     (
@@ -50,6 +54,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "console",
             "discovery",
             "logging",
+            "machine",
             "migrate",
             "proto",
             "proxy",
@@ -69,6 +74,7 @@ const ARROWS: &[(&str, &[&str])] = &[
 
 const MEMBER: &[&str] = &[
     "go",
+    "machine",
     "archive",
     "backup",
     "config",

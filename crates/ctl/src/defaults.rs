@@ -200,7 +200,7 @@ fn bytes_of(path: &Path) -> std::io::Result<Vec<u8>> {
         let why = "every user may change this file; run chmod o-w on it";
         return Err(std::io::Error::other(why));
     }
-    config::read_small_file(&path.to_string_lossy())
+    machine::text_file::read(path)
 }
 
 fn in_v3(flag: &str) -> &str {

@@ -5,7 +5,6 @@
 //! machine. The key index and open connections have no fixed size. So the member also measures its
 //! own use. Near the limit it rejects requests that need more memory, before the system kills it.
 
-use std::path::Path;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
 use tokio::sync::watch;
@@ -44,7 +43,7 @@ pub struct Memory {
 impl Memory {
     /// Takes the configured limit, or finds that of the system.
     pub fn new(configured: Option<u64>) -> Memory {
-        let limit = configured.unwrap_or_else(|| of_system(read));
+        let limit = configured.unwrap_or_else(machine::memory::limit);
         Memory {
             is_configured: configured.is_some(),
             limit: limit.into(),
@@ -64,7 +63,7 @@ impl Memory {
 
     /// Bytes beyond which the system kills the program, unless the configured limit says that it has more.
     pub fn fatal_limit(&self) -> u64 {
-        of_system(read).max(self.limit())
+        machine::memory::limit().max(self.limit())
     }
 
     /// Notes the number of keys that exist.
@@ -129,14 +128,13 @@ impl Memory {
 
     /// Measures the bytes in use. Call this several times a second, and after much has arrived.
     pub fn look(&self) -> Option<u64> {
-        own_bytes(&read("/proc/self/statm")?).inspect(|used| self.note(*used))
+        machine::memory::used().inspect(|used| self.note(*used))
     }
 
     /// Follows the limit of the control group, which may change while the member runs.
     pub fn review_limit(&self) {
-        // Without a file to spare, nothing can be read, and that is no new limit.
-        if !self.is_configured && read("/proc/meminfo").is_some() {
-            self.set_limit(of_system(read));
+        if !self.is_configured && machine::memory::is_readable() {
+            self.set_limit(machine::memory::limit());
         }
     }
 
@@ -199,92 +197,9 @@ fn log_change(is_short: bool, used_mib: u64, reserve_mib: u64, limit_mib: u64) {
     }
 }
 
-fn read(path: &str) -> Option<String> {
-    std::fs::read_to_string(path).ok()
-}
-
-/// Bytes that only this process has, from `/proc/self/statm`. Pages of files are not counted: the
-/// system takes them back when it needs memory.
-fn own_bytes(statm: &str) -> Option<u64> {
-    let mut pages = statm.split(' ').skip(1).map(str::parse::<u64>);
-    let (resident, of_files) = (pages.next()?.ok()?, pages.next()?.ok()?);
-    Some(resident.saturating_sub(of_files) * rustix::param::page_size() as u64)
-}
-
-/// The smallest limit of the control groups of this process, and of the machine. `read` returns the
-/// text of a file.
-fn of_system(read: impl Fn(&str) -> Option<String>) -> u64 {
-    let number = |path: &str| read(path)?.trim().parse::<u64>().ok();
-    let mut limit = read("/proc/meminfo")
-        .and_then(|text| machine_bytes(&text))
-        .unwrap_or(u64::MAX);
-    for line in read("/proc/self/cgroup").unwrap_or_default().lines() {
-        // "0::/system.slice/etcd.service", or "4:memory:/docker/.." in the older version.
-        let mut fields = line.splitn(3, ':').skip(1);
-        let (root, files): (_, &[_]) = match fields.next() {
-            // Above `memory.high` the kernel slows the process down until it is of no use.
-            Some("") => ("/sys/fs/cgroup", &["memory.max", "memory.high"]),
-            Some(kinds) if kinds.split(',').any(|kind| kind == "memory") => {
-                ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
-            }
-            _ => continue,
-        };
-        // Each group is also under the limits of those above it. In a container, the path may be
-        // that of the host, and only the root is there.
-        let group = Path::new(fields.next().unwrap_or("/"));
-        for above in group.ancestors().filter_map(Path::to_str) {
-            for file in files {
-                let path = format!("{root}{}/{file}", above.trim_end_matches('/'));
-                limit = limit.min(number(&path).unwrap_or(u64::MAX));
-            }
-        }
-    }
-    limit
-}
-
-/// Memory of the machine, from `/proc/meminfo`.
-fn machine_bytes(meminfo: &str) -> Option<u64> {
-    let total = meminfo
-        .lines()
-        .find_map(|line| line.strip_prefix("MemTotal:"))?;
-    let kib: u64 = total.trim().strip_suffix(" kB")?.parse().ok()?;
-    Some(kib * 1024)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const MEMINFO: &str = "MemTotal:        1000 kB\nMemFree:          300 kB\n";
-
-    fn limit(files: &[(&str, &str)]) -> u64 {
-        of_system(|path| {
-            let found = files.iter().find(|(name, _)| *name == path);
-            found.map(|(_, text)| (*text).to_owned())
-        })
-    }
-
-    #[test]
-    fn the_smallest_limit_above_the_process_counts() {
-        let meminfo = ("/proc/meminfo", MEMINFO);
-        let group = ("/proc/self/cgroup", "0::/a/b\n");
-        assert_eq!(limit(&[]), u64::MAX);
-        assert_eq!(limit(&[meminfo, group]), 1_024_000);
-        let own = ("/sys/fs/cgroup/a/b/memory.max", "max\n");
-        let above = ("/sys/fs/cgroup/a/memory.max", "5000\n");
-        assert_eq!(limit(&[meminfo, group, own, above]), 5_000);
-        let container = ("/sys/fs/cgroup/memory.max", "4000\n");
-        assert_eq!(limit(&[meminfo, group, container]), 4_000);
-        let high = ("/sys/fs/cgroup/a/b/memory.high", "3000\n");
-        assert_eq!(limit(&[meminfo, group, above, high]), 3_000);
-    }
-
-    #[test]
-    fn the_older_version_of_control_groups_is_known() {
-        let group = ("/proc/self/cgroup", "5:cpu,cpuacct:/x\n4:memory:/x\n");
-        let own = ("/sys/fs/cgroup/memory/x/memory.limit_in_bytes", "3000\n");
-        assert_eq!(limit(&[group, own]), 3_000);
-    }
 
     #[test]
     fn requests_are_rejected_near_the_limit_until_there_is_room_again() {
@@ -307,10 +222,6 @@ mod tests {
 
     #[test]
     fn the_use_of_this_process_is_measured() {
-        assert_eq!(
-            own_bytes("900 30 10 1 0 5 0\n"),
-            Some(20 * rustix::param::page_size() as u64)
-        );
         let memory = Memory::new(Some(1));
         memory.look();
         assert!(memory.is_short());

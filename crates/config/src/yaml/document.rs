@@ -70,25 +70,8 @@ pub(super) struct Entry {
     pub is_merged: bool,
 }
 
-/// Decodes UTF-8, or UTF-16 with a byte order mark. Invalid bytes become U+FFFD, which [`parse`]
-/// accepts only in remarks.
-pub(crate) fn decode(bytes: &[u8]) -> String {
-    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<_> = rest
-            .chunks_exact(2)
-            .map(|two| unit([two[0], two[1]]))
-            .collect();
-        String::from_utf16_lossy(&units)
-    };
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        _ => String::from_utf8_lossy(bytes).into_owned(),
-    };
-    text.trim_start_matches('\u{feff}').to_owned()
-}
-
-/// The documents of a text. Only the first must be valid, because etcd reads no other.
+/// The documents of a text. Only the first must be valid, because etcd reads no other. U+FFFD,
+/// which stands for invalid bytes, is accepted only in remarks.
 pub(super) fn parse(text: &str) -> Result<Vec<Rc<Node>>, Invalid> {
     match parse_all(text) {
         (documents, Some(invalid)) if documents.is_empty() => Err(invalid),

@@ -3,14 +3,14 @@
 use serde_json::Value;
 
 use super::document::{self, Content, Node};
-use super::{decode, not_yaml};
+use super::not_yaml;
 
 /// The documents in the file `path`, with each scalar as it is written.
 ///
 /// # Errors
 /// One of them is not YAML, or has a key twice. The text names the line.
 pub fn read_documents(path: &str, bytes: &[u8]) -> Result<Vec<Value>, String> {
-    let text = decode(bytes);
+    let text = machine::text_file::decode(bytes);
     match document::parse_all(&text) {
         (documents, None) => documents.iter().map(|root| value_of(path, root)).collect(),
         (_, Some(invalid)) => Err(not_yaml(path, &text, &invalid)),
