@@ -2,7 +2,6 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use archive::{Access, Archive, Identity, Location};
 use backup::{
@@ -17,9 +16,8 @@ use storage::human::size;
 use super::times::{self, show};
 use crate::CommandError;
 use crate::flags::Given as _;
-use crate::print::say;
+use crate::print::{Progress, say};
 
-const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 /// Clocks that differ by less than this get no remark.
 const CLOCKS_MS: u64 = 3_000;
 
@@ -90,14 +88,11 @@ pub(super) fn wish(given: &ArgMatches) -> Result<Wish, CommandError> {
 
 /// Returns a function that takes the bytes done since its last call, and sometimes prints their sum.
 pub(super) fn progress(doing: &str, total: u64) -> impl FnMut(u64) -> Result<(), Fault> {
-    let (mut done, mut shown) = (0, Instant::now());
+    let (mut done, mut progress) = (0, Progress::new());
     move |bytes| {
         done = total.min(done + bytes);
-        if shown.elapsed() >= PROGRESS_EVERY {
-            shown = Instant::now();
-            let percent = done * 100 / total.max(1);
-            eprintln!("{doing}: {percent}% ({} of {})", size(done), size(total));
-        }
+        let percent = done * 100 / total.max(1);
+        progress.show(|| format!("{doing}: {percent}% ({} of {})", size(done), size(total)));
         Ok(())
     }
 }

@@ -25,6 +25,7 @@ use crate::CommandError;
 use crate::flags::{Given as _, switch, text};
 use crate::online::keys;
 use crate::online::session::Session;
+use crate::print::Progress;
 use crate::print::{harmless, say};
 
 /// Changes of each kind that are shown before the question.
@@ -35,7 +36,6 @@ const TXN_BYTES: usize = 512 << 10;
 const LEASES_MAX: usize = 100_000;
 /// Time for which the newest changes are waited for.
 const UPLOAD_MAX: Duration = Duration::from_secs(3);
-const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
 pub(super) fn command() -> Command {
     Command::new("undo")
@@ -316,7 +316,7 @@ impl Undo<'_> {
     }
 
     async fn apply(&mut self, spool: Spool, count: u64) -> Result<(), CommandError> {
-        let (mut batch, mut bytes, mut reported) = (Vec::new(), 0, Instant::now());
+        let (mut batch, mut bytes, mut progress) = (Vec::new(), 0, Progress::new());
         for change in spool.read().map_err(no_file)? {
             let change = change.map_err(no_file)?;
             let size = change.key.len() + prost::Message::encoded_len(&change);
@@ -326,10 +326,7 @@ impl Undo<'_> {
             }
             bytes += size;
             batch.push(change);
-            if reported.elapsed() >= PROGRESS_EVERY {
-                reported = Instant::now();
-                eprintln!("changing: {} of {count} keys", self.done + self.left);
-            }
+            progress.show(|| format!("changing: {} of {count} keys", self.done + self.left));
         }
         self.commit(&batch).await
     }

@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use clap::{Args, Parser};
 use migrate::{Size, Source};
@@ -17,13 +17,12 @@ use storage::disk::{Disk, OsDisk};
 use storage::{etcd, human};
 
 use super::own_command;
-use crate::print::say;
+use crate::print::{Progress, say};
 use crate::{CommandError, os_error};
 
 /// What a takeover needs for a row and for a byte, on a small machine with a slow disk.
 const ROW_TIME: Duration = Duration::from_micros(3);
 const BYTES_PER_S: u64 = 100 << 20;
-const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 /// A running etcd changes the pages that are being read.
 const ATTEMPTS_IN_USE: usize = 5;
 
@@ -229,12 +228,9 @@ pub(super) fn back(layout: &Layout, target: Version) -> Result<(), CommandError>
         }
         None => return Err(format!("the member in {dir} has no data").into()),
     }
-    let mut shown = Instant::now();
+    let mut lines = Progress::new();
     let mut progress = |done, total| {
-        if shown.elapsed() >= PROGRESS_EVERY {
-            shown = Instant::now();
-            eprintln!("written {} of {}", human::size(done), human::size(total));
-        }
+        lines.show(|| format!("written {} of {}", human::size(done), human::size(total)));
         Ok(())
     };
     let done = migrate::back(&disk, layout, &mut switch, target, &mut progress)?;

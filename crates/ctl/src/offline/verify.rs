@@ -5,7 +5,6 @@
 //! together.
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
 use clap::Parser;
 use storage::catalog::{Catalog, Recovered};
@@ -14,7 +13,7 @@ use storage::disk::{Disk, Lock, OsDisk};
 use storage::segments;
 use storage::wal::{Tail, Verified as Log, Wal};
 
-use crate::print::say;
+use crate::print::{Progress, say};
 use crate::{CommandError, os_error};
 
 #[derive(Parser)]
@@ -30,9 +29,6 @@ struct Verify {
     #[arg(long)]
     wal_dir: Option<PathBuf>,
 }
-
-/// Time between two progress lines, and before the first one.
-const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
 pub(crate) fn run(args: &[String]) -> Result<(), CommandError> {
     let Some::<Verify>(given) = super::own_command("quorate verify", args)? else {
@@ -154,18 +150,13 @@ fn check_store(store: &Path, recovered: &Recovered, salt: u32, damage: &mut Vec<
         .iter()
         .map(|end| u64::from(end.records))
         .sum();
-    let mut told = Instant::now();
+    let mut progress = Progress::new();
     let seen = segments::verify(
         std::sync::Arc::new(OsDisk),
         store,
         &recovered.segments,
         salt,
-        |so_far| {
-            if told.elapsed() >= PROGRESS_EVERY {
-                told = Instant::now();
-                eprintln!("checked {} of {all} records", so_far.records);
-            }
-        },
+        |so_far| progress.show(|| format!("checked {} of {all} records", so_far.records)),
     );
     say!(
         "store    {} segments, {} sound records, {} bytes",

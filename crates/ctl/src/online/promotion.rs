@@ -12,17 +12,15 @@ use proto::error;
 use proto::etcdserverpb as pb;
 use proto::methods::Method;
 use storage::human;
-use tokio::time::Instant;
 
 use super::quorum::{Listing, Quorum, cause, may_pass};
+use crate::print;
 
 /// Committed entries that a learner may still have to apply. The commit index is read before the
 /// learner's, so entries that are written meanwhile do not count: a busy cluster reaches this, too.
 const LAG_ENTRIES_MAX: u64 = 100;
 /// Pause between two looks.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Least time between two lines of progress.
-const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
 /// How far a learner is.
 #[derive(Clone, Copy, Debug)]
@@ -43,8 +41,7 @@ pub(super) struct Promotion<'a> {
     /// Without one, the learner is asked at its client URLs.
     probe: Option<Probe<'a>>,
     learner: Option<Channel>,
-    /// The last line of progress, and its time.
-    shown: (String, Instant),
+    lines: print::Progress,
 }
 
 impl<'a> Promotion<'a> {
@@ -54,7 +51,7 @@ impl<'a> Promotion<'a> {
             id,
             probe,
             learner: None,
-            shown: (String::new(), Instant::now()),
+            lines: print::Progress::new(),
         }
     }
 
@@ -81,7 +78,8 @@ impl<'a> Promotion<'a> {
                 Ok(pb::MemberPromoteResponse { .. }) => continue,
                 Err(why) if why.is(&error::MEMBER_NOT_LEARNER) => {}
                 Err(why) if why.is(&error::LEARNER_NOT_READY) || may_pass(&why) => {
-                    self.show(format!("waiting for the promotion: {}", cause(&why)));
+                    self.lines
+                        .show(|| format!("waiting for the promotion: {}", cause(&why)));
                 }
                 Err(why) => return Err(format!("member {id:x} was not promoted: {why}")),
             }
@@ -102,7 +100,7 @@ impl<'a> Promotion<'a> {
                 Err(why) if may_pass(&why) => format!("waiting for the cluster: {}", cause(&why)),
                 Err(why) => return Err(why.to_string()),
             };
-            self.show(waiting);
+            self.lines.show(|| waiting);
             tokio::time::sleep(PAUSE).await;
         }
     }
@@ -163,13 +161,6 @@ impl<'a> Promotion<'a> {
             applied: status.raft_applied_index,
             bytes: status.db_size.unsigned_abs(),
         })
-    }
-
-    fn show(&mut self, line: String) {
-        if line != self.shown.0 && self.shown.1.elapsed() >= PROGRESS_EVERY {
-            eprintln!("{line}");
-            self.shown = (line, Instant::now());
-        }
     }
 }
 

@@ -11,6 +11,7 @@ pub(crate) mod columns;
 pub(crate) mod json;
 mod kv;
 mod lease;
+mod progress;
 mod table;
 
 use std::io::Write;
@@ -22,6 +23,7 @@ use crate::CommandError;
 pub(crate) use auth::{AuthChanged, RoleOf, UserOf};
 pub(crate) use cluster::{Downgraded, HashOf, Health, LeaderMoved, MemberChanged, StatusOf};
 pub(crate) use lease::Revoked;
+pub(crate) use progress::Progress;
 
 /// The status that a shell reports for a program that the signal SIGPIPE ends, as it ends etcd's.
 const EXIT_BROKEN_PIPE: i32 = 141;
