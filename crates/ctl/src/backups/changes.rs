@@ -14,12 +14,8 @@ use proto::mvccpb::KeyValue;
 use state::{ReadError, ReadView};
 
 use crate::CommandError;
+use crate::online::pages;
 use crate::online::session::Session;
-
-/// Keys of a page, at first and at most. Large values lower the number, so that a page has about
-/// [`PAGE_BYTES`].
-const PAGE_KEYS: (i64, i64) = (16, 2_000);
-const PAGE_BYTES: usize = 4 << 20;
 
 /// The running cluster.
 pub(super) struct Cluster {
@@ -58,7 +54,7 @@ pub(super) struct Pages<'a> {
 impl<'a> Pages<'a> {
     pub(super) fn new(moment: Moment<'a>, range: &RangeRequest) -> Self {
         let first = RangeRequest {
-            limit: PAGE_KEYS.0,
+            limit: pages::KEYS_FIRST,
             ..range.clone()
         };
         Pages {
@@ -70,21 +66,15 @@ impl<'a> Pages<'a> {
 
     async fn peek(&mut self) -> Result<Option<Bytes>, CommandError> {
         if let Some(mut request) = self.next.take_if(|_| self.page.is_empty()) {
-            let RangeResponse { kvs, more, .. } = match self.moment {
+            let page = match self.moment {
                 Moment::Live(cluster, revision) => {
                     request.revision = revision;
                     cluster.call(Method::Range, &request).await?
                 }
                 Moment::Restored(view) => read(view, &request)?,
             };
-            let bytes: usize = kvs.iter().map(Message::encoded_len).sum();
-            let fitting = (kvs.len() * PAGE_BYTES / bytes.max(1)) as i64;
-            self.next = kvs.last().filter(|_| more).map(|last| RangeRequest {
-                key: [&last.key[..], b"\0"].concat().into(),
-                limit: fitting.clamp(1, PAGE_KEYS.1.min(4 * request.limit)),
-                ..request
-            });
-            self.page = kvs.into();
+            self.next = pages::next(request, &page);
+            self.page = page.kvs.into();
         }
         Ok(self.page.front().map(|pair| pair.key.clone()))
     }

@@ -21,18 +21,13 @@ use proto::mvccpb::event::EventType;
 use proto::mvccpb::{Event, KeyValue};
 
 use super::session::Session;
-use super::{keys, only, watch};
+use super::{keys, only, pages, watch};
 use crate::CommandError;
 use crate::flags::{Given as _, number, rest, switch, text, unsigned};
 use crate::print::say;
 
 /// How often the number of copied changes is printed.
 const REPORT_EVERY: Duration = Duration::from_secs(30);
-/// Keys per request to the source, at first and at most. Large values lower the number, so that
-/// an answer has about [`PAGE_BYTES`].
-const PAGE_FIRST: i64 = 100;
-const PAGE_MAX: i64 = 1000;
-const PAGE_BYTES: usize = 4 << 20;
 /// A transaction of the first copy ends when it has this many bytes. Servers accept 1.5 MiB.
 const TXN_BYTES: usize = 512 << 10;
 
@@ -174,21 +169,19 @@ impl Mirror<'_> {
     }
 
     /// Copies all keys as they are at one revision, and returns it.
-    async fn copy_all(&self, mut key: Bytes, range_end: Bytes) -> Result<i64, CommandError> {
-        let (mut revision, mut limit) = (0, PAGE_FIRST);
+    async fn copy_all(&self, key: Bytes, range_end: Bytes) -> Result<i64, CommandError> {
+        let mut request = RangeRequest {
+            key,
+            range_end,
+            limit: pages::KEYS_FIRST,
+            ..RangeRequest::default()
+        };
         loop {
-            let request = RangeRequest {
-                key,
-                range_end: range_end.clone(),
-                revision,
-                limit,
-                ..RangeRequest::default()
-            };
             let page: RangeResponse = self.from.unary(Method::Range, &request, None).await?;
-            if revision == 0 {
-                revision = page.header.as_ref().map_or(0, |header| header.revision);
+            if request.revision == 0 {
+                request.revision = page.header.as_ref().map_or(0, |header| header.revision);
             }
-            let (mut ops, mut ops_bytes, mut page_bytes) = (Vec::new(), 0, 0);
+            let (mut ops, mut ops_bytes) = (Vec::new(), 0);
             for pair in &page.kvs {
                 let bytes = pair.key.len() + pair.value.len();
                 let is_full = ops.len() == self.ops_max || ops_bytes + bytes > TXN_BYTES;
@@ -198,17 +191,15 @@ impl Mirror<'_> {
                 }
                 ops.push(self.put(pair)?);
                 ops_bytes += bytes;
-                page_bytes += bytes;
             }
             if !ops.is_empty() {
                 self.commit(ops).await?;
             }
-            let Some(last) = page.kvs.last().filter(|_| page.more) else {
-                return Ok(revision);
-            };
-            key = [&last.key[..], b"\0"].concat().into();
-            let fitting = page.kvs.len() * PAGE_BYTES / page_bytes.max(1);
-            limit = i64::try_from(fitting).map_or(PAGE_MAX, |fitting| fitting.clamp(1, PAGE_MAX));
+            let revision = request.revision;
+            match pages::next(request, &page) {
+                Some(next) => request = next,
+                None => return Ok(revision),
+            }
         }
     }
 

@@ -24,6 +24,7 @@ mod make_mirror;
 mod member;
 mod move_leader;
 pub(crate) mod own;
+pub(crate) mod pages;
 mod promotion;
 mod put;
 mod quorum;
