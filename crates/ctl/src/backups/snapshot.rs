@@ -4,24 +4,22 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::ops::ControlFlow;
 use std::path::Path;
-use std::sync::{Arc, mpsc};
+use std::sync::Arc;
 
 use backup::Plan;
-use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 use state::ReadView;
-use storage::bolt::{Planner, Row};
-use storage::disk::{OsDisk, OsDiskUnsynced, parent_of};
+use storage::bolt::Planner;
+use storage::disk::{OsDiskUnsynced, parent_of};
 use storage::fault::Fault;
 
 use super::bump::Bump;
 use super::scratch::Scratch;
-use super::source::{Source, local, progress};
+use super::source::{Source, local, share};
+use crate::offline::backend::{self, Visit};
 use crate::offline::restore::bumped;
-use crate::print::say;
+use crate::print::{Progress, say};
 
-/// Rows that wait for the thread that makes pages.
-const ROWS_AHEAD: usize = 64;
 const COMPACTED: &[u8] = b"scheduledCompactRev";
 
 pub(super) fn refuse_used(file: &Path) -> Result<(), String> {
@@ -38,7 +36,7 @@ pub(super) fn write(source: &Source, plan: &Plan, file: &Path, bump: Bump) -> Re
     let scratch = Scratch::new(parent_of(file))?;
     let restored = source.restore(plan, Arc::new(OsDiskUnsynced), &scratch.dir, 0)?;
     let (new, bump) = (scratch.dir.join("snapshot"), bump.at(restored.at.revision));
-    backend(&restored.view(), bump, &new).map_err(|fault| local(&fault))?;
+    write_rows(&restored.view(), bump, &new).map_err(|fault| local(&fault))?;
     refuse_used(file)?;
     let finish = || {
         let (mut new_file, mut hash) = (
@@ -60,36 +58,17 @@ pub(super) fn write(source: &Source, plan: &Plan, file: &Path, bump: Bump) -> Re
     Ok(())
 }
 
-fn backend(view: &ReadView, bump: u64, path: &Path) -> Result<(), Fault> {
-    let mut planner = Planner::new(&view.snapshot_buckets());
-    rows(view, bump, |bucket, key, value| {
-        planner.row(bucket, key.len(), value.len());
-        ControlFlow::Continue(())
-    })?;
-    let plan = planner.finish();
-    let (mut advance, mut before) = (progress("writing", plan.bytes()), 0);
-    std::thread::scope(|scope| {
-        let (sender, receiver) = mpsc::sync_channel(ROWS_AHEAD);
-        scope.spawn(move || {
-            let read = rows(view, bump, |bucket, key, value| {
-                let [key, value] = [key, value].map(Bytes::copy_from_slice);
-                let sent = sender.send(Ok(Row { bucket, key, value }));
-                sent.map_or(ControlFlow::Break(()), ControlFlow::Continue)
-            });
-            read.or_else(|fault| sender.send(Err(fault))).is_ok()
-        });
-        storage::etcd::write_backend(&OsDisk, path, plan, receiver.into_iter(), &mut |at, _| {
-            advance(at - std::mem::replace(&mut before, at))
-        })
-    })
+fn write_rows(view: &ReadView, bump: u64, path: &Path) -> Result<(), Fault> {
+    let (planner, mut progress) = (Planner::new(&view.snapshot_buckets()), Progress::new());
+    let mut written = |done, total| {
+        progress.show(|| share("writing", done, total));
+        Ok(())
+    };
+    backend::write(path, planner, |visit| rows(view, bump, visit), &mut written)
 }
 
 /// The rows of the file, with the number of their bucket: no alarms, and the two rows of a bump.
-fn rows(
-    view: &ReadView,
-    bump: u64,
-    mut visit: impl FnMut(usize, &[u8], &[u8]) -> ControlFlow<()>,
-) -> Result<(), Fault> {
+fn rows(view: &ReadView, bump: u64, visit: Visit<'_>) -> Result<(), Fault> {
     let (buckets, revision) = (view.snapshot_buckets(), bumped(view.revision(), bump)?);
     let mut visit = |bucket, key: &[u8], value: &[u8]| {
         let number = buckets.iter().position(|name| *name == bucket);

@@ -86,13 +86,18 @@ pub(super) fn wish(given: &ArgMatches) -> Result<Wish, CommandError> {
     })
 }
 
+/// A line of progress in bytes.
+pub(super) fn share(doing: &str, done: u64, total: u64) -> String {
+    let percent = done * 100 / total.max(1);
+    format!("{doing}: {percent}% ({} of {})", size(done), size(total))
+}
+
 /// Returns a function that takes the bytes done since its last call, and sometimes prints their sum.
 pub(super) fn progress(doing: &str, total: u64) -> impl FnMut(u64) -> Result<(), Fault> {
     let (mut done, mut progress) = (0, Progress::new());
     move |bytes| {
         done = total.min(done + bytes);
-        let percent = done * 100 / total.max(1);
-        progress.show(|| format!("{doing}: {percent}% ({} of {})", size(done), size(total)));
+        progress.show(|| share(doing, done, total));
         Ok(())
     }
 }

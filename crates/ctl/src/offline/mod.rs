@@ -4,6 +4,7 @@
 //!
 //! Start with `etcdutl.rs`, which has the table of commands and flags.
 
+pub(crate) mod backend;
 pub(crate) mod backup;
 mod defrag;
 pub(crate) mod etcdutl;

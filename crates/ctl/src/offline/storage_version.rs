@@ -6,23 +6,21 @@
 
 use std::ops::ControlFlow;
 use std::path::Path;
-use std::sync::{Arc, mpsc};
+use std::sync::Arc;
 
-use bytes::Bytes;
 use migrate::Source;
 use state::version::Version;
-use storage::bolt::{Entry, Planner, Reader, Row};
+use storage::bolt::{Entry, Planner, Reader};
 use storage::datadir::Layout;
 use storage::datadir::switch::Switch;
 use storage::disk::{Disk, OsDisk};
 use storage::etcd;
 use storage::fault::Fault;
 
+use super::backend::{self, Visit};
 use crate::{CommandError, os_error};
 
 const KEY: &[u8] = b"storageVersion";
-/// Rows between the thread that reads and the one that writes.
-const ROWS_AHEAD: usize = 16;
 
 pub(crate) fn run(data_dir: &Path, target: &str, force: bool) -> Result<(), CommandError> {
     let target = target_of(target).map_err(CommandError::bad_args)?;
@@ -106,23 +104,11 @@ fn rewrite(path: &Path, version: Option<&str>) -> Result<(), Fault> {
         }
         ControlFlow::Continue(())
     })?;
-    let mut planner = Planner::new(&names);
-    rows(&reader, version, |row| {
-        planner.row(row.bucket, row.key.len(), row.value.len());
-    })?;
     // etcd removes a file of this name at its start.
     let new = path.with_file_name("db.tmp.migrate");
     let _ = OsDisk.remove(&new);
-    let written = std::thread::scope(|scope| {
-        let (sender, receiver) = mpsc::sync_channel(ROWS_AHEAD);
-        scope.spawn(move || {
-            if let Err(fault) = rows(&reader, version, |row| drop(sender.send(Ok(row)))) {
-                let _ = sender.send(Err(fault));
-            }
-        });
-        let (plan, rows) = (planner.finish(), receiver.into_iter());
-        etcd::write_backend(&OsDisk, &new, plan, rows, &mut |_, _| Ok(()))
-    });
+    let rows = move |visit: Visit<'_>| rows(&reader, version, visit);
+    let written = backend::write(&new, Planner::new(&names), rows, &mut |_, _| Ok(()));
     written.inspect_err(|_| drop(OsDisk.remove(&new)))?;
     (OsDisk.rename(&new, path))
         .and_then(|()| OsDisk.sync_dir(storage::disk::parent_of(path)))
@@ -130,13 +116,9 @@ fn rewrite(path: &Path, version: Option<&str>) -> Result<(), Fault> {
 }
 
 /// The rows of the file, with this storage version. It comes right before the term.
-fn rows(reader: &Reader, version: Option<&str>, mut visit: impl FnMut(Row)) -> Result<(), Fault> {
+fn rows(reader: &Reader, version: Option<&str>, visit: Visit<'_>) -> Result<(), Fault> {
     let mut buckets = 0;
     reader.for_each(|entry| {
-        let mut row = |key: &[u8], value: &[u8]| {
-            let (bucket, [key, value]) = (buckets - 1, [key, value].map(Bytes::copy_from_slice));
-            visit(Row { bucket, key, value });
-        };
         match entry {
             Entry::Bucket(_) => buckets += 1,
             Entry::Row {
@@ -146,9 +128,9 @@ fn rows(reader: &Reader, version: Option<&str>, mut visit: impl FnMut(Row)) -> R
             } => {}
             Entry::Row { bucket, key, value } => {
                 if let (b"meta", b"term", Some(version)) = (bucket, key, version) {
-                    row(KEY, version.as_bytes());
+                    visit(buckets - 1, KEY, version.as_bytes())?;
                 }
-                row(key, value);
+                visit(buckets - 1, key, value)?;
             }
         }
         ControlFlow::Continue(())
