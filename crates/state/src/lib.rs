@@ -45,7 +45,7 @@ pub use mvcc::read::{RangeResult, reads_unsent_values, stops_at_limit};
 pub use mvcc::txn::Branch;
 pub use mvcc::unread::Unread;
 pub use outcome::{Applied, Event, EventKind, Fact, ReadError, Rejected, Response, Token};
-pub use restore::{ClusterPart, Importer, V2Keys, check_tables, members_in};
+pub use restore::{ClusterPart, Importer, V2Keys, bump_rows, check_tables, members_in};
 pub use state::{Params, State};
 pub use storage::segments::Revision;
 pub use view::{BUCKETS, ReadView};

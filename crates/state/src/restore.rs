@@ -32,6 +32,8 @@ use crate::version::{ClusterVersion, Version};
 use crate::view::SmallTables;
 use crate::{Params, State, alarm, auth, backup, v2};
 
+pub use refound::bump_rows;
+
 pub use takeover::ClusterPart;
 
 /// Builds the state from the segments, a loader that has seen all their records, and the rows of

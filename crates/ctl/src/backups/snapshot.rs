@@ -17,10 +17,7 @@ use super::bump::Bump;
 use super::scratch::Scratch;
 use super::source::{Source, local, share};
 use crate::offline::backend::{self, Visit};
-use crate::offline::restore::bumped;
 use crate::print::{Progress, say};
-
-const COMPACTED: &[u8] = b"scheduledCompactRev";
 
 pub(super) fn refuse_used(file: &Path) -> Result<(), String> {
     match file.symlink_metadata() {
@@ -69,25 +66,24 @@ fn write_rows(view: &ReadView, bump: u64, path: &Path) -> Result<(), Fault> {
 
 /// The rows of the file, with the number of their bucket: no alarms, and the two rows of a bump.
 fn rows(view: &ReadView, bump: u64, visit: Visit<'_>) -> Result<(), Fault> {
-    let (buckets, revision) = (view.snapshot_buckets(), bumped(view.revision(), bump)?);
+    let buckets = view.snapshot_buckets();
     let mut visit = |bucket, key: &[u8], value: &[u8]| {
         let number = buckets.iter().position(|name| *name == bucket);
         visit(number.expect("it is listed"), key, value)
     };
     // Both come before the last row, which is the term.
-    let added = [
-        ("key", &revision[..], &[][..]),
-        ("meta", COMPACTED, &revision[..]),
-    ];
-    let mut added = added.into_iter().filter(|_| bump > 0).peekable();
+    let mut added = state::bump_rows(view.revision(), bump)?
+        .into_iter()
+        .peekable();
     view.snapshot_rows(|bucket, key, value| {
-        while let Some((bucket, key, value)) = added.next_if(|row| (row.0, row.1) <= (bucket, key))
-        {
-            visit(bucket, key, value)?;
+        let mut is_left_out = bucket == "alarm";
+        while let Some(row) = added.next_if(|row| (row.0, &row.1[..]) <= (bucket, key)) {
+            is_left_out |= (row.0, &row.1[..]) == (bucket, key);
+            visit(row.0, &row.1, &row.2)?;
         }
-        if bucket == "alarm" || bump > 0 && (bucket, key) == ("meta", COMPACTED) {
-            return ControlFlow::Continue(());
+        match is_left_out {
+            true => ControlFlow::Continue(()),
+            false => visit(bucket, key, value),
         }
-        visit(bucket, key, value)
     })
 }

@@ -12,7 +12,6 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use prost::Message;
 use proto::raftpb;
 use state::membership::{self, ChangeContext, Member};
@@ -21,7 +20,7 @@ use storage::bolt::Reader;
 use storage::catalog::Catalog;
 use storage::datadir::{DataDir, Layout, Permissions};
 use storage::disk::OsDisk;
-use storage::fault::{Fault, FaultKind};
+use storage::fault::Fault;
 use storage::segments::SegmentsOptions;
 use storage::wal::{self, Batch, Identity, Wal};
 
@@ -178,33 +177,13 @@ fn fill_store(store: &Path, founding: &Founding, reader: &Reader) -> Result<V2Ke
         importer.row(bucket, key, value).map_err(Stop)
     })
     .map_err(|Stop(fault)| fault)?;
-    if *bump > 0 {
-        let bumped = bumped(newest, *bump)?;
-        // An empty record, as in etcd's tool. So the hash of the history equals that of members
-        // restored by etcd's tool.
-        importer.row("key", &bumped, Bytes::new())?;
-        importer.row(
-            "meta",
-            b"scheduledCompactRev",
-            Bytes::copy_from_slice(&bumped),
-        )?;
+    for (bucket, key, value) in state::bump_rows(newest, *bump)? {
+        importer.row(bucket, &key, value)?;
     }
     let v2_keys = importer.refound(members, FOUNDING_TERM)?;
     let (_, mut job) = importer.finish()?;
     job.run(&mut catalog)?;
     Ok(v2_keys)
-}
-
-/// The row key of the revision `newest + bump`.
-pub(crate) fn bumped(newest: i64, bump: u64) -> Result<[u8; 17], Fault> {
-    let main = newest.checked_add_unsigned(bump).ok_or_else(|| {
-        let why = format!("--bump-revision {bump}: revision {newest} and this are beyond the largest revision there is");
-        Fault::new(FaultKind::Format, why)
-    })?;
-    let mut key = [0; 17];
-    key[..8].copy_from_slice(&main.to_be_bytes());
-    key[8] = b'_';
-    Ok(key)
 }
 
 /// Writes the entries that found a cluster, as committed.

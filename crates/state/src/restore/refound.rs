@@ -15,6 +15,30 @@ use crate::mvcc::load::Loader;
 use crate::tables::meta;
 use crate::{State, v2};
 
+/// The rows, each with bucket, key and value, that raise `revision` by `bump` and compact all before. None for 0.
+///
+/// # Errors
+/// The bump is too large.
+pub fn bump_rows(revision: i64, bump: u64) -> Result<Vec<(&'static str, Bytes, Bytes)>, Fault> {
+    if bump == 0 {
+        return Ok(Vec::new());
+    }
+    let main = revision.checked_add_unsigned(bump).ok_or_else(|| {
+        let why = format!("--bump-revision {bump}: revision {revision} and this are beyond the largest revision there is");
+        Fault::new(FaultKind::Format, why)
+    })?;
+    let bumped = Bytes::copy_from_slice(&revision_key(Revision { main, sub: 0 }));
+    Ok(vec![
+        // An empty record, as in etcd's tool. So the hash of the history equals that of members restored by it.
+        ("key", bumped.clone(), Bytes::new()),
+        (
+            "meta",
+            Bytes::from_static(meta::SCHEDULED_COMPACT_REV),
+            bumped,
+        ),
+    ])
+}
+
 impl State {
     /// Returns the checkpoint after which this state's directory is as [`Importer::refound`] makes it,
     /// but without alarms. A `bump` above 0 is added to the revision, and all before that is compacted.
@@ -31,22 +55,11 @@ impl State {
             ControlFlow::Continue(())
         });
         let mut segments = self.store.segments;
-        if bump > 0 {
-            let revision = self.store.revision;
-            let main = revision.checked_add_unsigned(bump).ok_or_else(|| {
-                let why = format!("revision {revision} can't be bumped by {bump}");
-                Fault::new(FaultKind::Format, why)
-            })?;
-            let bumped = Revision { main, sub: 0 };
-            segments.append(bumped, false, Bytes::new());
-            let row = (Table::Meta, meta::SCHEDULED_COMPACT_REV.to_vec());
-            rows.insert(row, revision_key(bumped).to_vec());
-        }
         segments.repeat_marks();
         let mut importer = Importer {
             params: self.params,
             segments,
-            // The state that it would give is dropped, so it needs no keys.
+            // The state that it would give is dropped, so it lacks the keys.
             loader: Loader::default(),
             rows,
             applied: self.applied,
@@ -54,6 +67,9 @@ impl State {
             v2_before: v2::View::default(),
             v2_applied: Some(self.applied),
         };
+        for (bucket, key, value) in bump_rows(self.store.revision, bump)? {
+            importer.take(bucket, &key, value)?;
+        }
         importer.set_v2(&self.v2);
         importer.refound(members, term)?;
         Ok(importer.finish()?.1)
