@@ -37,7 +37,7 @@ pub(crate) fn run(args: &[OsString]) -> Result<(), CommandError> {
         Tool::V2 => v2::run(line),
         Tool::V3 => online::run(line),
         Tool::Offline => match usage::parse(&mut line, online::GROUPS)? {
-            Some(given) => etcdutl::run_for_etcdctl(&given),
+            Some(given) => crate::memory::watched(|| etcdutl::run_for_etcdctl(&given)),
             None => Ok(()),
         },
     }

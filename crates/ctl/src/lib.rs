@@ -14,6 +14,7 @@ mod documents;
 mod etcdctl;
 mod flags;
 mod line;
+mod memory;
 mod offline;
 mod online;
 mod print;
@@ -75,13 +76,13 @@ pub fn run(persona: Persona, args: &[impl AsRef<OsStr>]) -> ExitCode {
     };
     let result = match persona {
         Persona::Etcdctl => etcdctl::run(&args),
-        Persona::Etcdutl => offline::etcdutl::run(&args),
+        Persona::Etcdutl => memory::watched(|| offline::etcdutl::run(&args)),
         Persona::Console => online::console::run(&args),
         Persona::Service => online::service::run(&args),
         Persona::Agent => online::agent::run(&args),
-        Persona::Backup => backups::run(&args),
-        Persona::Verify => offline::verify::run(&texts()),
-        Persona::Migrate => offline::migrate::run(&texts()),
+        Persona::Backup => memory::watched(|| backups::run(&args)),
+        Persona::Verify => memory::watched(|| offline::verify::run(&texts())),
+        Persona::Migrate => memory::watched(|| offline::migrate::run(&texts())),
     };
     end(result)
 }

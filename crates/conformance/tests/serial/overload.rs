@@ -14,8 +14,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use conformance::cluster::admin;
+use conformance::ctl::Ctl;
 use conformance::grpc::{self, Grpc};
 use conformance::server::{Launch, http_get, metric};
+use conformance::snapshots::{self, Tool, text};
 use conformance::suite::{self, Dice};
 use conformance::{need, programs, wait};
 use proto::etcdserverpb as pb;
@@ -211,6 +213,26 @@ fn a_limit_that_changes_counts_and_a_member_that_is_short_says_so() {
     wait::until(TIMEOUT, "room for puts", || put(member, "key", 10).is_ok());
     assert_eq!(metric(member, "quorate_memory_short"), 0);
     assert_eq!(status(member).errors, [""; 0]);
+}
+
+#[test]
+fn a_tool_that_is_short_of_memory_says_so_and_goes_on() {
+    let program = need!(SUITE, programs::quorate());
+    let (_, high) = need!(SUITE, capped::memory_high(&program, 1 << 30));
+    let (server, scratch) = (
+        Launch::new(&program).start(),
+        tempfile::tempdir().expect("a folder"),
+    );
+    let file = scratch.path().join("snapshot");
+    snapshots::save(&Ctl::ours(&program, server.address()), &file);
+    let tool = Tool::ours(&high.around(&program));
+    for (limit, warnings) in [(1 << 30, 0), (4096, 1)] {
+        high.set(limit);
+        let dir = scratch.path().join(limit.to_string());
+        let answer = tool.run(&["snapshot", "restore", text(&file), "--data-dir", text(&dir)]);
+        let warned = answer.err.matches("memory is short").count();
+        assert_eq!((answer.code, warned), (0, warnings), "{answer:?}");
+    }
 }
 
 /// `QUORATE_SEED` chooses other mixes, `QUORATE_ROUNDS` more of them. With the usual seed, stalled
