@@ -15,7 +15,7 @@ pub(super) fn command() -> Command {
     Command::new("list")
         .about("Shows what can be restored, from when to when")
         .override_usage("quorate backup list --from URL [flags]")
-        .after_help("-w json prints it for programs. No key is needed.")
+        .after_help("-w json prints it for programs. No key is needed. The exit status is 1 if the names show damage.")
 }
 
 pub(super) fn run(given: &ArgMatches) -> Result<(), CommandError> {
@@ -31,6 +31,7 @@ pub(super) fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let (source, wanted) = (Source::open(given)?, source::line(given));
     let lines = source.inventory.lines.iter();
     let lines = lines.filter(|(line, _)| wanted.is_none_or(|number| number == line.number));
+    let is_sound = (lines.clone()).all(|(_, history)| history.problems().is_empty());
     if is_json {
         say!(
             "{}",
@@ -39,7 +40,14 @@ pub(super) fn run(given: &ArgMatches) -> Result<(), CommandError> {
     } else {
         say!("{}", lines.map(to_text).collect::<Vec<_>>().join("\n\n"));
     }
-    Ok(())
+    match is_sound {
+        true => Ok(()),
+        false => Err(
+            "the backups are damaged; the listed moments can still be restored"
+                .to_owned()
+                .into(),
+        ),
+    }
 }
 
 fn is_encrypted(history: &History) -> bool {

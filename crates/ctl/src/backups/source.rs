@@ -120,9 +120,14 @@ fn bytes_of(plan: &Plan) -> u64 {
 
 impl Source {
     pub(super) fn open(given: &ArgMatches) -> Result<Source, CommandError> {
+        Source::at(&urls(given), given)
+    }
+
+    /// Opens only these copies.
+    pub(super) fn at(urls: &[String], given: &ArgMatches) -> Result<Source, CommandError> {
         let bad =
             |flag: &'static str| move |why| CommandError::bad_args(format!("--{flag}: {why}"));
-        let copies = urls(given).into_iter().map(|url| Location::parse(&url));
+        let copies = urls.iter().map(|url| Location::parse(url));
         let copies = copies.collect::<Result<Vec<_>, _>>().map_err(bad("from"))?;
         if copies.is_empty() {
             return Err(CommandError::bad_args(
@@ -151,8 +156,7 @@ impl Source {
             eprintln!("warning: {why}");
         }
         let lines: Vec<_> = inventory.lines.keys().collect();
-        let are_rivals =
-            |pair: &&[&Line]| pair[0].number == pair[1].number && urls(given).len() > 1;
+        let are_rivals = |pair: &&[&Line]| pair[0].number == pair[1].number && urls.len() > 1;
         if let Some(pair) = lines.windows(2).find(are_rivals) {
             let (one, other) = (pair[0].cluster_id, pair[1].cluster_id);
             return Err(format!("--from names the backups of two clusters, {one:x} and {other:x}; repeat it only for copies").into());
@@ -209,6 +213,14 @@ impl Source {
             plan.line.number,
             plan.line.cluster_id
         );
+        let mut before = self.inventory.lines.range(..plan.line).rev();
+        let before = before.find_map(|(line, history)| Some((line.number, history.restorable()?)));
+        if let Some((number, end)) = before.filter(|_| wish.line.is_none()) {
+            say!(
+                "         if that is a trial cluster, add --line {number}, which ends at {}",
+                end.text(&show)
+            );
+        }
         say!(
             "base:    {}, {} keys",
             plan.base.at.text(&show),

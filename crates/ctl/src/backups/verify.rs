@@ -16,12 +16,49 @@ pub(super) fn command() -> Command {
     Command::new("verify")
         .about("Restores all backups in a temporary directory, and compares them with the live data's hashes")
         .override_usage("quorate backup verify --from URL [flags]")
-        .after_help("It needs room for the data in $TMPDIR or /var/tmp. The exit status is 0 only if all is proven.")
+        .after_help("It needs room for the data in $TMPDIR or /var/tmp. The exit status is 0 only if all is proven, of each copy.")
 }
 
 pub(super) fn run(given: &ArgMatches) -> Result<(), CommandError> {
-    let (source, wanted) = (Source::open(given)?, source::line(given));
-    let scratch = Scratch::temporary()?;
+    let (all, urls) = (Source::open(given)?, source::urls(given));
+    let (scratch, wanted) = (Scratch::temporary()?, source::line(given));
+    if let [_] = urls[..] {
+        let damaged = "the backups are damaged; a copy of the repository, as a second --from, may make up for it";
+        prove(&all, wanted, &scratch, damaged)?;
+        say!("The backups are right.");
+        return Ok(());
+    }
+    let mut failed = Vec::new();
+    for url in &urls {
+        say!("copy {url}");
+        let copy = Source::at(std::slice::from_ref(url), given);
+        if let Err(why) = copy.and_then(|copy| prove(&copy, wanted, &scratch, "it is damaged")) {
+            say!("  FAILED  {}", why.text);
+            failed.push(url.as_str());
+        }
+    }
+    if failed.is_empty() {
+        say!("The backups are right, in each copy.");
+        return Ok(());
+    }
+    say!("all copies together");
+    prove(
+        &all,
+        wanted,
+        &scratch,
+        "the backups are damaged, and no copy makes up for it",
+    )?;
+    let failed = failed.join(" and ");
+    Err(format!("{failed} can't be proven alone. Together the copies are right, so give all of them to a restore").into())
+}
+
+/// Prints the findings in one line, or in all. `damaged` is the error for damage.
+fn prove(
+    source: &Source,
+    wanted: Option<u32>,
+    scratch: &Scratch,
+    damaged: &str,
+) -> Result<(), CommandError> {
     let (mut problems, mut locked, mut bases) = (0, 0, 0);
     for (line, history) in &source.inventory.lines {
         if wanted.is_some_and(|number| number != line.number) {
@@ -56,13 +93,15 @@ pub(super) fn run(given: &ArgMatches) -> Result<(), CommandError> {
         bases += report.bases.len();
     }
     let why = match (problems, locked, bases) {
-        (1.., _, _) => "the backups are damaged; a copy of the repository, as a second --from, may make up for it".to_owned(),
-        (_, 1.., _) => format!("the checksums are right, but {}", source.explain(&Failure::Locked)),
-        (_, _, 0) => "there is no complete base yet; see the log of the cluster's leader".to_owned(),
-        _ => {
-            say!("The backups are right.");
-            return Ok(());
+        (1.., _, _) => damaged.to_owned(),
+        (_, 1.., _) => format!(
+            "the checksums are right, but {}",
+            source.explain(&Failure::Locked)
+        ),
+        (_, _, 0) => {
+            "there is no complete base yet; see the log of the cluster's leader".to_owned()
         }
+        _ => return Ok(()),
     };
     Err(why.into())
 }

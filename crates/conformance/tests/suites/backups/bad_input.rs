@@ -29,6 +29,11 @@ fn damage_is_named_with_the_last_good_point_and_a_copy_makes_up_for_it() {
         .output()
         .expect("cp starts")
         .into());
+    assert!(
+        place
+            .ok(&["verify", "--from", &copy])
+            .ends_with("in each copy.\n")
+    );
     let revision_of = |file: &PathBuf| Some(file.file_name()?.to_str()?.split('-').nth(3)? == "4");
     let piece = place
         .files("log")
@@ -58,10 +63,17 @@ fn damage_is_named_with_the_last_good_point_and_a_copy_makes_up_for_it() {
             place.restored_keys(&["--index", index.expect("an offer")]),
             "a 1 b 1"
         );
-        place.ok(&["verify", "--from", &copy, "--from", &place.path("gone")]);
+        let gone = place.path("gone");
+        let verdict = format!(
+            "Error: {gone} and {} can't be proven alone. Together the copies are right",
+            place.url
+        );
+        let said = place.refuses(&["verify", "--from", &copy, "--from", &gone], &verdict);
+        assert_eq!(said.matches("FAILED").count(), 2, "{said}");
     }
-    assert!(place.ok(&["list"]).contains("DAMAGE"));
+    place.refuses(&["list"], "DAMAGE");
     assert_eq!(place.restored_keys(&["--from", &copy]), "a 1 b 1 c 1 d 1");
+    place.refuses(&["verify", "--from", &place.url], "no copy makes up for it");
 }
 
 #[test]

@@ -289,6 +289,11 @@ fn a_repository_of_format_1_opens() {
     ok(unpacked.expect("tar starts").into());
     let key = place.path("key.txt");
     place.ok(&["verify", "-i", &key]);
+    let planned = place.ok(&["restore", "--dry-run", "-i", &key]);
+    assert!(
+        planned.contains("a trial cluster, add --line 1, "),
+        "{planned}"
+    );
     let old = place.boot(
         Launch::new(&place.quorate),
         &["--line", "1", "--revision", "3"],
