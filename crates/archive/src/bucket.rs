@@ -1,6 +1,7 @@
 //! A repository in a bucket, through `object_store`.
 
 use std::error::Error;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use backup::Listed;
@@ -16,7 +17,7 @@ use tokio::runtime::Runtime;
 use crate::credentials::Settings;
 use crate::location::Cloud;
 use crate::wire::{Expected, Wire};
-use crate::{Access, Place, Visit};
+use crate::{Access, Place, Visit, lock};
 
 /// The variables that name another server than the cloud's own.
 const ENDPOINTS: [&str; 6] = [
@@ -29,10 +30,18 @@ const ENDPOINTS: [&str; 6] = [
 ];
 
 pub(crate) struct Bucket {
-    store: Box<dyn ObjectStore>,
+    cloud: Cloud,
+    name: String,
     prefix: Path,
-    secrets: Vec<String>,
+    access: Access,
+    client: Mutex<Arc<Client>>,
     runtime: Option<Runtime>,
+}
+
+/// The library's client, with the credentials of one moment.
+struct Client {
+    store: Box<dyn ObjectStore>,
+    secrets: Vec<String>,
 }
 
 /// Gives a builder the settings that it knows.
@@ -97,14 +106,8 @@ fn build(
     }
 }
 
-impl Bucket {
-    /// Makes no request.
-    pub(crate) fn open(
-        cloud: Cloud,
-        name: &str,
-        prefix: &str,
-        access: &Access,
-    ) -> Result<Bucket, String> {
+impl Client {
+    fn new(cloud: Cloud, name: &str, access: &Access) -> Result<Client, String> {
         let settings = Settings::read(cloud, access)?;
         let endpoint = ENDPOINTS
             .iter()
@@ -135,26 +138,8 @@ impl Bucket {
                 cloud.usual_variables()
             )
         })?;
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build();
-        Ok(Bucket {
-            store: built.map_err(|why| hidden(why.to_string(), &secrets))?,
-            prefix: Path::parse(prefix).map_err(|why| why.to_string())?,
-            secrets,
-            runtime: Some(runtime.map_err(|why| why.to_string())?),
-        })
-    }
-
-    fn run<T>(&self, request: impl Future<Output = T>) -> T {
-        self.runtime
-            .as_ref()
-            .expect("until the drop")
-            .block_on(request)
-    }
-
-    fn path(&self, name: &str) -> Path {
-        name.split('/').fold(self.prefix.clone(), Path::join)
+        let store = built.map_err(|why| hidden(why.to_string(), &secrets))?;
+        Ok(Client { store, secrets })
     }
 
     /// Only the cause: the errors around it have the URL, whose query may be a token.
@@ -172,6 +157,53 @@ fn hidden(text: String, secrets: &[String]) -> String {
     secrets.fold(text, |text, secret| text.replace(secret, "[hidden]"))
 }
 
+impl Bucket {
+    /// Makes no request.
+    pub(crate) fn open(
+        cloud: Cloud,
+        name: &str,
+        prefix: &str,
+        access: &Access,
+    ) -> Result<Bucket, String> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build();
+        Ok(Bucket {
+            client: Mutex::new(Arc::new(Client::new(cloud, name, access)?)),
+            cloud,
+            name: name.to_owned(),
+            prefix: Path::parse(prefix).map_err(|why| why.to_string())?,
+            access: access.clone(),
+            runtime: Some(runtime.map_err(|why| why.to_string())?),
+        })
+    }
+
+    /// After a failure it reads the files of credentials again, for the next request: they may have been renewed.
+    fn run<T>(
+        &self,
+        request: impl AsyncFnOnce(&dyn ObjectStore) -> object_store::Result<T>,
+    ) -> Result<T, String> {
+        let client = lock(&self.client).clone();
+        let runtime = self.runtime.as_ref().expect("until the drop");
+        runtime
+            .block_on(request(&*client.store))
+            .map_err(|failure| {
+                let why = client.explain(&failure);
+                match Client::new(self.cloud, &self.name, &self.access) {
+                    Ok(renewed) => *lock(&self.client) = Arc::new(renewed),
+                    Err(unusable) => {
+                        return format!("{why}; and new credentials can't be used: {unusable}");
+                    }
+                }
+                why
+            })
+    }
+
+    fn path(&self, name: &str) -> Path {
+        name.split('/').fold(self.prefix.clone(), Path::join)
+    }
+}
+
 impl Drop for Bucket {
     fn drop(&mut self) {
         // The last owner may be a task, which must not block.
@@ -183,38 +215,39 @@ impl Drop for Bucket {
 
 impl Place for Bucket {
     fn list(&self, visit: Visit<'_>) -> Result<(), String> {
-        self.run(async {
-            let mut objects = self.store.list(Some(&self.prefix));
-            while let Some(object) = objects.try_next().await.map_err(|why| self.explain(&why))? {
+        self.run(async |store| {
+            let mut objects = store.list(Some(&self.prefix));
+            while let Some(object) = objects.try_next().await? {
                 let name = object.location.as_ref().strip_prefix(self.prefix.as_ref());
                 let listed = Listed {
                     size: object.size,
                     written_ms: object.last_modified.timestamp_millis().max(0) as u64,
                 };
-                visit(name.unwrap_or_default().trim_start_matches('/'), listed)?;
+                if let Err(why) = visit(name.unwrap_or_default().trim_start_matches('/'), listed) {
+                    return Ok(Err(why));
+                }
             }
-            Ok(())
-        })
+            Ok(Ok(()))
+        })?
     }
 
     fn get(&self, name: &str, size: u64) -> Result<Option<Bytes>, String> {
         let (path, mut options) = (self.path(name), GetOptions::default());
         options.extensions.insert(Expected(size as usize));
-        match self.run(async { self.store.get_opts(&path, options).await?.bytes().await }) {
+        self.run(async |store| match store.get_opts(&path, options).await {
             Err(object_store::Error::NotFound { .. }) => Ok(None),
-            read => read.map(Some).map_err(|why| self.explain(&why)),
-        }
+            found => found?.bytes().await.map(Some),
+        })
     }
 
     fn put(&self, name: &str, bytes: Bytes) -> Result<(), String> {
-        let put = self.run(self.store.put(&self.path(name), bytes.into()));
-        put.map(drop).map_err(|why| self.explain(&why))
+        self.run(async |store| store.put(&self.path(name), bytes.into()).await.map(drop))
     }
 
     fn remove(&self, name: &str) -> Result<(), String> {
-        match self.run(self.store.delete(&self.path(name))) {
-            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
-            Err(why) => Err(self.explain(&why)),
-        }
+        self.run(async |store| match store.delete(&self.path(name)).await {
+            Err(object_store::Error::NotFound { .. }) => Ok(()),
+            removed => removed,
+        })
     }
 }

@@ -16,6 +16,7 @@ mod tests;
 mod wire;
 
 use std::path::Path;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use backup::Listed;
 use bytes::Bytes;
@@ -39,6 +40,10 @@ trait Place: Send + Sync {
     fn put(&self, name: &str, bytes: Bytes) -> Result<(), String>;
 
     fn remove(&self, name: &str) -> Result<(), String>;
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Reads a file of keys or credentials. One that was joined from several has more byte order marks.

@@ -1,14 +1,14 @@
 //! Joins places and keys into the store of a repository.
 
 use std::sync::mpsc::{Receiver, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use backup::{Contents, Inventory, Kind, Line, Object, Store, Unreadable};
 use bytes::Bytes;
 
 use crate::bucket::Bucket;
 use crate::folder::Folder;
-use crate::{Access, Identity, Location, Place, Recipient, age};
+use crate::{Access, Identity, Location, Place, Recipient, age, lock};
 
 /// Objects that are read at once. Each waits in memory for its turn.
 const LANES: usize = 4;
@@ -26,10 +26,6 @@ struct Shared {
     passing: Mutex<Option<Arc<Identity>>>,
     /// Copies that the last listing has left out, and the reasons.
     unreachable: Mutex<Vec<(usize, String)>>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Archive {

@@ -1,8 +1,9 @@
-//! Backups in SeaweedFS, and in a bucket that does not answer. All addresses are on loopback.
+//! Backups in SeaweedFS over TLS, and in a bucket that does not answer. All addresses are on loopback.
 
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::process::{Child, Stdio};
 
+use conformance::certs::{Ask, Authority};
 use conformance::need;
 use conformance::server::{free_ports, http};
 use rustix::process::Signal;
@@ -28,11 +29,11 @@ impl Drop for Weed {
     }
 }
 
-fn bucket_at(address: SocketAddr) -> Place {
+fn bucket_at(scheme: &str, address: SocketAddr) -> Place {
     let mut place = Place::folder();
     place.url = "s3://backups/a folder/prod".to_owned();
     place.variables.extend([
-        ("AWS_ENDPOINT_URL", format!("http://{address}")),
+        ("AWS_ENDPOINT_URL", format!("{scheme}://{address}")),
         (
             "AWS_EC2_METADATA_SERVICE_ENDPOINT",
             format!("http://{address}"),
@@ -46,13 +47,25 @@ fn bucket_at(address: SocketAddr) -> Place {
 fn start(weed: &Program) -> (Weed, Place) {
     let ports: [u16; 8] = free_ports();
     let at = |port| SocketAddr::from(([127, 0, 0, 1], port));
-    let place = bucket_at(at(ports[0]));
+    let mut place = bucket_at("https", at(ports[0]));
+    place
+        .variables
+        .push(("AWS_CA_BUNDLE", place.path("ca.pem")));
+    let authority = Authority::new("bucket");
+    let issued = authority.issue(&Ask::default());
     let users = serde_json::json!({ "identities": [{
         "name": "test",
         "credentials": [{ "accessKey": "test", "secretKey": SECRET }],
         "actions": ["Read", "List", "Write"],
     }] });
-    std::fs::write(place.path("users.json"), users.to_string()).expect("a file");
+    for (name, content) in [
+        ("users.json", users.to_string()),
+        ("ca.pem", authority.pem()),
+        ("s3.pem", issued.certificate),
+        ("s3.key", issued.key),
+    ] {
+        std::fs::write(place.path(name), content).expect("a file");
+    }
     let names = PARTS.iter();
     let names = names.flat_map(|name| [format!("-{name}.port"), format!("-{name}.port.grpc")]);
     let child = Command::new(&weed.path)
@@ -69,6 +82,7 @@ fn start(weed: &Program) -> (Weed, Place) {
             "-volume.minFreeSpace=0",
         ])
         .args(["-s3", "-s3.config=users.json", "-s3.port.iceberg=0"])
+        .args(["-s3.cert.file=s3.pem", "-s3.key.file=s3.key"])
         .args(
             names
                 .zip(ports)
@@ -81,14 +95,14 @@ fn start(weed: &Program) -> (Weed, Place) {
     let weed = Weed(child.expect("it starts"), ports);
     wait::until(LIMIT, "SeaweedFS", || {
         let _ = http(at(ports[2]), "PUT", "/buckets/backups/other.txt", "");
-        http_get(at(ports[0]), "/").is_ok()
+        TcpStream::connect(at(ports[0])).is_ok()
             && place.run(&["list"]).err.contains("no complete backup")
     });
     (weed, place)
 }
 
 #[test]
-fn a_bucket_brings_back_everything_and_refuses_a_wrong_secret() {
+fn a_bucket_brings_back_everything_and_a_wrong_secret_can_be_replaced() {
     let (_weed, mut place) = start(&need!("SeaweedFS", programs::peer("seaweedfs", "weed")));
     restore::round_trip(&place);
 
@@ -130,15 +144,28 @@ fn a_bucket_brings_back_everything_and_refuses_a_wrong_secret() {
             .contains("a-wrong-secret")
     );
     place.ok(&["list", "--credentials-file", &file]);
-    let server = place.launch().start();
+
+    // A running member takes renewed credentials.
+    let renewed = place.path("renewed");
+    std::fs::write(&renewed, "AWS_SECRET_ACCESS_KEY=a-wrong-secret\n").expect("a file");
+    place.url = "s3://backups/renewed".to_owned();
+    let server = place
+        .launch()
+        .flags(["--backup-credentials-file", &renewed])
+        .start();
     until_logged(&server, "SignatureDoesNotMatch");
-    assert!(!server.log().contains("a-wrong-secret"));
+    std::fs::rename(&file, &renewed).expect("the new file");
+    until_stored(server.socket());
+    assert!(!server.log().contains("a-wrong-secret") && !server.log().contains(SECRET));
+
+    std::fs::write(place.path("ca.pem"), Authority::new("other").pem()).expect("a file");
+    place.refuses(&["list"], "certificate signed by unknown authority");
 }
 
 #[test]
 fn a_store_that_hangs_holds_up_neither_writes_nor_the_stop() {
     let silent = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let place = bucket_at(silent.local_addr().expect("an address"));
+    let place = bucket_at("http", silent.local_addr().expect("an address"));
     let mut server = place.launch().start();
     wait::until(LIMIT, "a growing age", || {
         ok(place.ctl(&server).run(&["put", "a", "1"]));
@@ -155,7 +182,7 @@ fn a_store_that_hangs_holds_up_neither_writes_nor_the_stop() {
 #[test]
 fn check_config_finds_the_credentials_in_its_file_and_asks_no_server() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let place = bucket_at(listener.local_addr().expect("an address"));
+    let place = bucket_at("http", listener.local_addr().expect("an address"));
     let ([client, peer], file) = (free_ports(), place.path("etcd.conf"));
     let mut lines = format!(
         "ETCD_BACKUP_URL=s3://bucket\nETCD_DATA_DIR={}\nETCD_LISTEN_PEER_URLS=http://127.0.0.1:{peer}\n\
