@@ -26,6 +26,18 @@ pub fn quorate() -> Result<Program, String> {
     })
 }
 
+/// Unpacks `tests/fixtures/NAME.tar.gz`.
+pub fn unpack_fixture(name: &str, into: &Path) {
+    let file = repository().join(format!("crates/conformance/tests/fixtures/{name}.tar.gz"));
+    let unpacked = Command::new("tar")
+        .arg("-xf")
+        .arg(file)
+        .arg("-C")
+        .arg(into)
+        .status();
+    assert!(unpacked.expect("tar starts").success(), "{name}");
+}
+
 /// Real etcd from folder `folder` of the peers: `etcd-3.5.1`, `etcd-3.4`, `etcd-late`.
 pub fn etcd(folder: &str) -> Result<Program, String> {
     peer(folder, "etcd")

@@ -457,6 +457,12 @@ pub(crate) fn memory_kib(pid: u32, name: &str) -> Option<u64> {
 /// The value of a metric that is a whole number. `name` has the labels.
 #[must_use]
 pub fn metric(server: SocketAddr, name: &str) -> u64 {
+    metric_as(server, name)
+}
+
+/// Like [`metric`], for any kind of number.
+#[must_use]
+pub fn metric_as<T: std::str::FromStr>(server: SocketAddr, name: &str) -> T {
     let page = http_get(server, "/metrics").expect("metrics").body;
     let value = page
         .lines()

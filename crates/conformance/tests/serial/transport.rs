@@ -6,7 +6,7 @@ use conformance::ctl::Ctl;
 use conformance::grpc::{self, Grpc, block_on};
 use conformance::need;
 use conformance::programs;
-use conformance::server::{Launch, Server, http_get};
+use conformance::server::{Launch, Server};
 use conformance::suite::note;
 use flate2::read::{GzDecoder, GzEncoder};
 use h2::client::SendRequest;
@@ -514,10 +514,7 @@ fn odd_requests_come_to_the_same_as_with_real_etcd() {
 
 /// The value of a metric without labels.
 fn metric(server: &Server, name: &str) -> f64 {
-    let page = http_get(server.socket(), "/metrics").expect("a page").body;
-    let line = page.lines().find_map(|line| line.strip_prefix(name));
-    let value = line.and_then(|rest| rest.trim().parse().ok());
-    value.unwrap_or_else(|| panic!("no {name}"))
+    conformance::server::metric_as(server.socket(), name)
 }
 
 /// Waits until a metric has this value.

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use conformance::ctl::{Answer, Ctl};
 use conformance::programs::{self, Program};
-use conformance::server::{Launch, Server, http_get, metric};
+use conformance::server::{Launch, Server, http_get, metric, metric_as};
 use conformance::snapshots::text;
 use conformance::wait;
 use tempfile::TempDir;
@@ -127,12 +127,9 @@ fn ok(answer: Answer) -> String {
     answer.out
 }
 
-fn seconds(server: SocketAddr, name: &str) -> f64 {
-    let page = http_get(server, "/metrics").expect("metrics").body;
-    let value = page
-        .lines()
-        .find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
-    value.expect(name)
+/// Seconds of changes that the backups lack.
+fn age(server: SocketAddr) -> f64 {
+    metric_as(server, "quorate_backup_restorable_age_seconds")
 }
 
 /// Waits until the backups have every change. Returns their revision.
@@ -140,8 +137,7 @@ fn until_stored(server: SocketAddr) -> u64 {
     wait::for_answer(LIMIT, "complete backups", || {
         let revision = metric(server, "quorate_backup_restorable_revision");
         let is_all = revision == metric(server, "etcd_debugging_mvcc_current_revision");
-        (is_all && seconds(server, "quorate_backup_restorable_age_seconds") == 0.0)
-            .then_some(revision)
+        (is_all && age(server) == 0.0).then_some(revision)
     })
 }
 

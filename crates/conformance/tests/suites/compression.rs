@@ -1,7 +1,6 @@
 //! Sealed segments are compressed in the background. Nothing that clients see changes by it.
 
 use std::path::Path;
-use std::process::Command;
 
 use conformance::cluster::admin;
 use conformance::server::{Launch, Server, metric};
@@ -54,14 +53,9 @@ fn json_shrinks_on_disk_and_counts_as_before() {
 #[test]
 fn sealed_segments_of_each_format_open_and_are_converted() {
     let program = need!(SUITE, programs::quorate());
-    let fixtures = programs::repository().join("crates/conformance/tests/fixtures");
     for version in [1, 2] {
         let folder = tempfile::tempdir().expect("a scratch folder");
-        let mut tar = Command::new("tar");
-        tar.arg("-xf")
-            .arg(fixtures.join(format!("sealed-{version}.tar.gz")));
-        let unpacked = tar.arg("-C").arg(folder.path()).status();
-        assert!(unpacked.expect("tar starts").success());
+        programs::unpack_fixture(&format!("sealed-{version}"), folder.path());
         assert_eq!(versions(folder.path()), [version; 2]);
         let mut server = Launch::new(&program).data_dir(folder.path()).start();
         let socket = server.socket();

@@ -22,14 +22,9 @@ const KEYS: usize = 300;
 #[test]
 fn folders_of_released_commits_open_with_all_their_data() {
     let program = need!("folders of released commits", programs::quorate());
-    let fixtures = programs::repository().join("crates/conformance/tests/fixtures");
     for (commit, hash) in [("95f7b94", 1_623_514_430), ("e61244f", 1_126_500_306)] {
         let folder = tempfile::tempdir().expect("a scratch folder");
-        let mut tar = Command::new("tar");
-        tar.arg("-xf")
-            .arg(fixtures.join(format!("{commit}.tar.gz")));
-        let unpacked = tar.arg("-C").arg(folder.path()).status();
-        assert!(unpacked.expect("tar starts").success());
+        programs::unpack_fixture(commit, folder.path());
         let mut server = Launch::new(&program).data_dir(folder.path()).start();
         // The second start reads what this version has written.
         for _ in 0..2 {

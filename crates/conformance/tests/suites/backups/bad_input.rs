@@ -150,7 +150,7 @@ fn a_store_that_comes_back_gets_what_it_has_missed() {
     let before = failures();
     ok(place.ctl(&server).run(&["put", "b", "2"]));
     wait::until(LIMIT, "a failure", || failures() > before);
-    assert!(seconds(server.socket(), "quorate_backup_restorable_age_seconds") > 0.0);
+    assert!(age(server.socket()) > 0.0);
     // The backups lack b, which is older than this time.
     let undo = [
         "undo",

@@ -169,7 +169,7 @@ fn a_store_that_hangs_holds_up_neither_writes_nor_the_stop() {
     let mut server = place.launch().start();
     wait::until(LIMIT, "a growing age", || {
         ok(place.ctl(&server).run(&["put", "a", "1"]));
-        seconds(server.socket(), "quorate_backup_restorable_age_seconds") > 1.0
+        age(server.socket()) > 1.0
     });
     assert_eq!(
         metric(server.socket(), "quorate_backup_restorable_revision"),

@@ -46,7 +46,7 @@ pub(super) fn round_trip(place: &Place) {
         assert!(has_v2(&restored));
         assert_eq!(ok(place.ctl(&restored).run(&["user", "list"])), "ann\n");
         until_logged(&restored, "found it right");
-        assert!(seconds(restored.socket(), "quorate_backup_proof_age_seconds") < 60.0);
+        assert!(metric_as::<f64>(restored.socket(), "quorate_backup_proof_age_seconds") < 60.0);
     }
     let listed = json(&place.run(&["list", "-w", "json"]));
     assert_eq!(
@@ -282,11 +282,7 @@ fn encrypted_backups_open_with_their_key_alone_and_with_age() {
 #[test]
 fn a_repository_of_format_1_opens() {
     let place = Place::folder();
-    let fixture = programs::repository().join("crates/conformance/tests/fixtures/backup-1.tar.gz");
-    let unpacked = Command::new("tar")
-        .args(["-xf", text(&fixture), "-C", text(place.dir.path())])
-        .output();
-    ok(unpacked.expect("tar starts").into());
+    programs::unpack_fixture("backup-1", place.dir.path());
     let key = place.path("key.txt");
     place.ok(&["verify", "-i", &key]);
     let planned = place.ok(&["restore", "--dry-run", "-i", &key]);
