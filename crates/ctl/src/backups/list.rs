@@ -40,7 +40,7 @@ pub(super) fn run(given: &ArgMatches) -> Result<(), CommandError> {
     } else {
         say!("{}", lines.map(to_text).collect::<Vec<_>>().join("\n\n"));
     }
-    match is_sound {
+    match is_sound && !source.has_damaged_copy {
         true => Ok(()),
         false => Err(
             "the backups are damaged; the listed moments can still be restored"

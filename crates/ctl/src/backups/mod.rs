@@ -2,6 +2,7 @@
 
 mod bump;
 mod changes;
+mod copies;
 mod list;
 mod restore;
 mod scratch;

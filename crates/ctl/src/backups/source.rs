@@ -25,6 +25,8 @@ const CLOCKS_MS: u64 = 3_000;
 pub(super) struct Source {
     pub(super) archive: Archive,
     pub(super) inventory: Inventory,
+    /// The names in one copy show damage, which `inventory` may hide.
+    pub(super) has_damaged_copy: bool,
     has_identity: bool,
 }
 
@@ -150,7 +152,7 @@ impl Source {
             uses_metadata,
         };
         let has_identity = !identities.is_empty();
-        let archive = Archive::reader(copies, &access, identities)?;
+        let archive = Archive::reader(copies.clone(), &access, identities)?;
         let inventory = archive.list()?;
         for why in archive.unreachable() {
             eprintln!("warning: {why}");
@@ -175,6 +177,8 @@ impl Source {
             return Err(Refusal::NoLine(number).text(&show).into());
         }
         Ok(Source {
+            has_damaged_copy: copies.len() > 1
+                && super::copies::compare(&copies, &access, &inventory),
             archive,
             inventory,
             has_identity,

@@ -28,18 +28,24 @@ pub(super) fn run(given: &ArgMatches) -> Result<(), CommandError> {
         say!("The backups are right.");
         return Ok(());
     }
-    let mut failed = Vec::new();
+    let (mut failed, mut right) = (Vec::new(), None);
     for url in &urls {
         say!("copy {url}");
         let copy = Source::at(std::slice::from_ref(url), given);
         if let Err(why) = copy.and_then(|copy| prove(&copy, wanted, &scratch, "it is damaged")) {
             say!("  FAILED  {}", why.text);
             failed.push(url.as_str());
+        } else {
+            right = Some(url);
         }
     }
     if failed.is_empty() {
         say!("The backups are right, in each copy.");
         return Ok(());
+    }
+    let failed = failed.join(" and ");
+    if let Some(right) = right {
+        return Err(format!("{failed} can't be proven. {right} is right, so copy from there what is damaged or missing").into());
     }
     say!("all copies together");
     prove(
@@ -48,7 +54,6 @@ pub(super) fn run(given: &ArgMatches) -> Result<(), CommandError> {
         &scratch,
         "the backups are damaged, and no copy makes up for it",
     )?;
-    let failed = failed.join(" and ");
     Err(format!("{failed} can't be proven alone. Together the copies are right, so give all of them to a restore").into())
 }
 

@@ -20,15 +20,40 @@ fn four_pieces() -> Place {
     place
 }
 
+fn copy_to(place: &Place, copy: &str) {
+    let copied = Command::new("cp")
+        .args(["-r", &place.path("backups"), copy])
+        .output();
+    ok(copied.expect("cp starts").into());
+}
+
+#[test]
+fn a_copy_that_is_empty_or_behind_is_named() {
+    let place = four_pieces();
+    let (old, empty) = (place.path("old"), place.path("empty"));
+    copy_to(&place, &old);
+    fs::create_dir(&empty).expect("a folder");
+    let dry_run = |copy| place.run(&["restore", "--dry-run", "--from", copy]);
+    assert_eq!(dry_run(&old).err, "");
+    let server = place.boot(place.launch(), &[]);
+    put(&place, &server, "e", "1");
+    for (copy, remark) in [
+        (&old, "old is behind another copy"),
+        (&empty, "empty has no backups"),
+    ] {
+        let answer = dry_run(copy);
+        assert!(
+            answer.code == 0 && answer.err.contains(remark),
+            "{answer:?}"
+        );
+    }
+}
+
 #[test]
 fn damage_is_named_with_the_last_good_point_and_a_copy_makes_up_for_it() {
     let place = four_pieces();
     let (copy, dir) = (place.path("copy"), place.path("data"));
-    ok(Command::new("cp")
-        .args(["-r", &place.path("backups"), &copy])
-        .output()
-        .expect("cp starts")
-        .into());
+    copy_to(&place, &copy);
     assert!(
         place
             .ok(&["verify", "--from", &copy])
@@ -65,15 +90,25 @@ fn damage_is_named_with_the_last_good_point_and_a_copy_makes_up_for_it() {
         );
         let gone = place.path("gone");
         let verdict = format!(
-            "Error: {gone} and {} can't be proven alone. Together the copies are right",
+            "Error: {gone} and {} can't be proven. {copy} is right",
             place.url
         );
         let said = place.refuses(&["verify", "--from", &copy, "--from", &gone], &verdict);
         assert_eq!(said.matches("FAILED").count(), 2, "{said}");
     }
     place.refuses(&["list"], "DAMAGE");
+    place.refuses(
+        &["list", "--from", &copy],
+        "backups has damage: the log has a hole",
+    );
     assert_eq!(place.restored_keys(&["--from", &copy]), "a 1 b 1 c 1 d 1");
     place.refuses(&["verify", "--from", &place.url], "no copy makes up for it");
+    let in_copy = |file: &PathBuf| text(file).replace(&place.path("backups"), &copy);
+    fs::remove_file(in_copy(&place.files("part")[0])).expect("other damage");
+    place.refuses(
+        &["verify", "--from", &copy],
+        "Together the copies are right",
+    );
 }
 
 #[test]
