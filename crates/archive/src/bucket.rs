@@ -132,13 +132,20 @@ impl Client {
         }
         let secrets = settings.secrets();
         let built = build(cloud, name, &settings, wire).ok_or_else(|| {
+            if let Some(file) = &access.file {
+                let (file, wanted) = (file.display(), cloud.usual_variables());
+                return format!("{file} lacks credentials; it needs {wanted}, in lines of NAME=value");
+            }
             format!(
                 "there are no credentials; set {}, or name a credentials file. To use the role of this machine, allow its metadata \
                  address with ETCD_BACKUP_USE_METADATA=true",
                 cloud.usual_variables()
             )
         })?;
-        let store = built.map_err(|why| hidden(why.to_string(), &secrets))?;
+        let store = built.map_err(|why| {
+            let (why, usual) = (hidden(why.to_string(), &secrets), cloud.usual_variables());
+            format!("{why}; check {usual}")
+        })?;
         Ok(Client { store, secrets })
     }
 
@@ -192,7 +199,8 @@ impl Bucket {
                 match Client::new(self.cloud, &self.name, &self.access) {
                     Ok(renewed) => *lock(&self.client) = Arc::new(renewed),
                     Err(unusable) => {
-                        return format!("{why}; and new credentials can't be used: {unusable}");
+                        let why = why.trim_end_matches('.');
+                        return format!("{why}. New credentials can't be used: {unusable}");
                     }
                 }
                 why

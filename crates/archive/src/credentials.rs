@@ -93,6 +93,8 @@ impl Settings {
                 continue;
             }
             let pair = line.trim_start_matches("export ").split_once('=');
+            // A key in base64 may end with that sign.
+            let pair = pair.filter(|(name, _)| !name.trim().contains([' ', '\t', ':']));
             let (name, value) = pair.ok_or_else(|| format!("line {number} is not NAME=VALUE"))?;
             let name = name.trim().to_ascii_lowercase();
             // It may be the member's file of options.
@@ -103,9 +105,12 @@ impl Settings {
         }
         if found.0.is_empty() {
             let wanted = cloud.usual_variables();
-            return Err(format!(
-                "it has no settings, or none for the profile {profile:?}; write {wanted} into it, or name the profile in AWS_PROFILE"
-            ));
+            return Err(match cloud {
+                Cloud::S3 => format!(
+                    "it has no settings, or none for the profile {profile:?}; write {wanted} into it, or name the profile in AWS_PROFILE"
+                ),
+                _ => format!("it has no settings; write {wanted} into it"),
+            });
         }
         // A token belongs to its key.
         if found.get("aws_access_key_id").is_some() {

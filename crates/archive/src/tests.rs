@@ -126,6 +126,40 @@ fn credentials_files_are_read_as_people_save_them() {
 }
 
 #[test]
+fn a_credentials_file_that_is_no_use_is_named_with_what_it_lacks() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let access = Access {
+        file: Some(file.path().to_owned()),
+        ..Access::default()
+    };
+    for (line, cause) in [
+        (
+            "AZURE_STORAGE_ACCOUNT_KEY c2VjcmV0IQ==",
+            "line 2 is not NAME=VALUE",
+        ),
+        (
+            "AZURE_STORAGE_ACCOUNT_KEY:c2VjcmV0IQ==",
+            "line 2 is not NAME=VALUE",
+        ),
+        (
+            "c2VjcmV0IQ==",
+            "lacks credentials; it needs AZURE_STORAGE_ACCOUNT_NAME and",
+        ),
+        (
+            "AZURE_STORAGE_ACCOUNT_KEY=c2VjcmV0I",
+            "; check AZURE_STORAGE_ACCOUNT_NAME and",
+        ),
+    ] {
+        std::fs::write(&file, format!("AZURE_STORAGE_ACCOUNT_NAME=ours\n{line}\n")).unwrap();
+        let location = Location::parse("az://container").unwrap();
+        let why = Archive::writer(location, &access, Vec::new())
+            .err()
+            .unwrap();
+        assert!(why.contains(cause) && !why.contains("c2VjcmV0I"), "{why}");
+    }
+}
+
+#[test]
 fn the_metadata_address_is_asked_only_if_that_is_allowed() {
     let ((bucket, _), (metadata, asked)) = (mock("403 Forbidden", ""), mock("404 Not Found", ""));
     let variables = [
