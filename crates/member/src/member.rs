@@ -299,10 +299,12 @@ impl Member {
         self.v2_watches_end.load(Ordering::Relaxed)
     }
 
-    /// Ids of the other members. One may connect before this member has applied its addition.
+    /// Ids of the other members. One may connect before this member has applied its addition, and the link
+    /// to a removed one stays for a moment.
     pub fn peers(&self) -> Vec<u64> {
-        let mut peers = self.links.ids();
-        for id in self.view.load().members().members.keys() {
+        let (mut peers, view) = (self.links.ids(), self.view.load());
+        peers.retain(|id| !view.members().removed.contains(id));
+        for id in view.members().members.keys() {
             if *id != self.member_id && !peers.contains(id) {
                 peers.push(*id);
             }

@@ -196,7 +196,7 @@ fn members_that_replace_etcd_3_7_agree_on_v2_keys() {
     let post = || http(cluster.address(5), "POST", "/v2/keys/q?value=x", "");
     let created: serde_json::Value = serde_json::from_str(&ok(post()).body).expect("JSON");
     let (key, index) = (&created["node"]["key"], &created["node"]["modifiedIndex"]);
-    let key = key.as_str().expect("a key");
+    let key = key.as_str().unwrap_or_else(|| panic!("no key: {created}"));
     let swap = format!("/v2/keys{key}?value=swapped&prevIndex={index}");
     assert_eq!(ok(http(cluster.address(3), "PUT", &swap, "")).status, 200);
     assert!(same_v2_keys(&cluster).contains("swapped"));

@@ -5,6 +5,7 @@ use std::sync::mpsc;
 
 use prost::Message as _;
 use proto::etcdserverpb as pb;
+use proto::raftpb::{ConfChange, ConfChangeType};
 use replica::{Reply, Request, Ticket};
 use state::{Applied, Response};
 
@@ -66,10 +67,14 @@ fn call(
         ..Default::default()
     });
     let data = pb::InternalRaftRequest { header, ..request }.encode_to_vec();
+    ask(running, caller, number, Request::Propose { id, data })
+}
+
+fn ask(running: &Running, caller: usize, number: u64, request: Request) -> Applied {
     let ticket = Ticket((caller as u64) << 56 | number);
     running
         .member
-        .send(Input::Client(ticket, Request::Propose { id, data }))
+        .send(Input::Client(ticket, request))
         .expect("there is room");
     let answers = tokio::runtime::Builder::new_current_thread()
         .build()
@@ -211,5 +216,30 @@ fn defragmentation_gives_back_the_space_of_a_store_smaller_than_one_segment() {
     assert!(after * 10 < before, "{after} bytes of {before} are left");
     call(&running, 0, 201, put("b"));
     assert_eq!(running.member.view.load().revision(), 202);
+    running.threads.stop(TIMEOUT);
+}
+
+#[test]
+fn a_removed_member_is_no_peer_while_its_link_is_still_open() {
+    let running = start(1);
+    let change = |number, kind: ConfChangeType, context: &'static str| {
+        let change = ConfChange {
+            id: Some(running.member.ids.next()),
+            r#type: Some(kind as i32),
+            node_id: Some(7),
+            context: Some(context.into()),
+        };
+        let applied = ask(&running, 0, number, Request::ChangeMembers { change });
+        assert!(applied.outcome.is_ok(), "{applied:?}");
+    };
+    call(&running, 0, 0, put("first"));
+    let learner = r#"{"id":7,"peerURLs":["http://127.0.0.1:1"],"isLearner":true}"#;
+    change(1, ConfChangeType::ConfChangeAddLearnerNode, learner);
+    running.member.links.open(7);
+    running.member.links.open(8);
+    assert_eq!(running.member.peers(), [7, 8]);
+    call(&running, 0, 2, put("between"));
+    change(3, ConfChangeType::ConfChangeRemoveNode, "");
+    assert_eq!(running.member.peers(), [8]);
     running.threads.stop(TIMEOUT);
 }
