@@ -223,7 +223,10 @@ fn a_member_keeps_its_v2_keys_through_a_snapshot_of_etcd_3_7() {
     ok(cluster.start_again(0));
     ok(cluster.lead(0));
     ok(cluster.remove(etcd, 0));
-    ok(http(cluster.address(1), "POST", "/v2/keys/q?value=x", ""));
+    // A follower refuses v2 writes until it has applied the removal.
+    ok(http_get(cluster.address(1), "/v2/keys/q?quorum=true"));
+    let reply = ok(http(cluster.address(1), "POST", "/v2/keys/q?value=x", ""));
+    assert_eq!(reply.status, 201, "{}", reply.body);
     assert_eq!(same_v2_keys(&cluster).matches(r#""x""#).count(), 21);
 }
 
