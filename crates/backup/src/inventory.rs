@@ -1,6 +1,7 @@
 //! Describes a repository by the names of its objects alone.
 
 use std::collections::BTreeMap;
+use std::ops::RangeBounds;
 
 use crate::name::{VERSION, version_of};
 use crate::{JUMP_MS, Kind, Line, Object, Piece, Point, Problem};
@@ -95,6 +96,13 @@ impl Inventory {
             }
         }
         past
+    }
+
+    /// The last of these lines that can be restored, and its newest point.
+    #[must_use]
+    pub fn newest(&self, lines: impl RangeBounds<Line>) -> Option<(Line, Point)> {
+        let mut lines = self.lines.range(lines).rev();
+        lines.find_map(|(line, history)| Some((*line, history.restorable()?)))
     }
 
     /// The highest revision that clients may have seen, in any line.

@@ -1,14 +1,9 @@
 //! Warns of copies of a repository that have less than all of them together.
 
 use archive::{Access, Archive, Location};
-use backup::{Inventory, Line, Point, Store as _};
+use backup::{Inventory, Store as _};
 
 use super::times::show;
-
-fn newest(inventory: &Inventory) -> Option<(Line, Point)> {
-    let mut lines = inventory.lines.iter().rev();
-    lines.find_map(|(line, history)| Some((*line, history.restorable()?)))
-}
 
 /// Lists each copy on its own. Returns whether the names in one of them show damage.
 pub(super) fn compare(copies: &[Location], access: &Access, all: &Inventory) -> bool {
@@ -20,7 +15,7 @@ pub(super) fn compare(copies: &[Location], access: &Access, all: &Inventory) -> 
             continue;
         };
         let mut problems = own.lines.values().flat_map(|history| history.problems());
-        match (problems.next(), newest(&own)) {
+        match (problems.next(), own.newest(..)) {
             (Some(problem), _) => {
                 is_damaged = true;
                 eprintln!("warning: {copy} has damage: {}", problem.what);
@@ -28,7 +23,7 @@ pub(super) fn compare(copies: &[Location], access: &Access, all: &Inventory) -> 
             (None, None) => eprintln!(
                 "warning: {copy} has no backups; check the URL, and that its disk is mounted"
             ),
-            (None, Some(end)) if Some(end) < newest(all) => {
+            (None, Some(end)) if Some(end) < all.newest(..) => {
                 eprintln!(
                     "warning: {copy} is behind another copy: it ends at {}",
                     end.1.text(&show)

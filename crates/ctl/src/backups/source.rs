@@ -217,9 +217,8 @@ impl Source {
             plan.line.number,
             plan.line.cluster_id
         );
-        let mut before = self.inventory.lines.range(..plan.line).rev();
-        let before = before.find_map(|(line, history)| Some((line.number, history.restorable()?)));
-        if let Some((number, end)) = before.filter(|_| wish.line.is_none()) {
+        let before = self.inventory.newest(..plan.line);
+        if let Some((Line { number, .. }, end)) = before.filter(|_| wish.line.is_none()) {
             say!(
                 "         if that is a trial cluster, add --line {number}, which ends at {}",
                 end.text(&show)

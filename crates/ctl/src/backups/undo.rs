@@ -6,7 +6,7 @@ use std::io::{self, Write as _};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use backup::{History, Inventory, Point, Restored, Store as _, Target, Wish};
+use backup::{Inventory, Point, Restored, Store as _, Target, Wish};
 use clap::{ArgMatches, Command};
 use proto::error;
 use proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
@@ -25,8 +25,7 @@ use crate::CommandError;
 use crate::flags::{Given as _, switch, text};
 use crate::online::keys;
 use crate::online::session::Session;
-use crate::print::Progress;
-use crate::print::{harmless, say};
+use crate::print::{Progress, harmless, say};
 
 /// Changes of each kind that are shown before the question.
 const SHOWN_MAX: u64 = 20;
@@ -215,7 +214,7 @@ fn restore(
 
 /// The newest point, if the cluster has later changes that may be from before the wished time.
 fn behind(past: &Inventory, wish: Wish, live: &ResponseHeader) -> Option<Point> {
-    let newest = past.lines.values().rev().find_map(History::restorable)?;
+    let (_, newest) = past.newest(..)?;
     let is_later = matches!(wish.target, Target::Time(time_ms) if time_ms >= newest.time_ms);
     (is_later && wish.line.is_none() && newest.revision < live.revision).then_some(newest)
 }
