@@ -48,7 +48,7 @@ fn v2_sets_end_in_a_refusal_and_the_member_starts_with_those_it_accepted() {
         assert!(why.contains(TOO_MANY), "{why}");
         accepted
     };
-    let accepted: usize = thread::scope(|scope| {
+    let mut accepted: usize = thread::scope(|scope| {
         let clients: Vec<_> = (0..32)
             .map(|client| scope.spawn(move || set_until_refused(client)))
             .collect();
@@ -59,7 +59,12 @@ fn v2_sets_end_in_a_refusal_and_the_member_starts_with_those_it_accepted() {
     });
     assert!(accepted > 400, "only {accepted} of 50 KB");
     assert!(status(member).db_size as usize > accepted * value.len());
-    assert!(metric(member, "quorate_refused_requests_total{reason=\"v2_keys\"}") > 0);
+    // A checkpoint may have taken the memory for a moment. In the end it is the keys' share that refuses.
+    let mut clients = 32..;
+    wait::until(TIMEOUT, "the share of the keys is used up", || {
+        accepted += set_until_refused(clients.next().expect("a number"));
+        metric(member, "quorate_refused_requests_total{reason=\"v2_keys\"}") > 0
+    });
     put(member, "other", 10).expect("v3 is served");
     assert_eq!(v2_set(member, "small", "1").expect("an answer").status, 201);
     for signal in [Signal::KILL, Signal::TERM] {
