@@ -8,8 +8,9 @@ use std::time::Duration;
 use go::url::query_escape;
 use http::{Method, StatusCode};
 use serde::Deserialize;
+use transport::endpoint::Endpoint;
 
-use crate::http::{Endpoint, Http, Response};
+use crate::http::{Http, Response};
 use crate::registry::{Error, Registered, Registry, RegistryError, Service};
 
 /// Time limit for a request. Source: upstream `client.DefaultRequestTimeout`.

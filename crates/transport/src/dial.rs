@@ -54,7 +54,7 @@ pub(crate) fn keep_alive(socket: &impl AsFd, idle: Duration) -> io::Result<()> {
 pub struct Dialer {
     timeout: Duration,
     local: Option<IpAddr>,
-    connector: Connector,
+    pub(crate) connector: Connector,
 }
 
 impl Dialer {
