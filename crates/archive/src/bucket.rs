@@ -112,11 +112,7 @@ impl Client {
         let endpoint = ENDPOINTS
             .iter()
             .find_map(|name| Some((*name, settings.get(name)?)));
-        let wire = Wire::new(
-            endpoint,
-            settings.get("aws_ca_bundle"),
-            access.uses_metadata,
-        )?;
+        let wire = Wire::new(endpoint, settings.get("aws_ca_bundle"), access)?;
         // The library panics on a header that it can't make.
         let in_headers = settings.0.iter().filter(|(name, _)| {
             let words = ["region", "key_id", "token", "account_name"];

@@ -16,6 +16,18 @@ pub struct Access {
     pub uses_metadata: bool,
 }
 
+impl Access {
+    /// The variable of this name, else that in lower case. An empty one doesn't count.
+    pub(crate) fn variable(&self, name: &str) -> Option<&str> {
+        [name, &name.to_ascii_lowercase()]
+            .iter()
+            .find_map(|wanted| {
+                let (_, value) = self.variables.iter().rfind(|(name, _)| name == wanted)?;
+                Some(value.trim()).filter(|value| !value.is_empty())
+            })
+    }
+}
+
 /// Values by names in lower case, with the cloud's prefix. It has no `Debug`, so that it can't be logged.
 pub(crate) struct Settings(pub(crate) BTreeMap<String, String>);
 

@@ -184,7 +184,7 @@ fn the_metadata_address_is_asked_only_if_that_is_allowed() {
 
     assert!(writer("s3://b", &variables, true).unwrap().list().is_err());
     assert!(asked.lock().unwrap().starts_with("PUT /latest/api/token"));
-    assert!(Wire::new(Some(("name", "minio:9000")), None, false).is_err());
+    assert!(Wire::new(Some(("name", "minio:9000")), None, &Access::default()).is_err());
 }
 
 #[test]
@@ -226,6 +226,34 @@ fn each_cloud_gets_its_request_and_no_error_shows_a_credential() {
             "{head}"
         );
     }
+}
+
+#[test]
+fn a_proxy_is_asked_only_for_tunnels_and_no_error_shows_its_password() {
+    let (proxy, asked) = mock("407 Who", "");
+    let (plain, _) = mock("403 Forbidden", "");
+    let failure = |endpoint: &str, proxy: &str| {
+        let variables = [
+            ("AWS_ENDPOINT_URL", endpoint),
+            ("AWS_ACCESS_KEY_ID", "id"),
+            ("AWS_SECRET_ACCESS_KEY", "key"),
+            ("HTTPS_PROXY", ""),
+            ("https_proxy", proxy),
+        ];
+        let why = writer("s3://b", &variables, false)
+            .unwrap()
+            .list()
+            .unwrap_err();
+        assert!(!why.contains("secret"), "{why}");
+        why
+    };
+    let with_user = proxy.replace("//", "//al:secret@");
+    assert!(failure(&plain, &with_user).contains("403"));
+    assert!(failure("https://far.invalid", "al:secret").contains("HTTPS_PROXY must look like"));
+    assert_eq!(*asked.lock().unwrap(), "");
+    assert!(failure("https://far.invalid", &with_user).contains("407 Who"));
+    let head = asked.lock().unwrap();
+    assert!(head.starts_with("CONNECT far.invalid:443 ") && head.contains("Basic YWw6c2VjcmV0"));
 }
 
 #[test]

@@ -12,8 +12,11 @@ use object_store::client::{
 };
 use transport::dial::Dialer;
 use transport::http_client::{self, Client, Limits};
+use transport::http_proxy::{self, HttpProxy};
 use transport::tls::{Connector, ToolOptions};
 use transport::url::Url;
+
+use crate::Access;
 
 const CONNECT_MAX: Duration = Duration::from_secs(5);
 /// A request has this long, and a second more for each [`BYTES_PER_SECOND_MIN`].
@@ -29,6 +32,9 @@ pub(crate) struct Expected(pub(crate) usize);
 #[derive(Clone, Debug)]
 pub(crate) struct Wire {
     client: Client,
+    /// For the servers with TLS that `no_proxy` doesn't name. `None`: the proxy's URL is wrong.
+    proxied: Option<Client>,
+    no_proxy: String,
     /// The server that the operator has named.
     endpoint: Option<Url>,
     pub(crate) uses_metadata: bool,
@@ -52,7 +58,7 @@ impl Wire {
     pub(crate) fn new(
         endpoint: Option<(&str, &str)>,
         authorities: Option<&str>,
-        uses_metadata: bool,
+        access: &Access,
     ) -> Result<Wire, String> {
         let server = |(name, url): (&str, &str)| {
             let (name, server) = (name.to_ascii_uppercase(), url.parse().ok());
@@ -63,11 +69,29 @@ impl Wire {
             authorities: authorities.map(Into::into),
             ..ToolOptions::default()
         })?;
+        let client = Client::new(Dialer::new(CONNECT_MAX, None, connector));
+        let proxied = match access.variable("HTTPS_PROXY") {
+            Some(url) => HttpProxy::parse(url)
+                .ok()
+                .map(|proxy| client.through(proxy)),
+            None => Some(client.clone()),
+        };
         Ok(Wire {
-            client: Client::new(Dialer::new(CONNECT_MAX, None, connector)),
+            client,
+            proxied,
+            no_proxy: access.variable("NO_PROXY").unwrap_or_default().to_owned(),
             endpoint: endpoint.map(server).transpose()?,
-            uses_metadata,
+            uses_metadata: access.uses_metadata,
         })
+    }
+
+    /// No proxy sees a request without TLS: it may carry credentials, or ask for them.
+    fn client_for(&self, server: &Url) -> Result<&Client, HttpError> {
+        if !server.is_tls() || http_proxy::is_exempt(&self.no_proxy, server) {
+            return Ok(&self.client);
+        }
+        let why = "HTTPS_PROXY must look like http://HOST:PORT or http://USER:PASSWORD@HOST:PORT";
+        (self.proxied.as_ref()).ok_or_else(|| failed(HttpErrorKind::Unknown, why))
     }
 
     /// Metadata addresses speak no TLS. So whatever the library decides, it can't reach one.
@@ -111,7 +135,8 @@ impl HttpService for Wire {
             bytes_max: ANSWER_BYTES_MAX.max(expected),
         };
         let request = Request::from_parts(head, body);
-        let answer = self.client.fetch_idempotent(&server, request, limits).await;
+        let client = self.client_for(&server)?;
+        let answer = client.fetch_idempotent(&server, request, limits).await;
         let answer = answer.map_err(|why| match why {
             http_client::Error::Dial(_) => failed(HttpErrorKind::Connect, why),
             http_client::Error::Connection(_) => failed(HttpErrorKind::Request, why),

@@ -26,6 +26,7 @@ use tokio::task::JoinHandle;
 
 use crate::dial::{Dialer, Io};
 use crate::go_errors;
+use crate::http_proxy::HttpProxy;
 use crate::url::Url;
 
 /// Idle connections kept per URL. More are closed after their answer.
@@ -62,6 +63,7 @@ pub struct Limits {
 #[derive(Clone, Debug)]
 pub struct Client {
     dialer: Dialer,
+    proxy: Option<Arc<HttpProxy>>,
     /// Locked only to add or take one.
     idle: Arc<Mutex<BTreeMap<Url, Vec<Connection>>>>,
 }
@@ -70,7 +72,17 @@ impl Client {
     pub fn new(dialer: Dialer) -> Self {
         Client {
             dialer,
+            proxy: None,
             idle: Arc::default(),
+        }
+    }
+
+    /// A client whose connections with TLS are tunnels of this proxy.
+    #[must_use]
+    pub fn through(&self, proxy: HttpProxy) -> Self {
+        Client {
+            proxy: Some(Arc::new(proxy)),
+            ..Client::new(self.dialer.clone())
         }
     }
 
@@ -124,8 +136,13 @@ impl Client {
     /// # Errors
     /// The server can't be reached.
     pub async fn connect(&self, url: &Url) -> Result<Connection, Error> {
-        let stream = self.dialer.dial(url).await.map_err(Error::Dial)?;
-        Connection::new(stream, host_of(url)).await
+        let stream = match self.proxy.as_ref().filter(|_| url.is_tls()) {
+            Some(proxy) => {
+                (Box::pin(proxy.dial(&self.dialer, url)).await).map_err(io::Error::other)
+            }
+            None => self.dialer.dial(url).await,
+        };
+        Connection::new(stream.map_err(Error::Dial)?, host_of(url)).await
     }
 
     fn take_idle(&self, url: &Url) -> Option<Connection> {

@@ -1,15 +1,18 @@
 //! Reaches a server through an HTTP proxy.
 
+use std::net::IpAddr;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::HeaderValue;
+use ipnet::IpNet;
 use percent_encoding::percent_decode_str;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::dial::{Dialer, Io, Stream};
 use crate::endpoint::Endpoint;
 use crate::go_errors;
-use crate::url::Url;
+use crate::url::{Url, split_host_port};
 
 /// Largest answer to `CONNECT`.
 const CONNECTED_BYTES_MAX: usize = 16 << 10;
@@ -61,6 +64,28 @@ impl HttpProxy {
     }
 }
 
+/// Whether `server` is on loopback, or in this value of `NO_PROXY`. Source: Go's `httpproxy`.
+pub fn is_exempt(no_proxy: &str, server: &Url) -> bool {
+    let (host, port) = split_host_port(server.host_port()).unwrap_or_default();
+    let (name, address) = (host.to_ascii_lowercase(), host.parse::<IpAddr>().ok());
+    let is_named_by = |entry: &str| {
+        if let Ok(range) = entry.parse::<IpNet>() {
+            return address.is_some_and(|address| range.contains(&address));
+        }
+        let (host, only_port) = split_host_port(entry).unwrap_or((entry, ""));
+        let is_host = match (address, host.trim_start_matches('*').strip_prefix('.')) {
+            (Some(address), _) => host.parse() == Ok(address),
+            (None, Some(domain)) => name.ends_with(&format!(".{domain}")),
+            (None, None) => name == host || name.ends_with(&format!(".{host}")),
+        };
+        entry == "*" || !host.is_empty() && is_host && ["", port].contains(&only_port)
+    };
+    let no_proxy = no_proxy.to_ascii_lowercase();
+    name == "localhost"
+        || address.is_some_and(|address| address.is_loopback())
+        || no_proxy.split(',').map(str::trim).any(is_named_by)
+}
+
 /// The header for `USER:PASSWORD`, as they stand in a URL. Source: RFC 7617.
 fn authorization(user: &str) -> HeaderValue {
     let mut plain: Vec<u8> = percent_decode_str(user).collect();
@@ -94,9 +119,39 @@ async fn tunnel(
         answer.push(byte);
     }
     let answer = String::from_utf8_lossy(&answer);
-    let line = answer.lines().next().unwrap_or_default();
+    let line = answer.chars().take_while(|c| !c.is_control()).take(200);
+    let line: String = line.collect();
     match line.split(' ').nth(1) {
         Some("200") => Ok(()),
         _ => Err(format!("the proxy refuses to connect to {target}: {line}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn loopback_and_the_entries_of_no_proxy_are_exempt() {
+        for (no_proxy, server, expected) in [
+            ("", "localhost:1", true),
+            ("", "[::1]:1", true),
+            (" , :443", "a.example.:443", false),
+            ("b, *", "10.0.0.1:443", true),
+            ("b, A.Example", "a.example:443", true),
+            ("example", "A.example:443", true),
+            ("ample", "a.example:443", false),
+            (".a.example", "a.example:443", false),
+            ("*.a.example", "b.a.example:443", true),
+            ("a.example:443", "a.example:443", true),
+            ("a.example:9000", "a.example:443", false),
+            ("10.0.0.0/8", "10.1.2.3:443", true),
+            ("10.0.0.0/8,0.0.1", "11.0.0.1:443", false),
+            ("fd00::1", "[fd00:0::1]:443", true),
+            ("[fd00::1]:1", "[fd00::1]:443", false),
+        ] {
+            let url = Url::parse(&format!("https://{server}")).expect("a URL");
+            assert_eq!(is_exempt(no_proxy, &url), expected, "{no_proxy} {server}");
+        }
     }
 }

@@ -187,7 +187,7 @@ pub fn show_list(urls: &[Url]) -> String {
 
 /// Splits `host:port`, `[host]:port` or `:port`. `None` for anything else. Go's
 /// `net.SplitHostPort`.
-fn split_host_port(text: &str) -> Option<(&str, &str)> {
+pub(crate) fn split_host_port(text: &str) -> Option<(&str, &str)> {
     let (host, port) = text.rsplit_once(':')?;
     match host.strip_prefix('[') {
         Some(inner) => inner
@@ -307,6 +307,7 @@ fn check_host(host: &str) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::http_proxy;
 
     #[test]
     fn parts_of_a_url() {
@@ -425,7 +426,11 @@ mod tests {
             b"unixs://localhost:12345",
         ];
         fuzz::target("url", &samples, |text| {
-            if let Ok(url) = Url::parse(&String::from_utf8_lossy(text)) {
+            let text = String::from_utf8_lossy(text);
+            let _ = http_proxy::HttpProxy::parse(&text);
+            let server = Url::parse("https://a.example:443").expect("a URL");
+            assert!(http_proxy::is_exempt(&format!("{text},example"), &server));
+            if let Ok(url) = Url::parse(&text) {
                 let _ = (url.hostname(), url.port(), url.socket_path());
                 let _ = url.to_string();
             }

@@ -1,7 +1,9 @@
 //! Backups in SeaweedFS over TLS, and in a bucket that does not answer. All addresses are on loopback.
 
+use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::process::{Child, Stdio};
+use std::thread;
 
 use conformance::certs::{Ask, Authority};
 use conformance::need;
@@ -52,7 +54,10 @@ fn start(weed: &Program) -> (Weed, Place) {
         .variables
         .push(("AWS_CA_BUNDLE", place.path("ca.pem")));
     let authority = Authority::new("bucket");
-    let issued = authority.issue(&Ask::default());
+    let issued = authority.issue(&Ask {
+        hosts: &["127.0.0.1", "far.invalid"],
+        ..Ask::default()
+    });
     let users = serde_json::json!({ "identities": [{
         "name": "test",
         "credentials": [{ "accessKey": "test", "secretKey": SECRET }],
@@ -101,9 +106,31 @@ fn start(weed: &Program) -> (Weed, Place) {
     (weed, place)
 }
 
+/// An HTTP proxy that leads each tunnel to `port`.
+fn proxy_to(port: u16) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let address = listener.local_addr().expect("an address");
+    let tunnel = move |client: TcpStream| {
+        let mut asked = BufReader::new(&client);
+        while asked.read_line(&mut String::new())? > 2 {}
+        let server = TcpStream::connect(("127.0.0.1", port))?;
+        (&client).write_all(b"HTTP/1.1 200 OK\r\n\r\n")?;
+        thread::scope(|scope| {
+            scope.spawn(|| io::copy(&mut &server, &mut &client));
+            io::copy(&mut asked, &mut &server)
+        })
+    };
+    thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            thread::spawn(move || tunnel(client));
+        }
+    });
+    address
+}
+
 #[test]
 fn a_bucket_brings_back_everything_and_a_wrong_secret_can_be_replaced() {
-    let (_weed, mut place) = start(&need!("SeaweedFS", programs::peer("seaweedfs", "weed")));
+    let (weed, mut place) = start(&need!("SeaweedFS", programs::peer("seaweedfs", "weed")));
     restore::round_trip(&place);
 
     // Retention removes objects here too.
@@ -145,7 +172,12 @@ fn a_bucket_brings_back_everything_and_a_wrong_secret_can_be_replaced() {
     );
     place.ok(&["list", "--credentials-file", &file]);
 
-    // A running member takes renewed credentials.
+    // A running member takes renewed credentials. From here on, only a proxy knows the server's name.
+    place.variables.extend([
+        ("AWS_ENDPOINT_URL", "https://far.invalid".to_owned()),
+        ("HTTPS_PROXY", proxy_to(weed.1[0]).to_string()),
+        ("NO_PROXY", "near.invalid".to_owned()),
+    ]);
     let renewed = place.path("renewed");
     std::fs::write(&renewed, "AWS_SECRET_ACCESS_KEY=a-wrong-secret\n").expect("a file");
     place.url = "s3://backups/renewed".to_owned();
