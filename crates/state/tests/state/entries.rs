@@ -86,17 +86,21 @@ fn a_put_that_needs_what_the_transaction_deleted_is_refused_whole() {
 /// Seed 357066174 of the differential tester.
 #[test]
 fn a_refusal_of_etcd_comes_before_that_of_a_put_that_needs_a_deleted_key() {
-    let future = Request::RequestRange(pb::RangeRequest {
-        key: bytes("k"),
-        revision: 99,
-        ..Default::default()
-    });
+    let range_at = |revision| {
+        Request::RequestRange(pb::RangeRequest {
+            key: bytes("k"),
+            revision,
+            ..Default::default()
+        })
+    };
     for (later, expected) in [
         (put("a", "1", 5), &error::LEASE_NOT_FOUND),
-        (future, &error::FUTURE_REV),
+        (range_at(99), &error::FUTURE_REV),
+        (range_at(1), &error::COMPACTED),
     ] {
         let mut member = Member::new();
         member.put("k", "x");
+        member.compact(2);
         let crashing = vec![delete("b", "\0"), put_ignoring("k", false, true)];
         let nested = |ops| vec![txn(vec![], ops, vec![])];
         for ops in [
