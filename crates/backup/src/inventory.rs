@@ -1,5 +1,6 @@
 //! Describes a repository by the names of its objects alone.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::RangeBounds;
 
@@ -275,7 +276,8 @@ impl History {
             let good = span.map(|span| span.to);
             Problem { what, good }
         };
-        let mut problems = Vec::new();
+        // A cut object is named once, and not again as missing.
+        let (mut problems, mut uncut) = (Vec::new(), Cow::Borrowed(self));
         for (object, listed) in &self.objects {
             if listed.size != object.size {
                 let index = match object.kind {
@@ -283,16 +285,17 @@ impl History {
                     Kind::Part { index, .. } | Kind::Proof { index, .. } => index,
                     Kind::Log(piece) => piece.first,
                 };
-                let why = object.wrong_size(listed.size);
+                let (why, size) = (object.wrong_size(listed.size), object.size);
                 problems.push(problem(format!("{object} is damaged: {why}"), index));
+                (uncut.to_mut().objects).insert(*object, Listed { size, ..*listed });
             }
         }
-        for base in self.all_bases().iter().filter(|base| base.missing > 0) {
+        for base in uncut.all_bases().iter().filter(|base| base.missing > 0) {
             let (head, missing) = (base.head, base.missing);
             let what = format!("{head} lacks {missing} of its parts");
             problems.push(problem(what, base.at.index));
         }
-        for (first, last) in self.holes() {
+        for (first, last) in uncut.holes() {
             let what = format!("the log has a hole: the entries {first} to {last} are missing");
             problems.push(problem(what, first));
         }

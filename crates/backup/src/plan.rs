@@ -53,8 +53,8 @@ pub enum Refusal {
     NoLine(u32),
     /// The wish fits each of these lines, which end at these points.
     Lines(Vec<(Line, Point)>),
-    /// The nearest points that can be restored.
-    Outside(Option<Point>, Option<Point>),
+    /// The nearest points that can be restored, and damage between them.
+    Outside(Option<Point>, Option<Point>, Option<String>),
     Twice(Jump),
     Broken(Problem),
 }
@@ -105,7 +105,7 @@ impl Refusal {
                     "more than one history fits, because a cluster began again with less data, or two ran at once; choose one:{rows}"
                 )
             }
-            Refusal::Outside(before, after) => {
+            Refusal::Outside(before, after, damage) => {
                 let nearest = match (before.as_ref().map(offer), after.as_ref().map(offer)) {
                     (Some(before), Some(after)) => {
                         format!("it lies between two that are kept:\n  {before}\n  {after}")
@@ -113,7 +113,11 @@ impl Refusal {
                     (Some(newest), None) => format!("the newest is {newest}"),
                     (None, oldest) => format!("the oldest is {}", oldest.unwrap_or_default()),
                 };
-                format!("the backups do not have this point; {nearest}")
+                let cause = damage
+                    .as_ref()
+                    .map(|what| format!("\ndamage may be the cause: {what}"));
+                let cause = cause.unwrap_or_default();
+                format!("the backups do not have this point; {nearest}{cause}")
             }
             Refusal::Twice(Jump { after, to_ms }) => format!(
                 "this time occurs twice: after {}, the clock of the uploading member went back to {}. Add --occurrence earlier or \
@@ -208,8 +212,13 @@ fn within(line: Line, history: &History, wish: Wish) -> Result<Plan, Refusal> {
     let (floor, ceiling) = bounds(history, wish)?;
     let fits = |at: &Point| at.index <= floor || is_reached(target, at) && at.index <= ceiling;
     let spans = history.spans();
+    let damage_after = |end| history.problems().into_iter().find(|p| p.good == end);
+    let outside = |end, next: Option<&Span>| {
+        let damage = damage_after(end).map(|problem| problem.what);
+        Refusal::Outside(end, next.map(|span| span.from), damage)
+    };
     let Some(base) = history.bases().into_iter().rfind(|base| fits(&base.at)) else {
-        return Err(Refusal::Outside(None, spans.first().map(|span| span.from)));
+        return Err(outside(None, spans.first()));
     };
     let (mut pieces, mut until) = (Vec::new(), base.at);
     let mut is_met = false;
@@ -231,12 +240,11 @@ fn within(line: Line, history: &History, wish: Wish) -> Result<Plan, Refusal> {
     if !is_met && (is_passed(target, &until) || until.index < floor) {
         let next = spans.iter().find(|span| span.from.index > until.index);
         let is_cut_short = next.is_none() && history.tip().is_some_and(|t| t.index > until.index);
-        let is_at_end = |problem: &Problem| problem.good == Some(until);
-        match history.problems().into_iter().find(is_at_end) {
+        match damage_after(Some(until)) {
             Some(problem) if is_cut_short => return Err(Refusal::Broken(problem)),
             // An idle cluster uploads nothing, so its last point holds for all later times.
             _ if next.is_none() && matches!(target, Target::Newest | Target::Time(_)) => {}
-            _ => return Err(Refusal::Outside(Some(until), next.map(|span| span.from))),
+            _ => return Err(outside(Some(until), next)),
         }
     }
     Ok(Plan {

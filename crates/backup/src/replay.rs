@@ -42,7 +42,7 @@ impl Problem {
             return format!("{}; no point before that can be restored", self.what);
         };
         let (what, point, index) = (&self.what, good.text(time), good.index);
-        format!("{what}; the last good point is {point}, which --index {index} restores")
+        format!("{what}; the last good point before it is {point}, which --index {index} restores")
     }
 }
 

@@ -47,6 +47,21 @@ fn names_of_version_1_keep_their_meaning() {
 }
 
 #[test]
+fn a_cut_object_is_one_problem() {
+    for name in NAMES {
+        let mut inventory = inventory_of(NAMES.into_iter()).unwrap();
+        let history = inventory.lines.values_mut().next().unwrap();
+        let listed = history.objects.get_mut(&Object::parse(name).unwrap());
+        listed.unwrap().size -= 1;
+        let problems = history.problems();
+        assert!(
+            problems.len() == 1 && problems[0].what.starts_with(name),
+            "{problems:?}"
+        );
+    }
+}
+
+#[test]
 fn foreign_names_are_ignored_and_newer_ones_refused() {
     let (copy, nested) = (format!("{}.bak", NAMES[0]), format!("prod/{}", NAMES[0]));
     let inventory = inventory_of(["notes.txt", &copy, &nested].into_iter()).unwrap();

@@ -168,6 +168,8 @@ fn assert_found_early(damage: impl Fn(&Cluster, Object, Piece), finding: &str) {
     work(&mut cluster, 3);
     assert_complete(&cluster);
     assert_eq!(cluster.status(0).damage, None);
+    let refusal = index_of(&cluster, wish(Target::Index(piece.last.index + 1))).unwrap_err();
+    assert!(refusal.contains(finding), "{refusal}");
 }
 
 #[test]
@@ -304,6 +306,7 @@ fn a_store_that_is_gone_for_long_costs_a_gap_and_a_new_base() {
     );
     let refusal = index_of(&cluster, wish(Target::Index(50))).unwrap_err();
     assert!(refusal.contains("between two that are kept"), "{refusal}");
+    assert!(!refusal.contains("damage"), "{refusal}");
 }
 
 #[test]
