@@ -25,7 +25,7 @@ use machine::text_file;
 pub use credentials::Access;
 pub use keys::{Identity, Recipient};
 pub use location::Location;
-pub use store::Archive;
+pub use store::{Archive, Listing};
 
 /// Takes a row of a listing. An error ends the listing.
 type Visit<'a> = &'a mut dyn FnMut(&str, Listed) -> Result<(), String>;

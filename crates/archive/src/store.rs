@@ -17,15 +17,22 @@ const LANES: usize = 4;
 #[derive(Clone)]
 pub struct Archive(Arc<Shared>);
 
+/// The objects of all copies together, and of each one.
+pub struct Listing {
+    pub all: Inventory,
+    /// Each has only one place. An error is the reason why that can't be listed.
+    pub copies: Vec<(Archive, Result<Inventory, String>)>,
+}
+
 struct Shared {
     /// Copies of one repository. The first is written.
-    places: Vec<(Location, Box<dyn Place>)>,
+    places: Vec<(Location, Arc<dyn Place>)>,
     recipients: Vec<Recipient>,
-    identities: Vec<Identity>,
+    identities: Arc<[Identity]>,
     /// See [`Archive::keep_readable`].
     passing: Mutex<Option<Arc<Identity>>>,
-    /// Copies that the last listing has left out, and the reasons.
-    unreachable: Mutex<Vec<(usize, String)>>,
+    /// Numbers of the places that the last listing has left out.
+    unreachable: Mutex<Vec<usize>>,
 }
 
 impl Archive {
@@ -60,29 +67,42 @@ impl Archive {
         identities: Vec<Identity>,
     ) -> Result<Archive, String> {
         let open = |location: Location| {
-            let place: Box<dyn Place> = match &location {
-                Location::Folder(root) => Box::new(Folder::new(root.clone(), recipients.is_some())),
+            let place: Arc<dyn Place> = match &location {
+                Location::Folder(root) => Arc::new(Folder::new(root.clone(), recipients.is_some())),
                 Location::Bucket {
                     cloud,
                     name,
                     prefix,
                 } => {
                     let bucket = Bucket::open(*cloud, name, prefix, access);
-                    Box::new(bucket.map_err(|why| format!("{location}: {why}"))?)
+                    Arc::new(bucket.map_err(|why| format!("{location}: {why}"))?)
                 }
             };
             Ok((location, place))
         };
-        Ok(Archive(Arc::new(Shared {
-            places: locations
-                .into_iter()
-                .map(open)
-                .collect::<Result<_, String>>()?,
-            recipients: recipients.unwrap_or_default(),
+        let places = locations
+            .into_iter()
+            .map(open)
+            .collect::<Result<_, String>>()?;
+        Ok(Archive::of(
+            places,
+            recipients.unwrap_or_default(),
+            identities.into(),
+        ))
+    }
+
+    fn of(
+        places: Vec<(Location, Arc<dyn Place>)>,
+        recipients: Vec<Recipient>,
+        identities: Arc<[Identity]>,
+    ) -> Archive {
+        Archive(Arc::new(Shared {
+            places,
+            recipients,
             identities,
             passing: Mutex::default(),
             unreachable: Mutex::default(),
-        })))
+        }))
     }
 
     /// The place that is written.
@@ -111,34 +131,51 @@ impl Archive {
         *lock(&self.0.passing) = is_needed.then(|| Arc::new(Identity::generate()));
     }
 
-    /// The reasons why the last listing has left out copies.
-    #[must_use]
-    pub fn unreachable(&self) -> Vec<String> {
-        let unreachable = lock(&self.0.unreachable);
-        unreachable.iter().map(|(_, why)| why.clone()).collect()
+    /// Lists each copy. Later reads leave out those that have failed.
+    ///
+    /// # Errors
+    /// All have failed.
+    pub fn listing(&self) -> Result<Listing, String> {
+        let (mut all, mut copies) = (Inventory::default(), Vec::new());
+        let (mut unreachable, mut reasons) = (Vec::new(), Vec::new());
+        for (number, copy @ (location, place)) in self.0.places.iter().enumerate() {
+            let listed = list(&**place).map_err(|why| format!("{location} can't be listed: {why}"));
+            match &listed {
+                Ok(inventory) => all.merge(inventory),
+                Err(why) => {
+                    unreachable.push(number);
+                    reasons.push(why.clone());
+                }
+            }
+            let alone = Archive::of(vec![copy.clone()], Vec::new(), self.0.identities.clone());
+            copies.push((alone, listed));
+        }
+        if reasons.len() == copies.len() {
+            return Err(reasons.join("\n"));
+        }
+        *lock(&self.0.unreachable) = unreachable;
+        Ok(Listing { all, copies })
+    }
+}
+
+/// A listing that shows damage is repeated, because it may have run beside a clean-up.
+fn list(place: &dyn Place) -> Result<Inventory, String> {
+    let once = || {
+        let mut inventory = Inventory::default();
+        place.list(&mut |name, listed| inventory.add(name, listed))?;
+        Ok(inventory)
+    };
+    match once() {
+        Ok(inventory) if !inventory.is_sound() => once(),
+        listed => listed,
     }
 }
 
 impl Shared {
-    fn list(&self) -> Result<Inventory, String> {
-        let (mut inventory, mut failures) = (Inventory::default(), Vec::new());
-        for (number, (location, place)) in self.places.iter().enumerate() {
-            if let Err(why) = place.list(&mut |name, listed| inventory.add(name, listed)) {
-                failures.push((number, format!("{location} can't be listed: {why}")));
-            }
-        }
-        if failures.len() == self.places.len() {
-            let reasons: Vec<String> = failures.into_iter().map(|(_, why)| why).collect();
-            return Err(reasons.join("\n"));
-        }
-        *lock(&self.unreachable) = failures;
-        Ok(inventory)
-    }
-
     fn stored(&self, object: &Object) -> Result<Bytes, Unreadable> {
         let mut failure = Unreadable::Missing;
         for (number, (location, place)) in self.places.iter().enumerate() {
-            if lock(&self.unreachable).iter().any(|(n, _)| *n == number) {
+            if lock(&self.unreachable).contains(&number) {
                 continue;
             }
             failure = match place.get(&object.to_string(), object.size) {
@@ -165,11 +202,7 @@ impl Shared {
 
 impl Store for Archive {
     fn list(&self) -> Result<Inventory, String> {
-        let inventory = self.0.list()?;
-        match inventory.is_sound() {
-            true => Ok(inventory),
-            false => self.0.list(),
-        }
+        self.listing().map(|listing| listing.all)
     }
 
     fn read(&self, objects: Vec<Object>) -> Contents<'_> {

@@ -9,7 +9,7 @@ use backup::{Kind, Line, Object, Store as _, Unreadable};
 use crate::credentials::Settings;
 use crate::location::Cloud;
 use crate::wire::{Wire, reason};
-use crate::{Access, Archive, Identity, Location, Recipient, age};
+use crate::{Access, Archive, Identity, Listing, Location, Recipient, age};
 
 const LINE: Line = Line {
     number: 1,
@@ -60,15 +60,19 @@ fn mock(status: &'static str, body: &'static str) -> (String, Arc<Mutex<String>>
     (url, seen)
 }
 
-fn writer(url: &str, variables: &[(&str, &str)], uses_metadata: bool) -> Result<Archive, String> {
-    let access = Access {
+fn access(variables: &[(&str, &str)], uses_metadata: bool) -> Access {
+    Access {
         variables: variables
             .iter()
             .map(|(n, v)| ((*n).into(), (*v).into()))
             .collect(),
         file: None,
         uses_metadata,
-    };
+    }
+}
+
+fn writer(url: &str, variables: &[(&str, &str)], uses_metadata: bool) -> Result<Archive, String> {
+    let access = access(variables, uses_metadata);
     Archive::writer(Location::parse(url)?, &access, Vec::new())
 }
 
@@ -254,6 +258,29 @@ fn a_proxy_is_asked_only_for_tunnels_and_no_error_shows_its_password() {
     assert!(failure("https://far.invalid", &with_user).contains("407 Who"));
     let head = asked.lock().unwrap();
     assert!(head.starts_with("CONNECT far.invalid:443 ") && head.contains("Basic YWw6c2VjcmV0"));
+}
+
+#[test]
+fn each_copy_is_listed_once_and_one_that_fails_is_named() {
+    let empty = "<ListBucketResult></ListBucketResult>";
+    let ((url, seen), dir) = (mock("200 OK", empty), tempfile::tempdir().unwrap());
+    let places = ["s3://b", dir.path().to_str().unwrap(), "/dev/null"];
+    let member = writer(places[1], &[], false).unwrap();
+    member.put(LINE, KIND, "x".into()).unwrap();
+    let variables = [
+        ("AWS_ENDPOINT_URL", &*url),
+        ("AWS_ACCESS_KEY_ID", "id"),
+        ("AWS_SECRET_ACCESS_KEY", "key"),
+    ];
+    let places = places.map(|place| Location::parse(place).unwrap());
+    let tool = Archive::reader(places.into(), &access(&variables, false), Vec::new());
+    let Listing { all, copies } = tool.unwrap().listing().unwrap();
+    let lines = copies
+        .iter()
+        .map(|(_, own)| Some(own.as_ref().ok()?.lines.len()));
+    assert_eq!(lines.collect::<Vec<_>>(), [Some(0), Some(1), None]);
+    assert_eq!(all.lines[&LINE].objects.len(), 1);
+    assert_eq!(seen.lock().unwrap().matches("GET ").count(), 1);
 }
 
 #[test]

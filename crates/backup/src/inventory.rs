@@ -64,11 +64,7 @@ impl Inventory {
     pub fn add(&mut self, name: &str, listed: Listed) -> Result<(), String> {
         if let Some(object) = Object::parse(name) {
             let history = self.lines.entry(object.line).or_default();
-            // Of several copies, a whole one counts.
-            let known = history.objects.entry(object).or_insert(listed);
-            if known.size != object.size {
-                *known = listed;
-            }
+            history.objects.insert(object, listed);
         } else if let Some((folder, _)) = name.rsplit_once('/') {
             match (folder.rsplit_once('/'), version_of(folder)) {
                 (Some((above, line)), _) if Line::parse(line).is_some() => {
@@ -84,6 +80,18 @@ impl Inventory {
             }
         }
         Ok(())
+    }
+
+    /// Adds the objects of another copy of the repository. Of two with one name, a whole one counts.
+    pub fn merge(&mut self, copy: &Inventory) {
+        for (object, listed) in copy.lines.values().flat_map(|history| &history.objects) {
+            let history = self.lines.entry(object.line).or_default();
+            let known = history.objects.entry(*object).or_insert(*listed);
+            if known.size != object.size {
+                *known = *listed;
+            }
+        }
+        self.nested = self.nested.take().or_else(|| copy.nested.clone());
     }
 
     /// Only the lines of a cluster, and of those that it was restored from.

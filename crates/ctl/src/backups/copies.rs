@@ -1,18 +1,22 @@
 //! Warns of copies of a repository that have less than all of them together.
 
-use archive::{Access, Archive, Location};
-use backup::{Inventory, Store as _};
+use archive::Listing;
 
 use super::times::show;
 
-/// Lists each copy on its own. Returns whether the names in one of them show damage.
-pub(super) fn compare(copies: &[Location], access: &Access, all: &Inventory) -> bool {
+/// Returns whether the names in one of several copies show damage.
+pub(super) fn compare(Listing { all, copies }: &Listing) -> bool {
+    if copies.len() == 1 {
+        return false;
+    }
     let mut is_damaged = false;
-    for copy in copies {
-        let archive = Archive::reader(vec![copy.clone()], access, Vec::new());
-        // The listing of all has warned of a failure.
-        let Ok(own) = archive.and_then(|archive| archive.list()) else {
-            continue;
+    for (archive, listed) in copies {
+        let (copy, own) = match listed {
+            Ok(own) => (archive.location(), own),
+            Err(why) => {
+                eprintln!("warning: {why}");
+                continue;
+            }
         };
         let mut problems = own.lines.values().flat_map(|history| history.problems());
         match (problems.next(), own.newest(..)) {

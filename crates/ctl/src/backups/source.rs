@@ -4,9 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use archive::{Access, Archive, Identity, Location};
-use backup::{
-    Failure, Inventory, Line, Occurrence, Plan, Refusal, Restored, Site, Store as _, Target, Wish,
-};
+use backup::{Failure, Inventory, Line, Occurrence, Plan, Refusal, Restored, Site, Target, Wish};
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 use storage::disk::Disk;
@@ -27,6 +25,8 @@ pub(super) struct Source {
     pub(super) inventory: Inventory,
     /// The names in one copy show damage, which `inventory` may hide.
     pub(super) has_damaged_copy: bool,
+    /// See [`archive::Listing`].
+    pub(super) copies: Vec<(Archive, Result<Inventory, String>)>,
     has_identity: bool,
 }
 
@@ -122,11 +122,7 @@ fn bytes_of(plan: &Plan) -> u64 {
 
 impl Source {
     pub(super) fn open(given: &ArgMatches) -> Result<Source, CommandError> {
-        Source::at(&urls(given), given)
-    }
-
-    /// Opens only these copies.
-    pub(super) fn at(urls: &[String], given: &ArgMatches) -> Result<Source, CommandError> {
+        let urls = urls(given);
         let bad =
             |flag: &'static str| move |why| CommandError::bad_args(format!("--{flag}: {why}"));
         let copies = urls.iter().map(|url| Location::parse(url));
@@ -152,37 +148,49 @@ impl Source {
             uses_metadata,
         };
         let has_identity = !identities.is_empty();
-        let archive = Archive::reader(copies.clone(), &access, identities)?;
-        let inventory = archive.list()?;
-        for why in archive.unreachable() {
-            eprintln!("warning: {why}");
-        }
-        let lines: Vec<_> = inventory.lines.keys().collect();
+        let archive = Archive::reader(copies, &access, identities)?;
+        let listing = archive.listing()?;
+        let lines: Vec<_> = listing.all.lines.keys().collect();
         let are_rivals = |pair: &&[&Line]| pair[0].number == pair[1].number && urls.len() > 1;
         if let Some(pair) = lines.windows(2).find(are_rivals) {
             let (one, other) = (pair[0].cluster_id, pair[1].cluster_id);
             return Err(format!("--from names the backups of two clusters, {one:x} and {other:x}; repeat it only for copies").into());
         }
-        if lines.is_empty() && archive.location().to_string().contains("v1-line") {
-            return Err("this is the folder of one line; name the folder above it"
-                .to_owned()
-                .into());
-        }
-        if lines.is_empty() {
-            return Err(Refusal::Empty(inventory.nested).text(&show).into());
-        }
-        if let Some(number) = line(given)
-            && !inventory.lines.keys().any(|line| line.number == number)
-        {
-            return Err(Refusal::NoLine(number).text(&show).into());
-        }
-        Ok(Source {
-            has_damaged_copy: copies.len() > 1
-                && super::copies::compare(&copies, &access, &inventory),
+        let source = Source {
+            has_damaged_copy: super::copies::compare(&listing),
             archive,
-            inventory,
+            inventory: listing.all,
+            copies: listing.copies,
             has_identity,
-        })
+        };
+        source.with_line(line(given))
+    }
+
+    /// One of the copies, on its own.
+    pub(super) fn alone(&self, archive: &Archive, inventory: Inventory) -> Source {
+        Source {
+            archive: archive.clone(),
+            inventory,
+            has_damaged_copy: false,
+            copies: Vec::new(),
+            has_identity: self.has_identity,
+        }
+    }
+
+    /// Checks that it has the line of this number, or any line.
+    pub(super) fn with_line(self, number: Option<u32>) -> Result<Source, CommandError> {
+        let lines = &self.inventory.lines;
+        let why = match number {
+            _ if lines.is_empty() && self.archive.location().to_string().contains("v1-line") => {
+                "this is the folder of one line; name the folder above it".to_owned()
+            }
+            _ if lines.is_empty() => Refusal::Empty(self.inventory.nested).text(&show),
+            Some(number) if !lines.keys().any(|line| line.number == number) => {
+                Refusal::NoLine(number).text(&show)
+            }
+            _ => return Ok(self),
+        };
+        Err(why.into())
     }
 
     /// Plans the way to a point, and prints it.

@@ -29,9 +29,10 @@ pub(super) fn run(given: &ArgMatches) -> Result<(), CommandError> {
         return Ok(());
     }
     let (mut failed, mut right) = (Vec::new(), None);
-    for url in &urls {
+    for (url, (archive, listed)) in urls.iter().zip(&all.copies) {
         say!("copy {url}");
-        let copy = Source::at(std::slice::from_ref(url), given);
+        let listed = listed.clone().map_err(CommandError::from);
+        let copy = listed.and_then(|inventory| all.alone(archive, inventory).with_line(wanted));
         if let Err(why) = copy.and_then(|copy| prove(&copy, wanted, &scratch, "it is damaged")) {
             say!("  FAILED  {}", why.text);
             failed.push(url.as_str());
