@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use conformance::cluster::admin;
 use conformance::ctl::{Answer, Ctl};
 use conformance::programs::{self, Program};
-use conformance::server::free_ports;
+use conformance::server::{free_ports, metric};
 use conformance::several::{Several, TIMEOUT, joining};
 use conformance::tls::World;
 use conformance::{need, wait};
@@ -305,8 +305,7 @@ fn with_tls_and_users_a_member_comes_back_by_a_snapshot() {
     let mut scene = Scene::new(&ours, Several::new(&ours, 3));
     let world = World::default();
     scene.flags.extend(world.closed());
-    let short_log = ["--snapshot-count=5", "--snapshot-catchup-entries=1"];
-    scene.flags.extend(short_log.map(str::to_owned));
+    scene.flags.push("--snapshot-catchup-entries=1".to_owned());
     let common = scene.flags.clone();
     for (member, port) in free_ports::<3>().into_iter().enumerate() {
         let plain = scene.several.members[member].socket();
@@ -318,9 +317,19 @@ fn with_tls_and_users_a_member_comes_back_by_a_snapshot() {
         let flags: Vec<_> = scene.flags.iter().map(String::as_str).collect();
         scene.several.start(member, &flags);
     }
-    for _ in 0..20 {
-        scene.ctl(2, "put before loss");
+    for member in 0..3 {
+        scene.ctl(member, "put before loss");
     }
+    // Only a checkpoint cuts the log, and a leader keeps what a lost member may lack.
+    let checkpoints = |member: usize| {
+        let name = "etcd_disk_backend_commit_duration_seconds_count";
+        metric(scene.several.members[member].socket(), name)
+    };
+    let before = [0, 1].map(checkpoints);
+    wait::until(TIMEOUT, "a checkpoint of the other two", || {
+        scene.ctl(2, "put before loss");
+        (0..2).all(|member| checkpoints(member) > before[member])
+    });
     let old = scene.own();
     scene.ctl(0, "user add root:secret");
     scene.ctl(0, "user grant-role root root");
