@@ -242,6 +242,18 @@ impl History {
         points.max()
     }
 
+    /// The earliest time in a name; else by the store's clock.
+    pub(crate) fn begun_ms(&self) -> Option<u64> {
+        let named = self.objects.keys().filter_map(|object| match object.kind {
+            Kind::Base { at, .. } | Kind::Hashes(at) => Some(at.time_ms),
+            Kind::Log(piece) => Some(piece.first_ms),
+            Kind::Proof { time_ms, .. } => Some(time_ms),
+            Kind::Part { .. } => None,
+        });
+        let written = self.objects.values().map(|listed| listed.written_ms);
+        named.min().or(written.min())
+    }
+
     /// Index of the newest base that a member has proven, and the time of that.
     #[must_use]
     pub fn proof(&self) -> Option<(u64, u64)> {
@@ -278,36 +290,51 @@ impl History {
     /// Objects that are cut, and those that must have been there.
     #[must_use]
     pub fn problems(&self) -> Vec<Problem> {
-        let spans = self.spans();
-        let problem = |what: String, index: u64| {
-            let span = spans.iter().rfind(|span| span.from.index < index);
-            let good = span.map(|span| span.to);
-            Problem { what, good }
-        };
+        self.problems_after(0)
+    }
+
+    /// Only those that concern later entries than `first`.
+    pub(crate) fn problems_after(&self, first: u64) -> Vec<Problem> {
         // A cut object is named once, and not again as missing.
-        let (mut problems, mut uncut) = (Vec::new(), Cow::Borrowed(self));
+        let (mut found, mut uncut) = (Vec::new(), Cow::Borrowed(self));
         for (object, listed) in &self.objects {
             if listed.size != object.size {
-                let index = match object.kind {
-                    Kind::Base { at, .. } | Kind::Hashes(at) => at.index,
-                    Kind::Part { index, .. } | Kind::Proof { index, .. } => index,
-                    Kind::Log(piece) => piece.first,
-                };
                 let (why, size) = (object.wrong_size(listed.size), object.size);
-                problems.push(problem(format!("{object} is damaged: {why}"), index));
+                found.push((object.kind.index(), format!("{object} is damaged: {why}")));
                 (uncut.to_mut().objects).insert(*object, Listed { size, ..*listed });
             }
         }
         for base in uncut.all_bases().iter().filter(|base| base.missing > 0) {
             let (head, missing) = (base.head, base.missing);
-            let what = format!("{head} lacks {missing} of its parts");
-            problems.push(problem(what, base.at.index));
+            found.push((
+                base.at.index,
+                format!("{head} lacks {missing} of its parts"),
+            ));
+        }
+        if let Some(index) = uncut.lost_base() {
+            let what = format!("the base at index {index} is missing, although it was proven");
+            found.push((index, what));
         }
         for (first, last) in uncut.holes() {
             let what = format!("the log has a hole: the entries {first} to {last} are missing");
-            problems.push(problem(what, first));
+            found.push((first, what));
         }
-        problems
+        found.retain(|(index, _)| first == 0 || *index > first);
+        let spans = self.spans();
+        let problem = |(index, what)| {
+            let span = spans.iter().rfind(|span| span.from.index < index);
+            let good = span.map(|span| span.to);
+            Problem { what, good }
+        };
+        found.into_iter().map(problem).collect()
+    }
+
+    /// Index of the last proven base, if its head is gone. Retention removes none of the last two.
+    fn lost_base(&self) -> Option<u64> {
+        let ((index, _), bases) = (self.proof()?, self.all_bases());
+        let is_there = bases.iter().any(|base| base.at.index == index);
+        let later = bases.iter().filter(|base| base.at.index > index);
+        (!is_there && later.count() < 2).then_some(index)
     }
 
     /// First and last index of each range of the log that was uploaded, and is gone.

@@ -132,6 +132,17 @@ pub struct Object {
     pub is_encrypted: bool,
 }
 
+impl Kind {
+    /// The first index of the log that it concerns.
+    pub(crate) fn index(&self) -> u64 {
+        match *self {
+            Kind::Base { at, .. } | Kind::Hashes(at) => at.index,
+            Kind::Part { index, .. } | Kind::Proof { index, .. } => index,
+            Kind::Log(piece) => piece.first,
+        }
+    }
+}
+
 impl Object {
     /// The object that has these bytes.
     #[must_use]

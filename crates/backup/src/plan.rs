@@ -55,6 +55,8 @@ pub enum Refusal {
     Lines(Vec<(Line, Point)>),
     /// The nearest points that can be restored, and damage between them.
     Outside(Option<Point>, Option<Point>, Option<String>),
+    /// The first line is the newer one, and has no base for the point; this may be its damage.
+    Newer(Line, Option<String>, Line),
     Twice(Jump),
     Broken(Problem),
 }
@@ -102,7 +104,7 @@ impl Refusal {
                 });
                 let rows: String = rows.collect();
                 format!(
-                    "more than one history fits, because a cluster began again with less data, or two ran at once; choose one:{rows}"
+                    "more than one history fits, because a cluster was restored or began again, or two ran at once; choose one:{rows}"
                 )
             }
             Refusal::Outside(before, after, damage) => {
@@ -118,6 +120,16 @@ impl Refusal {
                     .map(|what| format!("\ndamage may be the cause: {what}"));
                 let cause = cause.unwrap_or_default();
                 format!("the backups do not have this point; {nearest}{cause}")
+            }
+            Refusal::Newer(newer, damage, older) => {
+                let (newer, older) = (newer.number, older.number);
+                let cause = damage
+                    .as_ref()
+                    .map_or(String::new(), |what| format!(": {what}"));
+                format!(
+                    "line {newer} has no complete base for this point{cause}. A copy of the backups, as a second --from, may make up \
+                     for it. --line {older} takes the history before, without the changes of line {newer}"
+                )
             }
             Refusal::Twice(Jump { after, to_ms }) => format!(
                 "this time occurs twice: after {}, the clock of the uploading member went back to {}. Add --occurrence earlier or \
@@ -150,6 +162,16 @@ pub fn plan(inventory: &Inventory, wish: Wish) -> Result<Plan, Refusal> {
         }
         (why, _) => why,
     })?;
+    let has_begun = |history: &History| match wish.target {
+        Target::Newest => true,
+        Target::Time(time_ms) => history.begun_ms().is_some_and(|begun| begun <= time_ms),
+        Target::Revision(_) | Target::Index(_) => false,
+    };
+    let mut newer = lines.iter().filter(|(other, _)| other.number > line.number);
+    if let Some((newer, history)) = newer.rfind(|(_, history)| has_begun(history)) {
+        let damage = history.problems().into_iter().find(|p| p.good.is_none());
+        return Err(Refusal::Newer(**newer, damage.map(|p| p.what), line));
+    }
     within(line, &inventory.lines[&line], wish)
 }
 

@@ -30,7 +30,7 @@ const REWRITE_SHARE: f64 = 0.5;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
     pub what: String,
-    /// The last point before it that can be restored.
+    /// The last point to which the base before it leads.
     pub good: Option<Point>,
 }
 
@@ -42,7 +42,7 @@ impl Problem {
             return format!("{}; no point before that can be restored", self.what);
         };
         let (what, point, index) = (&self.what, good.text(time), good.index);
-        format!("{what}; the last good point before it is {point}, which --index {index} restores")
+        format!("{what}; the backups are good up to {point}, which --index {index} restores")
     }
 }
 

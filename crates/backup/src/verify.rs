@@ -1,7 +1,9 @@
 //! Restores each base, follows the log to the next one, and compares with the hashes of the live data.
 
 use crate::replay::{content_of, recorded_hashes};
-use crate::{Base, Failure, History, Kind, Object, Point, Problem, Restored, Site, Store};
+use crate::{
+    Base, Failure, History, Kind, Object, Point, Problem, Restored, Site, Store, Unreadable,
+};
 
 /// The result of [`verify`].
 #[derive(Clone, Debug, Default)]
@@ -32,26 +34,93 @@ pub fn verify(
     first: u64,
     site: &mut Site<'_>,
 ) -> Result<Report, Failure> {
-    let mut report = Report::default();
-    let bases = history.bases();
-    for (number, base) in bases.iter().enumerate() {
-        if base.at.index < first {
-            continue;
-        }
+    let (mut report, mut bases) = (Report::default(), history.bases());
+    bases.retain(|base| base.at.index >= first);
+    // For each base in the report, the number of problems before it.
+    let (mut counts, mut bad) = (Vec::new(), Vec::new());
+    while let Some(base) = bases.get(counts.len()) {
+        let (index, count) = (base.at.index, report.problems.len());
         let mut check = Check {
             store,
             history: history.clone(),
-            next: bases.get(number + 1),
+            next: bases.get(counts.len() + 1),
             good: report.bases.last().and_then(|before| before.to),
             problems: &mut report.problems,
         };
-        let verified = check.base(base, site)?;
-        report.bases.extend(verified);
+        match check.base(base, site) {
+            Ok(verified) => {
+                report.bases.push(verified);
+                counts.push(count);
+            }
+            Err(Failure::Broken(problem)) => {
+                bad.push((index, problem.what));
+                bases.remove(counts.len());
+                // Like a restore, go on from the base before.
+                let leads_here =
+                    |before: &mut Verified| before.to.is_none_or(|to| to.index >= index);
+                if report.bases.pop_if(leads_here).is_some() {
+                    report
+                        .problems
+                        .truncate(counts.pop().expect("one for each"));
+                }
+            }
+            Err(why) => return Err(why),
+        }
     }
-    let is_within = |problem: &Problem| problem.good.map_or(0, |good| good.index) >= first;
-    let named = history.problems().into_iter().filter(is_within);
+    for (index, what) in bad {
+        report.add(index, what);
+    }
+    let named = history.problems_after(first);
+    if !report.problems.is_empty() || !named.is_empty() {
+        report.add_unreached(store, history, first, site)?;
+    }
     report.problems.extend(named);
     Ok(report)
+}
+
+impl Report {
+    fn add(&mut self, index: u64, what: String) {
+        let before = self.bases.iter().rfind(|base| base.from.index <= index);
+        let good = before.and_then(|base| base.to);
+        self.problems.push(Problem { what, good });
+    }
+
+    /// Checks the sums of the objects that damage has kept out of reach.
+    fn add_unreached(
+        &mut self,
+        store: &dyn Store,
+        history: &History,
+        first: u64,
+        site: &mut Site<'_>,
+    ) -> Result<(), Failure> {
+        let is_reached = |object: &Object| {
+            self.bases
+                .iter()
+                .any(|Verified { from, to, .. }| match object.kind {
+                    Kind::Base { .. } | Kind::Part { .. } => object.kind.index() == from.index,
+                    _ => {
+                        to.is_some_and(|to| (from.index..=to.index).contains(&object.kind.index()))
+                    }
+                })
+        };
+        let objects = history.whole().filter(|object| object.kind.index() > first);
+        let objects: Vec<Object> = objects.filter(|o| !is_reached(o)).copied().collect();
+        for (object, read) in objects.iter().zip(store.read(objects.clone())) {
+            // A clean-up may have removed it.
+            let is_missing = read == Err(Unreadable::Missing);
+            match content_of(object, read) {
+                Err(Failure::Broken(Problem { what, .. })) if !is_missing => {
+                    if self.problems.iter().all(|known| known.what != what) {
+                        self.add(object.kind.index(), what);
+                    }
+                }
+                Err(why @ Failure::Store(_)) => return Err(why),
+                _ => {}
+            }
+            (site.progress)(object.size)?;
+        }
+        Ok(())
+    }
 }
 
 /// The verification of one base.
@@ -64,7 +133,8 @@ struct Check<'a> {
 }
 
 impl Check<'_> {
-    fn base(&mut self, base: &Base, site: &mut Site<'_>) -> Result<Option<Verified>, Failure> {
+    /// Damage is an error only if it is in the base.
+    fn base(&mut self, base: &Base, site: &mut Site<'_>) -> Result<Verified, Failure> {
         let mut verified = Verified {
             from: base.at,
             to: None,
@@ -81,19 +151,17 @@ impl Check<'_> {
                 verified.to = self.good;
                 reached = restored.at.index;
                 if !matches!(followed, Err(Failure::Locked)) {
-                    return followed
-                        .or_else(|why| self.note(why))
-                        .map(|()| Some(verified));
+                    return followed.or_else(|why| self.note(why)).map(|()| verified);
                 }
             }
             Err(Failure::Locked) => unread.clone_from(&base.parts),
-            Err(why) => return self.note(why).map(|()| None),
+            Err(why) => return Err(why),
         }
         let chain = self.history.chain(reached).into_iter();
         unread.extend(chain.filter_map(|(object, p)| (p.first <= until).then_some(object)));
         verified.locked = unread.len() as u64;
         self.checksums(&unread, site)?;
-        Ok(Some(verified))
+        Ok(verified)
     }
 
     fn log(

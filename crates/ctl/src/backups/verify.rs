@@ -28,15 +28,20 @@ pub(super) fn run(given: &ArgMatches) -> Result<(), CommandError> {
         say!("The backups are right.");
         return Ok(());
     }
-    let (mut failed, mut right) = (Vec::new(), None);
+    // A copy that is behind may lack what another one needs.
+    let (mut failed, mut right, mut is_damaged) = (Vec::new(), None, false);
     for (url, (archive, listed)) in urls.iter().zip(&all.copies) {
         say!("copy {url}");
-        let listed = listed.clone().map_err(CommandError::from);
-        let copy = listed.and_then(|inventory| all.alone(archive, inventory).with_line(wanted));
+        let own = listed.clone().map_err(CommandError::from);
+        let copy = own.and_then(|inventory| all.alone(archive, inventory).with_line(wanted));
         if let Err(why) = copy.and_then(|copy| prove(&copy, wanted, &scratch, "it is damaged")) {
             say!("  FAILED  {}", why.text);
             failed.push(url.as_str());
-        } else {
+            is_damaged |= listed.is_ok();
+        } else if listed
+            .as_ref()
+            .is_ok_and(|own| own.newest(..) >= all.inventory.newest(..))
+        {
             right = Some(url);
         }
     }
@@ -46,7 +51,12 @@ pub(super) fn run(given: &ArgMatches) -> Result<(), CommandError> {
     }
     let failed = failed.join(" and ");
     if let Some(right) = right {
-        return Err(format!("{failed} can't be proven. {right} is right, so copy from there what is damaged or missing").into());
+        let advice = if is_damaged {
+            ", so copy from there what is damaged or missing"
+        } else {
+            ""
+        };
+        return Err(format!("{failed} can't be proven. {right} is right{advice}").into());
     }
     say!("all copies together");
     prove(
@@ -65,7 +75,9 @@ fn prove(
     scratch: &Scratch,
     damaged: &str,
 ) -> Result<(), CommandError> {
-    let (mut problems, mut locked, mut bases) = (0, 0, 0);
+    let (mut problems, mut locked) = (0, 0);
+    // Numbers of the last line, and of the last one with a base.
+    let (mut last, mut based) = (None, None);
     for (line, history) in &source.inventory.lines {
         if wanted.is_some_and(|number| number != line.number) {
             continue;
@@ -96,16 +108,21 @@ fn prove(
             say!("  DAMAGE  {}", problem.text(&show));
         }
         problems += report.problems.len();
-        bases += report.bases.len();
+        last = Some(line.number);
+        match report.bases.is_empty() {
+            true => say!("  nothing can be restored: there is no complete base"),
+            false => based = last,
+        }
     }
-    let why = match (problems, locked, bases) {
+    let why = match (problems, locked, based == last) {
         (1.., _, _) => damaged.to_owned(),
         (_, 1.., _) => format!(
             "the checksums are right, but {}",
             source.explain(&Failure::Locked)
         ),
-        (_, _, 0) => {
-            "there is no complete base yet; see the log of the cluster's leader".to_owned()
+        (_, _, false) => {
+            "the newest line has no complete base yet; see the log of the cluster's leader"
+                .to_owned()
         }
         _ => return Ok(()),
     };

@@ -1,6 +1,6 @@
 //! Random seeds, and the failures that other backup tools have had.
 
-use backup::{Kind, Object, Occurrence, Piece};
+use backup::{Kind, Line, Object, Occurrence, Piece, Problem, Refusal};
 use state::membership::Member;
 use state::{Params, State};
 use storage::catalog::Catalog;
@@ -203,6 +203,99 @@ fn a_log_that_leads_to_another_revision_is_found_before_the_day_of_the_restore()
             .unwrap();
     };
     assert_found_early(rename, "leads to revision");
+}
+
+/// Two days, and so two bases with a log after each.
+fn two_days() -> Cluster {
+    let mut cluster = cluster();
+    work(&mut cluster, 10);
+    cluster.step(DAY_MS);
+    work(&mut cluster, 10);
+    idle(&mut cluster, 3);
+    assert_eq!(bases(&cluster), 2);
+    cluster
+}
+
+fn newest(cluster: &Cluster, is_kind: fn(&Kind) -> bool) -> Object {
+    let mut objects = objects(cluster).into_iter();
+    objects.rfind(|object| is_kind(&object.kind)).unwrap()
+}
+
+fn problems_from(cluster: &Cluster, line: Line, first: u64) -> Vec<Problem> {
+    let (history, disk) = (&inventory(cluster).lines[&line], Arc::new(MemDisk::new()));
+    let report = with_site(disk, |site| {
+        backup::verify(&cluster.store, history, first, site)
+    });
+    report.unwrap().problems
+}
+
+const HEAD_AND_PART: [fn(&Kind) -> bool; 2] = [
+    |kind| matches!(kind, Kind::Base { .. }),
+    |kind| matches!(kind, Kind::Part { .. }),
+];
+
+#[test]
+fn a_base_that_has_lost_an_object_is_replaced_once() {
+    for is_kind in HEAD_AND_PART {
+        let mut cluster = two_days();
+        cluster.store.remove(&newest(&cluster, is_kind)).unwrap();
+        assert!(!inventory(&cluster).is_sound());
+        cluster.step(DAY_MS);
+        for _ in 0..4 {
+            work(&mut cluster, 10);
+            cluster.step(HOUR_MS);
+        }
+        let status = cluster.status(0);
+        assert_eq!((status.damages, status.damage), (1, None));
+        // The log leads on past the damage, but later proofs are not about it.
+        let (line, first) = (status.line.unwrap(), status.base.unwrap().index);
+        assert_eq!(problems_from(&cluster, line, first), []);
+    }
+}
+
+#[test]
+fn verify_goes_on_past_damage_and_names_each_object() {
+    let cluster = two_days();
+    let (part, pieces) = (newest(&cluster, HEAD_AND_PART[1]), pieces(&cluster));
+    let ((one, piece), (other, _)) = (pieces[pieces.len() - 4], pieces[pieces.len() - 2]);
+    for object in [part, one, other] {
+        let mut objects = cluster.store.objects.borrow_mut();
+        let (bytes, _) = objects.get_mut(&object).unwrap();
+        *bytes = vec![0; bytes.len()].into();
+    }
+    let problems = problems_from(&cluster, part.line, 0);
+    assert_eq!(problems.len(), 3, "{problems:?}");
+    for (problem, object) in problems.iter().zip([one, part, other]) {
+        assert!(
+            problem.what.starts_with(&object.to_string()),
+            "{problems:?}"
+        );
+        assert_eq!(problem.good.unwrap().index, piece.first - 1);
+    }
+}
+
+#[test]
+fn a_line_that_has_lost_its_base_is_not_passed_over() {
+    for is_kind in HEAD_AND_PART {
+        let mut first = cluster();
+        work(&mut first, 10);
+        let (line, before) = (first.status(0).line.unwrap(), first.log[8].time_ms);
+        let mut heir = cluster_on(first.store, line.heir(&[1]));
+        heir.step(HOUR_MS);
+        work(&mut heir, 10);
+        heir.store.remove(&newest(&heir, is_kind)).unwrap();
+        let line_of = |wish| backup::plan(&inventory(&heir), wish).map(|plan| plan.line);
+        for target in [Target::Newest, Target::Time(heir.now_ms)] {
+            let refusal = line_of(wish(target)).unwrap_err();
+            assert!(matches!(refusal, Refusal::Newer(_, Some(_), older) if older == line));
+            let chosen = Wish {
+                line: Some(1),
+                ..wish(target)
+            };
+            assert_eq!(line_of(chosen), Ok(line));
+        }
+        assert_eq!(line_of(wish(Target::Time(before))), Ok(line));
+    }
 }
 
 #[test]

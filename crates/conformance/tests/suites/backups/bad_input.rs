@@ -47,6 +47,27 @@ fn a_copy_that_is_empty_or_behind_is_named() {
             "{answer:?}"
         );
     }
+    // The old copy is right, but can't mend the newest piece.
+    drop(server);
+    let piece = place.files("log").pop().expect("a piece");
+    fs::write(piece, "cut").expect("the damage");
+    place.refuses(&["verify", "--from", &old], "no copy makes up for it");
+}
+
+#[test]
+fn a_restored_cluster_that_has_lost_its_base_is_not_passed_over() {
+    let place = four_pieces();
+    let mut server = place.boot(place.launch().flags(["--backup-verify=false"]), &[]);
+    until_stored(server.socket());
+    put(&place, &server, "e", "1");
+    server.stop(Signal::TERM).expect("it stops");
+    fs::remove_file(place.files("base").pop().expect("a base")).expect("the damage");
+    place.refuses(&["verify"], "the newest line has no complete base");
+    place.refuses(
+        &["restore", "--dry-run"],
+        "--line 1 takes the history before",
+    );
+    assert_eq!(place.restored_keys(&["--line", "1"]), "a 1 b 1 c 1 d 1");
 }
 
 #[test]
