@@ -11,7 +11,7 @@ use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as S3};
 use object_store::azure::{AzureConfigKey as Azure, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey as Google};
 use object_store::path::Path;
-use object_store::{GetOptions, ObjectStore, ObjectStoreExt as _, RetryConfig};
+use object_store::{BackoffConfig, GetOptions, ObjectStore, ObjectStoreExt as _, RetryConfig};
 use tokio::runtime::Runtime;
 
 use crate::credentials::Settings;
@@ -41,12 +41,36 @@ pub(crate) struct Bucket {
 /// The library's client, with the credentials of one moment.
 struct Client {
     store: Box<dyn ObjectStore>,
+    /// The same with [`patience`].
+    reader: Box<dyn ObjectStore>,
     secrets: Vec<String>,
+}
+
+/// A member repeats what fails, and a tool should name a wrong address soon.
+fn haste() -> RetryConfig {
+    RetryConfig {
+        max_retries: 3,
+        retry_timeout: Duration::from_secs(10),
+        ..RetryConfig::default()
+    }
+}
+
+/// Reads follow a listing that has worked, and a failure ends a whole restore.
+fn patience() -> RetryConfig {
+    RetryConfig {
+        max_retries: 60,
+        retry_timeout: Duration::from_secs(30),
+        backoff: BackoffConfig {
+            init_backoff: Duration::from_millis(500),
+            max_backoff: Duration::from_secs(3),
+            base: 2.0,
+        },
+    }
 }
 
 /// Gives a builder the settings that it knows.
 macro_rules! configured {
-    ($builder:expr, $settings:expr, $wire:expr) => {{
+    ($builder:expr, $settings:expr, $wire:expr, $retry:expr) => {{
         let known = $settings
             .0
             .iter()
@@ -54,12 +78,7 @@ macro_rules! configured {
         let builder = known.fold($builder, |builder, (key, value)| {
             builder.with_config(key, value)
         });
-        // A member repeats what fails. These retries are for the tools.
-        builder.with_http_connector($wire).with_retry(RetryConfig {
-            max_retries: 3,
-            retry_timeout: Duration::from_secs(10),
-            ..RetryConfig::default()
-        })
+        builder.with_http_connector($wire).with_retry($retry)
     }};
 }
 
@@ -69,6 +88,7 @@ fn build(
     name: &str,
     settings: &Settings,
     wire: Wire,
+    retry: RetryConfig,
 ) -> Option<object_store::Result<Box<dyn ObjectStore>>> {
     fn boxed(store: impl ObjectStore) -> Box<dyn ObjectStore> {
         Box::new(store)
@@ -76,7 +96,7 @@ fn build(
     let uses_metadata = wire.uses_metadata;
     match cloud {
         Cloud::S3 => {
-            let builder = configured!(AmazonS3Builder::new(), settings, wire);
+            let builder = configured!(AmazonS3Builder::new(), settings, wire, retry);
             let has = |key| builder.get_config_value(&key).is_some();
             let has_own = has(S3::AccessKeyId)
                 || has(S3::SecretAccessKey)
@@ -86,7 +106,7 @@ fn build(
             (has_own || uses_metadata).then(|| builder.with_bucket_name(name).build().map(boxed))
         }
         Cloud::Google => {
-            let builder = configured!(GoogleCloudStorageBuilder::new(), settings, wire);
+            let builder = configured!(GoogleCloudStorageBuilder::new(), settings, wire, retry);
             let has = |key| builder.get_config_value(&key).is_some();
             let has_own = has(Google::ServiceAccount)
                 || has(Google::ServiceAccountKey)
@@ -94,7 +114,7 @@ fn build(
             (has_own || uses_metadata).then(|| builder.with_bucket_name(name).build().map(boxed))
         }
         Cloud::Azure => {
-            let builder = configured!(MicrosoftAzureBuilder::new(), settings, wire);
+            let builder = configured!(MicrosoftAzureBuilder::new(), settings, wire, retry);
             let has = |key| builder.get_config_value(&key).is_some();
             let has_client = has(Azure::ClientId) && has(Azure::AuthorityId);
             let has_own = has(Azure::AccessKey)
@@ -112,7 +132,7 @@ impl Client {
         let endpoint = ENDPOINTS
             .iter()
             .find_map(|name| Some((*name, settings.get(name)?)));
-        let wire = Wire::new(endpoint, settings.get("aws_ca_bundle"), access)?;
+        let wire = Wire::new(endpoint, &settings, access.uses_metadata)?;
         // The library panics on a header that it can't make.
         let in_headers = settings.0.iter().filter(|(name, _)| {
             let words = ["region", "key_id", "token", "account_name"];
@@ -127,7 +147,9 @@ impl Client {
             }
         }
         let secrets = settings.secrets();
-        let built = build(cloud, name, &settings, wire).ok_or_else(|| {
+        let [store, reader] =
+            [haste(), patience()].map(|retry| build(cloud, name, &settings, wire.clone(), retry));
+        let (store, reader) = store.zip(reader).ok_or_else(|| {
             if let Some(file) = &access.file {
                 let (file, wanted) = (file.display(), cloud.usual_variables());
                 return format!("{file} lacks credentials; it needs {wanted}, in lines of NAME=value");
@@ -138,11 +160,16 @@ impl Client {
                 cloud.usual_variables()
             )
         })?;
-        let store = built.map_err(|why| {
+        let explain = |why: object_store::Error| {
             let (why, usual) = (hidden(why.to_string(), &secrets), cloud.usual_variables());
             format!("{why}; check {usual}")
-        })?;
-        Ok(Client { store, secrets })
+        };
+        let (store, reader) = (store.map_err(explain)?, reader.map_err(explain)?);
+        Ok(Client {
+            store,
+            reader,
+            secrets,
+        })
     }
 
     /// Only the cause: the errors around it have the URL, whose query may be a token.
@@ -184,23 +211,21 @@ impl Bucket {
     /// After a failure it reads the files of credentials again, for the next request: they may have been renewed.
     fn run<T>(
         &self,
-        request: impl AsyncFnOnce(&dyn ObjectStore) -> object_store::Result<T>,
+        request: impl AsyncFnOnce(&Client) -> object_store::Result<T>,
     ) -> Result<T, String> {
         let client = lock(&self.client).clone();
         let runtime = self.runtime.as_ref().expect("until the drop");
-        runtime
-            .block_on(request(&*client.store))
-            .map_err(|failure| {
-                let why = client.explain(&failure);
-                match Client::new(self.cloud, &self.name, &self.access) {
-                    Ok(renewed) => *lock(&self.client) = Arc::new(renewed),
-                    Err(unusable) => {
-                        let why = why.trim_end_matches('.');
-                        return format!("{why}. New credentials can't be used: {unusable}");
-                    }
+        runtime.block_on(request(&client)).map_err(|failure| {
+            let why = client.explain(&failure);
+            match Client::new(self.cloud, &self.name, &self.access) {
+                Ok(renewed) => *lock(&self.client) = Arc::new(renewed),
+                Err(unusable) => {
+                    let why = why.trim_end_matches('.');
+                    return format!("{why}. New credentials can't be used: {unusable}");
                 }
-                why
-            })
+            }
+            why
+        })
     }
 
     fn path(&self, name: &str) -> Path {
@@ -219,8 +244,8 @@ impl Drop for Bucket {
 
 impl Place for Bucket {
     fn list(&self, visit: Visit<'_>) -> Result<(), String> {
-        self.run(async |store| {
-            let mut objects = store.list(Some(&self.prefix));
+        self.run(async |client| {
+            let mut objects = client.store.list(Some(&self.prefix));
             while let Some(object) = objects.try_next().await? {
                 let name = object.location.as_ref().strip_prefix(self.prefix.as_ref());
                 let listed = Listed {
@@ -238,20 +263,30 @@ impl Place for Bucket {
     fn get(&self, name: &str, size: u64) -> Result<Option<Bytes>, String> {
         let (path, mut options) = (self.path(name), GetOptions::default());
         options.extensions.insert(Expected(size as usize));
-        self.run(async |store| match store.get_opts(&path, options).await {
-            Err(object_store::Error::NotFound { .. }) => Ok(None),
-            found => found?.bytes().await.map(Some),
-        })
+        self.run(
+            async |client| match client.reader.get_opts(&path, options).await {
+                Err(object_store::Error::NotFound { .. }) => Ok(None),
+                found => found?.bytes().await.map(Some),
+            },
+        )
     }
 
     fn put(&self, name: &str, bytes: Bytes) -> Result<(), String> {
-        self.run(async |store| store.put(&self.path(name), bytes.into()).await.map(drop))
+        self.run(async |client| {
+            client
+                .store
+                .put(&self.path(name), bytes.into())
+                .await
+                .map(drop)
+        })
     }
 
     fn remove(&self, name: &str) -> Result<(), String> {
-        self.run(async |store| match store.delete(&self.path(name)).await {
-            Err(object_store::Error::NotFound { .. }) => Ok(()),
-            removed => removed,
-        })
+        self.run(
+            async |client| match client.store.delete(&self.path(name)).await {
+                Err(object_store::Error::NotFound { .. }) => Ok(()),
+                removed => removed,
+            },
+        )
     }
 }

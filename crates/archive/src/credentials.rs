@@ -16,18 +16,6 @@ pub struct Access {
     pub uses_metadata: bool,
 }
 
-impl Access {
-    /// The variable of this name, else that in lower case. An empty one doesn't count.
-    pub(crate) fn variable(&self, name: &str) -> Option<&str> {
-        [name, &name.to_ascii_lowercase()]
-            .iter()
-            .find_map(|wanted| {
-                let (_, value) = self.variables.iter().rfind(|(name, _)| name == wanted)?;
-                Some(value.trim()).filter(|value| !value.is_empty())
-            })
-    }
-}
-
 /// Values by names in lower case, with the cloud's prefix. It has no `Debug`, so that it can't be logged.
 pub(crate) struct Settings(pub(crate) BTreeMap<String, String>);
 
@@ -57,11 +45,19 @@ const ALIASES: [(&str, &str); 3] = [
     ("azure_storage_key", "azure_storage_account_key"),
 ];
 
+/// The settings without the cloud's prefix. A later one overrides an earlier one.
+const PROXY_NAMES: [&str; 4] = ["https_proxy", "HTTPS_PROXY", "no_proxy", "NO_PROXY"];
+
 impl Settings {
     pub(crate) fn read(cloud: Cloud, access: &Access) -> Result<Settings, String> {
         let mut settings = Settings(BTreeMap::new());
         for (name, value) in &access.variables {
             if name.to_ascii_lowercase().starts_with(cloud.prefix()) {
+                settings.set(name, value);
+            }
+        }
+        for wanted in PROXY_NAMES {
+            for (name, value) in access.variables.iter().filter(|(name, _)| name == wanted) {
                 settings.set(name, value);
             }
         }
@@ -109,8 +105,10 @@ impl Settings {
             let pair = pair.filter(|(name, _)| !name.trim().contains([' ', '\t', ':']));
             let (name, value) = pair.ok_or_else(|| format!("line {number} is not NAME=VALUE"))?;
             let name = name.trim().to_ascii_lowercase();
-            // It may be the member's file of options.
-            if is_wanted && !name.starts_with("etcd_") {
+            if is_wanted && PROXY_NAMES.contains(&&*name) {
+                found.set(&name, unquoted(value.trim()));
+            } else if is_wanted && !name.starts_with("etcd_") {
+                // It may be the member's file of options.
                 let name = name.strip_prefix(cloud.prefix()).unwrap_or(&name);
                 found.set(&format!("{}{name}", cloud.prefix()), unquoted(value.trim()));
             }

@@ -1,5 +1,6 @@
 //! Joins places and keys into the store of a repository.
 
+use std::collections::BTreeMap;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::sync::{Arc, Mutex};
 
@@ -33,6 +34,8 @@ struct Shared {
     passing: Mutex<Option<Arc<Identity>>>,
     /// Numbers of the places that the last listing has left out.
     unreachable: Mutex<Vec<usize>>,
+    /// By number of the place, its first failure that another one has made up for.
+    bypassed: Mutex<BTreeMap<usize, String>>,
 }
 
 impl Archive {
@@ -102,6 +105,7 @@ impl Archive {
             identities,
             passing: Mutex::default(),
             unreachable: Mutex::default(),
+            bypassed: Mutex::default(),
         }))
     }
 
@@ -129,6 +133,12 @@ impl Archive {
     pub fn keep_readable(&self, is_on: bool) {
         let is_needed = is_on && self.encrypts();
         *lock(&self.0.passing) = is_needed.then(|| Arc::new(Identity::generate()));
+    }
+
+    /// For each copy, the first failed read that another copy has made up for.
+    #[must_use]
+    pub fn bypassed(&self) -> Vec<String> {
+        lock(&self.0.bypassed).values().cloned().collect()
     }
 
     /// Lists each copy. Later reads leave out those that have failed.
@@ -173,19 +183,33 @@ fn list(place: &dyn Place) -> Result<Inventory, String> {
 
 impl Shared {
     fn stored(&self, object: &Object) -> Result<Bytes, Unreadable> {
-        let mut failure = Unreadable::Missing;
-        for (number, (location, place)) in self.places.iter().enumerate() {
-            if lock(&self.unreachable).contains(&number) {
-                continue;
+        let mut numbers: Vec<usize> = (0..self.places.len()).collect();
+        numbers.retain(|number| !lock(&self.unreachable).contains(number));
+        // A copy that has failed is asked last, because it may hang.
+        let bypassed = lock(&self.bypassed);
+        numbers.sort_by_key(|number| bypassed.contains_key(number));
+        drop(bypassed);
+        let (mut failure, mut failures) = (Unreadable::Missing, Vec::new());
+        for number in numbers {
+            let (location, place) = &self.places[number];
+            match place.get(&object.to_string(), object.size) {
+                Ok(None) => {}
+                Ok(Some(stored)) => {
+                    let Err(why) = object.check(&stored) else {
+                        for (number, why) in failures {
+                            lock(&self.bypassed).entry(number).or_insert(why);
+                        }
+                        return Ok(stored);
+                    };
+                    failures.push((number, format!("{location}: {object} is damaged: {why}")));
+                    failure = Unreadable::Damaged(why);
+                }
+                Err(why) => {
+                    let why = format!("{location}: {object} can't be read: {why}");
+                    failures.push((number, why.clone()));
+                    failure = Unreadable::Store(why);
+                }
             }
-            failure = match place.get(&object.to_string(), object.size) {
-                Ok(None) => failure,
-                Ok(Some(stored)) => match object.check(&stored) {
-                    Ok(()) => return Ok(stored),
-                    Err(why) => Unreadable::Damaged(why),
-                },
-                Err(why) => Unreadable::Store(format!("{location} can't be read: {why}")),
-            };
         }
         Err(failure)
     }

@@ -34,6 +34,14 @@ fn pair(byte: u8) -> (String, String) {
 
 /// A server that gives one answer to all, and keeps the heads of the requests.
 fn mock(status: &'static str, body: &'static str) -> (String, Arc<Mutex<String>>) {
+    mock_of(move |_| status, body)
+}
+
+/// The same with a status for each request, by its number.
+fn mock_of(
+    status: impl Fn(usize) -> &'static str + Send + 'static,
+    body: &'static str,
+) -> (String, Arc<Mutex<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (url, seen) = (
         format!("http://{}", listener.local_addr().unwrap()),
@@ -41,7 +49,7 @@ fn mock(status: &'static str, body: &'static str) -> (String, Arc<Mutex<String>>
     );
     let heads: Arc<Mutex<String>> = Arc::clone(&seen);
     std::thread::spawn(move || {
-        for stream in listener.incoming() {
+        for (number, stream) in listener.incoming().enumerate() {
             let (mut stream, mut head) = (BufReader::new(stream.unwrap()), String::new());
             while stream.read_line(&mut head).unwrap() > 2 {}
             let length = head
@@ -50,7 +58,7 @@ fn mock(status: &'static str, body: &'static str) -> (String, Arc<Mutex<String>>
             let length = length.map_or(0, |length| length.parse().unwrap());
             stream.read_exact(&mut vec![0; length]).unwrap();
             heads.lock().unwrap().push_str(&head);
-            let length = body.len();
+            let (status, length) = (status(number), body.len());
             let answer = format!(
                 "HTTP/1.1 {status}\r\nconnection: close\r\netag: x\r\ncontent-length: {length}\r\n\r\n{body}"
             );
@@ -130,6 +138,19 @@ fn credentials_files_are_read_as_people_save_them() {
 }
 
 #[test]
+fn a_credentials_file_may_name_the_proxy() {
+    let access = access(&[("HTTPS_PROXY", "a:1"), ("NO_PROXY", "b")], false);
+    let mut settings = Settings::read(Cloud::Azure, &access).unwrap();
+    settings
+        .add(Cloud::Azure, "export HTTPS_PROXY='c:1'")
+        .unwrap();
+    assert_eq!(
+        ["https_proxy", "no_proxy"].map(|name| settings.get(name)),
+        [Some("c:1"), Some("b")]
+    );
+}
+
+#[test]
 fn a_credentials_file_that_is_no_use_is_named_with_what_it_lacks() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let access = Access {
@@ -188,7 +209,8 @@ fn the_metadata_address_is_asked_only_if_that_is_allowed() {
 
     assert!(writer("s3://b", &variables, true).unwrap().list().is_err());
     assert!(asked.lock().unwrap().starts_with("PUT /latest/api/token"));
-    assert!(Wire::new(Some(("name", "minio:9000")), None, &Access::default()).is_err());
+    let none = Settings(std::collections::BTreeMap::new());
+    assert!(Wire::new(Some(("name", "minio:9000")), &none, false).is_err());
 }
 
 #[test]
@@ -251,13 +273,54 @@ fn a_proxy_is_asked_only_for_tunnels_and_no_error_shows_its_password() {
         assert!(!why.contains("secret"), "{why}");
         why
     };
-    let with_user = proxy.replace("//", "//al:secret@");
+    let with_user = proxy.replace("http://", "HTTP://al:secret@");
     assert!(failure(&plain, &with_user).contains("403"));
     assert!(failure("https://far.invalid", "al:secret").contains("HTTPS_PROXY must look like"));
     assert_eq!(*asked.lock().unwrap(), "");
     assert!(failure("https://far.invalid", &with_user).contains("407 Who"));
     let head = asked.lock().unwrap();
     assert!(head.starts_with("CONNECT far.invalid:443 ") && head.contains("Basic YWw6c2VjcmV0"));
+}
+
+/// A tool's copies, with a bucket at `endpoint`.
+fn reader(endpoint: &str, places: &[&str]) -> Archive {
+    let variables = [
+        ("AWS_ENDPOINT_URL", endpoint),
+        ("AWS_ACCESS_KEY_ID", "id"),
+        ("AWS_SECRET_ACCESS_KEY", "key"),
+    ];
+    let places = places.iter().map(|place| Location::parse(place).unwrap());
+    Archive::reader(places.collect(), &access(&variables, false), Vec::new()).unwrap()
+}
+
+#[test]
+fn a_read_outlasts_a_short_outage() {
+    let (url, _) = mock_of(|number| if number < 4 { "503 Busy" } else { "200 OK" }, "x");
+    let (tool, object) = (
+        reader(&url, &["s3://b"]),
+        Object::of(LINE, KIND, b"x", false),
+    );
+    assert_eq!(tool.read(vec![object]).next(), Some(Ok("x".into())));
+}
+
+#[test]
+fn a_copy_that_fails_a_read_is_named_and_asked_last() {
+    for (status, cause) in [("403 Forbidden", "can't be read"), ("200 OK", "is damaged")] {
+        let ((url, seen), dir) = (mock(status, "y"), tempfile::tempdir().unwrap());
+        let places = ["s3://b", dir.path().to_str().unwrap()];
+        let member = writer(places[1], &[], false).unwrap();
+        member.put(LINE, KIND, "x".into()).unwrap();
+        let (tool, object) = (reader(&url, &places), Object::of(LINE, KIND, b"x", false));
+        for _ in 0..3 {
+            assert_eq!(tool.read(vec![object]).next(), Some(Ok("x".into())));
+        }
+        assert_eq!(seen.lock().unwrap().matches("GET ").count(), 1);
+        let said = tool.bypassed().concat();
+        assert!(
+            said.starts_with(&format!("s3://b/: {object} {cause}")),
+            "{said}"
+        );
+    }
 }
 
 #[test]
@@ -267,14 +330,7 @@ fn each_copy_is_listed_once_and_one_that_fails_is_named() {
     let places = ["s3://b", dir.path().to_str().unwrap(), "/dev/null"];
     let member = writer(places[1], &[], false).unwrap();
     member.put(LINE, KIND, "x".into()).unwrap();
-    let variables = [
-        ("AWS_ENDPOINT_URL", &*url),
-        ("AWS_ACCESS_KEY_ID", "id"),
-        ("AWS_SECRET_ACCESS_KEY", "key"),
-    ];
-    let places = places.map(|place| Location::parse(place).unwrap());
-    let tool = Archive::reader(places.into(), &access(&variables, false), Vec::new());
-    let Listing { all, copies } = tool.unwrap().listing().unwrap();
+    let Listing { all, copies } = reader(&url, &places).listing().unwrap();
     let lines = copies
         .iter()
         .map(|(_, own)| Some(own.as_ref().ok()?.lines.len()));

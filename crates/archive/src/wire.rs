@@ -16,7 +16,7 @@ use transport::http_proxy::{self, HttpProxy};
 use transport::tls::{Connector, ToolOptions};
 use transport::url::Url;
 
-use crate::Access;
+use crate::credentials::Settings;
 
 const CONNECT_MAX: Duration = Duration::from_secs(5);
 /// A request has this long, and a second more for each [`BYTES_PER_SECOND_MIN`].
@@ -53,12 +53,11 @@ fn server_of(uri: &Uri) -> Option<Url> {
 }
 
 impl Wire {
-    /// `endpoint` has the name of a variable and its value. `authorities` is a file that replaces the
-    /// system's.
+    /// `endpoint` has the name of a variable and its value.
     pub(crate) fn new(
         endpoint: Option<(&str, &str)>,
-        authorities: Option<&str>,
-        access: &Access,
+        settings: &Settings,
+        uses_metadata: bool,
     ) -> Result<Wire, String> {
         let server = |(name, url): (&str, &str)| {
             let (name, server) = (name.to_ascii_uppercase(), url.parse().ok());
@@ -66,11 +65,11 @@ impl Wire {
             server.ok_or(format!("{name} must look like https://HOST:PORT"))
         };
         let connector = Connector::for_tool(&ToolOptions {
-            authorities: authorities.map(Into::into),
+            authorities: settings.get("aws_ca_bundle").map(Into::into),
             ..ToolOptions::default()
         })?;
         let client = Client::new(Dialer::new(CONNECT_MAX, None, connector));
-        let proxied = match access.variable("HTTPS_PROXY") {
+        let proxied = match settings.get("https_proxy") {
             Some(url) => HttpProxy::parse(url)
                 .ok()
                 .map(|proxy| client.through(proxy)),
@@ -79,9 +78,9 @@ impl Wire {
         Ok(Wire {
             client,
             proxied,
-            no_proxy: access.variable("NO_PROXY").unwrap_or_default().to_owned(),
+            no_proxy: settings.get("no_proxy").unwrap_or_default().to_owned(),
             endpoint: endpoint.map(server).transpose()?,
-            uses_metadata: access.uses_metadata,
+            uses_metadata,
         })
     }
 
@@ -140,6 +139,10 @@ impl HttpService for Wire {
         let answer = answer.map_err(|why| match why {
             http_client::Error::Dial(_) => failed(HttpErrorKind::Connect, why),
             http_client::Error::Connection(_) => failed(HttpErrorKind::Request, why),
+            http_client::Error::Timeout(_) if client.has_proxy() => failed(
+                HttpErrorKind::Timeout,
+                format!("{why}, through HTTPS_PROXY"),
+            ),
             http_client::Error::Timeout(_) => failed(HttpErrorKind::Timeout, why),
             _ => failed(HttpErrorKind::Unknown, why),
         })?;

@@ -86,6 +86,10 @@ impl Client {
         }
     }
 
+    pub fn has_proxy(&self) -> bool {
+        self.proxy.is_some()
+    }
+
     /// Sends a request once, on a connection of its own.
     ///
     /// # Errors

@@ -36,7 +36,7 @@ impl HttpProxy {
         let (scheme, rest) = parts.unwrap_or(("http", text));
         // First of all, so that no error has the password.
         let (user, host) = rest.rsplit_once('@').unwrap_or(("", rest));
-        let endpoint = Endpoint::parse(&format!("{scheme}://{host}"));
+        let endpoint = Endpoint::parse(&format!("{}://{host}", scheme.to_ascii_lowercase()));
         let endpoint = endpoint.map_err(|why| format!("invalid proxy address {why}"))?;
         Ok(HttpProxy {
             server: endpoint.server,
@@ -83,7 +83,7 @@ pub fn is_exempt(no_proxy: &str, server: &Url) -> bool {
     let no_proxy = no_proxy.to_ascii_lowercase();
     name == "localhost"
         || address.is_some_and(|address| address.is_loopback())
-        || no_proxy.split(',').map(str::trim).any(is_named_by)
+        || no_proxy.split([',', ' ']).map(str::trim).any(is_named_by)
 }
 
 /// The header for `USER:PASSWORD`, as they stand in a URL. Source: RFC 7617.
@@ -139,6 +139,7 @@ mod tests {
             (" , :443", "a.example.:443", false),
             ("b, *", "10.0.0.1:443", true),
             ("b, A.Example", "a.example:443", true),
+            ("b a.example", "a.example:443", true),
             ("example", "A.example:443", true),
             ("ample", "a.example:443", false),
             (".a.example", "a.example:443", false),

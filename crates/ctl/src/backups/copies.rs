@@ -14,7 +14,7 @@ pub(super) fn compare(Listing { all, copies }: &Listing) -> bool {
         let (copy, own) = match listed {
             Ok(own) => (archive.location(), own),
             Err(why) => {
-                eprintln!("warning: {why}");
+                eprintln!("warning: {why}. It may have newer points and lines, which are left out");
                 continue;
             }
         };

@@ -134,6 +134,7 @@ impl Source {
         }
         let mut identities = Vec::new();
         for file in repeated(given, "identity") {
+            let file = if file == "-" { "/dev/stdin" } else { file };
             identities.extend(Identity::read_all(Path::new(file)).map_err(bad("identity"))?);
         }
         let file = Some(given.text("credentials-file").to_owned()).filter(|file| !file.is_empty());
@@ -257,6 +258,9 @@ impl Source {
             progress: &mut progress("restoring", bytes_of(plan)),
         };
         let restored = backup::restore(&self.archive, plan, &mut site);
+        for why in self.archive.bypassed() {
+            eprintln!("warning: {why}; another copy has made up for it");
+        }
         let restored = restored.map_err(|failure| self.explain(&failure))?;
         for damage in &restored.bypassed {
             eprintln!("warning: {damage}; other objects have made up for it");
