@@ -107,12 +107,11 @@ impl Report {
         let objects: Vec<Object> = objects.filter(|o| !is_reached(o)).copied().collect();
         for (object, read) in objects.iter().zip(store.read(objects.clone())) {
             // A clean-up may have removed it.
-            let is_missing = read == Err(Unreadable::Missing);
+            let is_there = read != Err(Unreadable::Missing);
+            let is_new = |what: &str| self.problems.iter().all(|known| known.what != what);
             match content_of(object, read) {
-                Err(Failure::Broken(Problem { what, .. })) if !is_missing => {
-                    if self.problems.iter().all(|known| known.what != what) {
-                        self.add(object.kind.index(), what);
-                    }
+                Err(Failure::Broken(Problem { what, .. })) if is_there && is_new(&what) => {
+                    self.add(object.kind.index(), what);
                 }
                 Err(why @ Failure::Store(_)) => return Err(why),
                 _ => {}
