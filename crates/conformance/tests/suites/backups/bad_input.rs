@@ -47,10 +47,10 @@ fn a_copy_that_is_empty_or_behind_is_named() {
             "{answer:?}"
         );
     }
-    // The old copy is right, but can't mend the newest piece.
+    // The old copy is right, but can't mend the newest base.
     drop(server);
-    let piece = place.files("log").pop().expect("a piece");
-    fs::write(piece, "cut").expect("the damage");
+    let part = place.files("part").pop().expect("a part");
+    fs::write(part, "cut").expect("the damage");
     place.refuses(&["verify", "--from", &old], "no copy makes up for it");
 }
 
