@@ -114,6 +114,16 @@ impl Inventory {
         lines.find_map(|(line, history)| Some((*line, history.restorable()?)))
     }
 
+    /// Whether `other` names a later line or entry. Damage there makes no difference.
+    #[must_use]
+    pub fn is_behind(&self, other: &Inventory) -> bool {
+        let end = |inventory: &Inventory| {
+            let (line, history) = inventory.lines.last_key_value()?;
+            Some((*line, history.tip().map(|tip| tip.index)))
+        };
+        end(self) < end(other)
+    }
+
     /// The highest revision that clients may have seen, in any line.
     #[must_use]
     pub fn revision_max(&self) -> i64 {

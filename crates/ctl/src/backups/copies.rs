@@ -27,7 +27,7 @@ pub(super) fn compare(Listing { all, copies }: &Listing) -> bool {
             (None, None) => eprintln!(
                 "warning: {copy} has no backups; check the URL, and that its disk is mounted"
             ),
-            (None, Some(end)) if Some(end) < all.newest(..) => {
+            (None, Some(end)) if own.is_behind(all) => {
                 eprintln!(
                     "warning: {copy} is behind another copy: it ends at {}",
                     end.1.text(&show)

@@ -40,7 +40,7 @@ pub(super) fn run(given: &ArgMatches) -> Result<(), CommandError> {
             is_damaged |= listed.is_ok();
         } else if listed
             .as_ref()
-            .is_ok_and(|own| own.newest(..) >= all.inventory.newest(..))
+            .is_ok_and(|own| !own.is_behind(&all.inventory))
         {
             right = Some(url);
         }
