@@ -228,7 +228,7 @@ fn base(
     });
     read.map_err(|fault| fault.to_string()).and(sent)?;
     send(&mut rows)?;
-    let keys = view.key_count();
+    let keys = view.readable_key_count();
     let head = Kind::Base {
         at,
         id,

@@ -43,7 +43,7 @@ pub fn report(member: &Member) -> Value {
         "leader": id_to_hex(member.raft.get().leader),
         "applied": view.applied().0,
         "revision": view.revision().to_string(),
-        "keys": view.key_count(),
+        "keys": view.readable_key_count(),
         "size": now.size,
         "quota": member.settings().quota_shown,
         "memory": now.memory,

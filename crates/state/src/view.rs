@@ -112,6 +112,12 @@ impl ReadView {
         self.index.weight()
     }
 
+    /// Number of keys that a client can read. A bump of the revision adds the empty key, as in etcd.
+    #[must_use]
+    pub fn readable_key_count(&self) -> u64 {
+        self.reader().count(Keys::new(&[0], &[0]), self.revision) as u64
+    }
+
     /// Size of the history in bytes without the records that a compaction has made unreachable.
     #[must_use]
     pub fn live_bytes(&self) -> u64 {

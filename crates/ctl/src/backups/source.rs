@@ -265,7 +265,7 @@ impl Source {
         for damage in &restored.bypassed {
             eprintln!("warning: {damage}; other objects have made up for it");
         }
-        let keys = restored.view().key_count();
+        let keys = restored.view().readable_key_count();
         say!("point:   {}, {keys} keys", restored.at.text(&show));
         Ok(restored)
     }

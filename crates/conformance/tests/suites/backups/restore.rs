@@ -90,6 +90,9 @@ fn a_time_or_a_revision_is_restored_and_the_old_line_stays_as_it_was() {
     assert_eq!(keys(&place.ctl(&early)), "a 1");
     let heir = place.boot(place.launch(), &["--at", shown.trim()]);
     assert_eq!(keys(&place.ctl(&heir)), "a 1 b 2");
+    until_stored(heir.socket());
+    let listed = place.ok(&["list", "--line", "2"]);
+    assert!(listed.contains("), 2 keys\n"), "{listed}");
     assert_eq!(put(&place, &heir, "c", "3"), 1_000_000_004);
     let stale = place.ctl(&heir).run(&["get", "a", "--rev", "3"]);
     assert!(stale.err.contains("compacted"), "{stale:?}");
