@@ -17,7 +17,7 @@ use tokio::runtime::Runtime;
 use crate::credentials::Settings;
 use crate::location::Cloud;
 use crate::wire::{Expected, Wire};
-use crate::{Access, Place, Visit, lock};
+use crate::{Access, Place, Visit, lock, validate};
 
 /// The variables that name another server than the cloud's own.
 const ENDPOINTS: [&str; 6] = [
@@ -129,23 +129,9 @@ fn build(
 impl Client {
     fn new(cloud: Cloud, name: &str, access: &Access) -> Result<Client, String> {
         let settings = Settings::read(cloud, access)?;
-        let endpoint = ENDPOINTS
-            .iter()
-            .find_map(|name| Some((*name, settings.get(name)?)));
+        validate::settings(&settings)?;
+        let endpoint = ENDPOINTS.iter().find_map(|name| settings.get(name));
         let wire = Wire::new(endpoint, &settings, access.uses_metadata)?;
-        // The library panics on a header that it can't make.
-        let in_headers = settings.0.iter().filter(|(name, _)| {
-            let words = ["region", "key_id", "token", "account_name"];
-            words.iter().any(|word| name.ends_with(word))
-        });
-        for (name, value) in in_headers {
-            if !value.bytes().all(|byte| byte.is_ascii_graphic()) {
-                let name = name.to_ascii_uppercase();
-                return Err(format!(
-                    "{name} has a space, or a letter that can't be part of it"
-                ));
-            }
-        }
         let secrets = settings.secrets();
         let [store, reader] =
             [haste(), patience()].map(|retry| build(cloud, name, &settings, wire.clone(), retry));

@@ -13,6 +13,7 @@ mod location;
 mod store;
 #[cfg(test)]
 mod tests;
+mod validate;
 mod wire;
 
 use std::path::Path;

@@ -5,6 +5,10 @@ use std::path::PathBuf;
 
 use percent_encoding::percent_decode_str;
 
+use crate::validate;
+
+/// The clouds allow this much for the whole name of an object.
+const NAME_BYTES_MAX: usize = 1024;
 const FORMS: &str =
     "use file:///FOLDER, s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or az://CONTAINER/FOLDER";
 
@@ -62,9 +66,11 @@ impl Location {
         }
         let rest = rest.strip_prefix("//").unwrap_or("/");
         let (name, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-        let is_legal = |b: u8| b.is_ascii_alphanumeric() || b"-._".contains(&b);
-        if !name.starts_with(|c: char| c.is_ascii_alphanumeric()) || !name.bytes().all(is_legal) {
+        if !name.starts_with(|c: char| c.is_ascii_alphanumeric()) || !validate::is_name(name) {
             return Err(format!("the URL has no name of a bucket; {FORMS}"));
+        }
+        if rest.len() > NAME_BYTES_MAX {
+            return Err("the URL is too long for a bucket".to_owned());
         }
         let folders: Vec<&str> = prefix.split('/').filter(|f| !f.is_empty()).collect();
         if folders.iter().any(|folder| matches!(*folder, "." | "..")) {

@@ -8,7 +8,7 @@ use backup::{Kind, Line, Object, Store as _, Unreadable};
 
 use crate::credentials::Settings;
 use crate::location::Cloud;
-use crate::wire::{Wire, reason};
+use crate::wire::reason;
 use crate::{Access, Archive, Identity, Listing, Location, Recipient, age};
 
 const LINE: Line = Line {
@@ -209,8 +209,105 @@ fn the_metadata_address_is_asked_only_if_that_is_allowed() {
 
     assert!(writer("s3://b", &variables, true).unwrap().list().is_err());
     assert!(asked.lock().unwrap().starts_with("PUT /latest/api/token"));
-    let none = Settings(std::collections::BTreeMap::new());
-    assert!(Wire::new(Some(("name", "minio:9000")), &none, false).is_err());
+}
+
+#[test]
+fn a_setting_that_makes_no_request_is_refused_by_its_name() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let (path, long) = (file.path().to_str().unwrap(), "secret".repeat(12_000));
+    std::fs::write(path, format!("{long}\n")).unwrap();
+    for (url, name, value) in [
+        ("s3://b", "AWS_ENDPOINT_URL", "minio:9000"),
+        ("s3://b", "AWS_ENDPOINT_URL", "http://127.0.0.1:90000"),
+        ("s3://b", "AWS_ENDPOINT_URL", "http://127.0.0.1:9OOO"),
+        ("s3://b", "AWS_ENDPOINT_URL", "http://al:secret@127.0.0.1"),
+        ("s3://b", "AWS_ENDPOINT_URL_S3", "http://127.0.0.256:9000"),
+        ("s3://b", "AWS_ENDPOINT", "http://127.0.0.1.9000"),
+        ("s3://b", "AWS_ENDPOINT_URL_STS", "sts.invalid"),
+        ("s3://b", "AWS_REGION", "<region>"),
+        ("s3://b", "AWS_REGION", "${REGION}"),
+        ("s3://b", "AWS_DEFAULT_REGION", "\"us-east-1\""),
+        ("s3://b", "AWS_SESSION_TOKEN", "secret\nsecret"),
+        ("s3://b", "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "/a b"),
+        ("s3://b", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", path),
+        ("s3://b", "AWS_WEB_IDENTITY_TOKEN_FILE", path),
+        ("gs://b", "GOOGLE_BASE_URL", "https://<host>"),
+        ("az://b", "AZURE_STORAGE_ACCOUNT_NAME", "{account}"),
+        ("az://b", "AZURE_TENANT_ID", "<tenant id>"),
+        ("az://b", "AZURE_AUTHORITY_HOST", "login.invalid"),
+        ("az://b", "AZURE_STORAGE_SAS_TOKEN", &long),
+    ] {
+        let why = writer(url, &[(name, value)], false).err().unwrap();
+        assert!(
+            why.contains(&format!(": {name} ")) && !why.contains("secret"),
+            "{name}: {why}"
+        );
+    }
+    assert!(Location::parse(&format!("s3://b/{long}")).is_err());
+    let usual = [
+        ("AWS_ACCESS_KEY_ID", "id"),
+        ("AWS_SECRET_ACCESS_KEY", "a key"),
+        ("AWS_ENDPOINT_URL", "HTTP://My_Minio.invalid:9000/"),
+        ("AWS_ENDPOINT_URL_STS", "https://[::1]"),
+        ("AWS_REGION", "us-east-1"),
+        ("AWS_OTHER_ENDPOINT", "of another program"),
+    ];
+    assert_eq!(writer("s3://my_b.1", &usual, false).err(), None);
+}
+
+#[test]
+fn any_sign_in_a_setting_or_a_folder_ends_in_an_error() {
+    let (server, _) = mock("403 Forbidden", "");
+    let google = r#"{"disable_oauth":true,"client_email":"","private_key":"","private_key_id":""}"#;
+    let mut answered = 0;
+    for sign in ('\0'..='\x7f')
+        .filter(|c| !c.is_alphanumeric())
+        .chain(['é'])
+    {
+        let word = format!("a{sign}b");
+        for [path, folder, name] in [[&word, "p", "n"], ["", &word, "n"], ["", "p", &word]] {
+            let endpoint = format!("{server}/{path}");
+            let variables = [
+                ("AWS_ENDPOINT_URL", &*endpoint),
+                ("AWS_ACCESS_KEY_ID", name),
+                ("AWS_SECRET_ACCESS_KEY", name),
+                ("GOOGLE_BASE_URL", &endpoint),
+                ("GOOGLE_SERVICE_ACCOUNT_KEY", google),
+                ("AZURE_STORAGE_ENDPOINT", &endpoint),
+                ("AZURE_STORAGE_ACCOUNT", name),
+                ("AZURE_STORAGE_KEY", "a2V5"),
+            ];
+            for cloud in ["s3", "gs", "az"] {
+                let opened = Location::parse(&format!("{cloud}://b/{folder}"))
+                    .and_then(|at| Archive::writer(at, &access(&variables, false), Vec::new()));
+                if let Ok(archive) = opened {
+                    assert!(archive.list().is_err());
+                    let why = archive.put(LINE, KIND, "x".into()).unwrap_err();
+                    answered += u32::from(why.contains("403"));
+                }
+            }
+        }
+    }
+    assert!(answered > 100, "{answered}");
+}
+
+#[test]
+fn the_metadata_address_may_end_a_line_but_not_send_a_page() {
+    let (bucket, _) = mock("403 Forbidden", "");
+    let list = |answer| {
+        let (metadata, asked) = mock("200 OK", answer);
+        let variables = [
+            ("AWS_ENDPOINT_URL", &*bucket),
+            ("AWS_EC2_METADATA_SERVICE_ENDPOINT", &metadata),
+        ];
+        let why = writer("s3://b", &variables, true)
+            .unwrap()
+            .list()
+            .unwrap_err();
+        (why, asked.lock().unwrap().clone())
+    };
+    assert!(list("role\n").1.contains("/security-credentials/role HTTP"));
+    assert!(list("<html>\n</html>").0.contains("a token and one role"));
 }
 
 #[test]

@@ -11,12 +11,14 @@ use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
 use transport::dial::Dialer;
+use transport::endpoint::Endpoint;
 use transport::http_client::{self, Client, Limits};
 use transport::http_proxy::{self, HttpProxy};
 use transport::tls::{Connector, ToolOptions};
 use transport::url::Url;
 
 use crate::credentials::Settings;
+use crate::validate;
 
 const CONNECT_MAX: Duration = Duration::from_secs(5);
 /// A request has this long, and a second more for each [`BYTES_PER_SECOND_MIN`].
@@ -42,28 +44,21 @@ pub(crate) struct Wire {
 
 fn server_of(uri: &Uri) -> Option<Url> {
     let (scheme, authority) = (uri.scheme_str()?, uri.authority()?);
-    let usual = match scheme {
-        _ if authority.as_str().contains('@') => return None,
-        "https" => 443,
-        "http" => 80,
-        _ => return None,
-    };
-    let (host, port) = (authority.host(), authority.port_u16().unwrap_or(usual));
-    Url::parse(&format!("{scheme}://{}:{port}", host.to_ascii_lowercase())).ok()
+    let server = format!("{scheme}://{authority}").to_ascii_lowercase();
+    Endpoint::parse(&server).ok().map(|found| found.server)
+}
+
+/// The server of a URL of HTTP that has no user.
+pub(crate) fn parse_server(url: &str) -> Option<Url> {
+    server_of(&url.parse().ok()?)
 }
 
 impl Wire {
-    /// `endpoint` has the name of a variable and its value.
     pub(crate) fn new(
-        endpoint: Option<(&str, &str)>,
+        endpoint: Option<&str>,
         settings: &Settings,
         uses_metadata: bool,
     ) -> Result<Wire, String> {
-        let server = |(name, url): (&str, &str)| {
-            let (name, server) = (name.to_ascii_uppercase(), url.parse().ok());
-            let server = server.as_ref().and_then(server_of);
-            server.ok_or(format!("{name} must look like https://HOST:PORT"))
-        };
         let connector = Connector::for_tool(&ToolOptions {
             authorities: settings.get("aws_ca_bundle").map(Into::into),
             ..ToolOptions::default()
@@ -79,7 +74,7 @@ impl Wire {
             client,
             proxied,
             no_proxy: settings.get("no_proxy").unwrap_or_default().to_owned(),
-            endpoint: endpoint.map(server).transpose()?,
+            endpoint: endpoint.and_then(parse_server),
             uses_metadata,
         })
     }
@@ -133,6 +128,7 @@ impl HttpService for Wire {
             timeout: ANSWER_MAX + Duration::from_secs(slow_s as u64),
             bytes_max: ANSWER_BYTES_MAX.max(expected),
         };
+        let asked = head.uri.clone();
         let request = Request::from_parts(head, body);
         let client = self.client_for(&server)?;
         let answer = client.fetch_idempotent(&server, request, limits).await;
@@ -146,8 +142,13 @@ impl HttpService for Wire {
             http_client::Error::Timeout(_) => failed(HttpErrorKind::Timeout, why),
             _ => failed(HttpErrorKind::Unknown, why),
         })?;
-        let is_error = !answer.status().is_success();
-        Ok(answer.map(|body| if is_error { reason(&body) } else { body }.into()))
+        if !answer.status().is_success() {
+            return Ok(answer.map(|body| reason(&body).into()));
+        }
+        let (head, body) = answer.into_parts();
+        let valid = validate::answer(asked.path(), &body);
+        let valid = valid.map_err(|why| failed(HttpErrorKind::Unknown, why))?;
+        Ok(HttpResponse::from_parts(head, body.slice_ref(valid).into()))
     }
 }
 

@@ -186,6 +186,10 @@ fn a_bucket_brings_back_everything_and_a_wrong_secret_can_be_replaced() {
         .flags(["--backup-credentials-file", &renewed])
         .start();
     until_logged(&server, "SignatureDoesNotMatch");
+    std::fs::write(&renewed, "AWS_ENDPOINT_URL=https://far.invalid:90000\n").expect("a file");
+    let failures = || metric(server.socket(), "quorate_backup_failures_total");
+    let before = failures();
+    wait::until(LIMIT, "requests after the typo", || failures() > before + 2);
     std::fs::rename(&file, &renewed).expect("the new file");
     until_stored(server.socket());
     assert!(!server.log().contains("a-wrong-secret") && !server.log().contains(SECRET));

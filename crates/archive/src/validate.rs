@@ -1,0 +1,104 @@
+//! Refuses the values from which `object_store` can't make a URL or a header. The library panics on them,
+//! and that would end each member as soon as it leads.
+
+use std::path::Path;
+
+use http::uri::PathAndQuery;
+use object_store::aws::AmazonS3ConfigKey;
+use object_store::azure::AzureConfigKey;
+use object_store::gcp::GoogleConfigKey;
+
+use crate::credentials::Settings;
+use crate::wire::parse_server;
+
+/// A URL has at most 64 KiB, and escapes may triple a value.
+const VALUE_BYTES_MAX: usize = 16 << 10;
+
+/// Ends of the names of settings, by the use of their values.
+const URLS: [&str; 8] = [
+    "endpoint",
+    "endpoint_url",
+    "endpoint_url_s3",
+    "endpoint_url_sts",
+    "base_url",
+    "service_url",
+    "full_uri",
+    "authority_host",
+];
+const IN_URLS: [&str; 4] = ["region", "account_name", "tenant_id", "authority_id"];
+const IN_HEADERS: [&str; 5] = [
+    "key_id",
+    "token",
+    "content_type",
+    "workload_host",
+    "cluster_identifier",
+];
+
+/// The error names the variable, and shows no value.
+pub(crate) fn settings(settings: &Settings) -> Result<(), String> {
+    let mut known = settings.0.iter().filter(|(name, _)| {
+        name.parse::<AmazonS3ConfigKey>().is_ok()
+            || name.parse::<AzureConfigKey>().is_ok()
+            || name.parse::<GoogleConfigKey>().is_ok()
+    });
+    known.try_for_each(|(name, value)| match mistake(name, value) {
+        Some(why) => Err(format!("{} {why}", name.to_ascii_uppercase())),
+        None => Ok(()),
+    })
+}
+
+fn mistake(name: &str, value: &str) -> Option<&'static str> {
+    let is_among = |ends: &[&str]| ends.iter().any(|end| name.ends_with(end));
+    // The library reports a file that it can't read.
+    let file = Path::new(value);
+    let (is_right, why) = match name {
+        _ if value.len() > VALUE_BYTES_MAX => (false, "is longer than 16 KiB"),
+        "azure_use_fabric_endpoint" => return None,
+        "aws_container_credentials_relative_uri" => (
+            value.starts_with('/') && value.parse::<PathAndQuery>().is_ok(),
+            "must look like /PATH",
+        ),
+        "aws_web_identity_token_file" => (
+            file.metadata().map_or(0, |facts| facts.len()) <= VALUE_BYTES_MAX as u64,
+            "names a file that is too large for a token",
+        ),
+        "aws_container_authorization_token_file" => (
+            !machine::text_file::read(file).is_ok_and(|all| all.iter().any(u8::is_ascii_control)),
+            "names a file with more than the token; it must not end in a line break",
+        ),
+        _ if is_among(&URLS) => (
+            parse_server(value).is_some() && url::Url::parse(value).is_ok(),
+            "must look like https://HOST:PORT, with a valid address and a port up to 65535",
+        ),
+        _ if is_among(&IN_URLS) => (
+            is_name(value),
+            "may have only letters, digits, '-', '_' and '.'; look for quotes, spaces or a placeholder",
+        ),
+        _ if is_among(&IN_HEADERS) => (
+            value.bytes().all(|byte| byte.is_ascii_graphic()),
+            "has a space, or a letter that can't be part of it",
+        ),
+        _ => return None,
+    };
+    (!is_right).then_some(why)
+}
+
+/// Whether the text may be part of the name of a host.
+pub(crate) fn is_name(text: &str) -> bool {
+    let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
+    text.bytes().all(is_legal) && url::Host::parse(&format!("{text}.example")).is_ok()
+}
+
+/// Checks the answer to a request for `path`, if the library copies it into its next request: the token and
+/// the role from Amazon's metadata address.
+pub(crate) fn answer<'b>(path: &str, body: &'b [u8]) -> Result<&'b [u8], &'static str> {
+    if !path.ends_with("/latest/api/token") && !path.ends_with("/iam/security-credentials/") {
+        return Ok(body);
+    }
+    let word = body.trim_ascii();
+    let is_legal = |byte: &u8| byte.is_ascii_alphanumeric() || b"+=,.@_-/:".contains(byte);
+    let is_right = word.len() <= VALUE_BYTES_MAX && word.iter().all(is_legal);
+    is_right
+        .then_some(word)
+        .ok_or("the metadata address does not answer with a token and one role")
+}
