@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use backup::Listed;
 use bytes::Bytes;
-use futures_util::TryStreamExt as _;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as S3};
 use object_store::azure::{AzureConfigKey as Azure, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey as Google};
+use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::path::Path;
 use object_store::{BackoffConfig, GetOptions, ObjectStore, ObjectStoreExt as _, RetryConfig};
 use tokio::runtime::Runtime;
@@ -29,6 +29,13 @@ const ENDPOINTS: [&str; 6] = [
     "azure_endpoint",
 ];
 
+/// Pages of one listing. Each has up to 1,000 objects.
+const PAGES_MAX: usize = 10_000;
+
+trait Objects: ObjectStore + PaginatedListStore {}
+
+impl<T: ObjectStore + PaginatedListStore> Objects for T {}
+
 pub(crate) struct Bucket {
     cloud: Cloud,
     name: String,
@@ -40,9 +47,9 @@ pub(crate) struct Bucket {
 
 /// The library's client, with the credentials of one moment.
 struct Client {
-    store: Box<dyn ObjectStore>,
+    store: Box<dyn Objects>,
     /// The same with [`patience`].
-    reader: Box<dyn ObjectStore>,
+    reader: Box<dyn Objects>,
     secrets: Vec<String>,
 }
 
@@ -89,8 +96,8 @@ fn build(
     settings: &Settings,
     wire: Wire,
     retry: RetryConfig,
-) -> Option<object_store::Result<Box<dyn ObjectStore>>> {
-    fn boxed(store: impl ObjectStore) -> Box<dyn ObjectStore> {
+) -> Option<object_store::Result<Box<dyn Objects>>> {
+    fn boxed(store: impl Objects) -> Box<dyn Objects> {
         Box::new(store)
     }
     let uses_metadata = wire.uses_metadata;
@@ -230,20 +237,35 @@ impl Drop for Bucket {
 
 impl Place for Bucket {
     fn list(&self, visit: Visit<'_>) -> Result<(), String> {
-        self.run(async |client| {
-            let mut objects = client.store.list(Some(&self.prefix));
-            while let Some(object) = objects.try_next().await? {
-                let name = object.location.as_ref().strip_prefix(self.prefix.as_ref());
+        let folder = Some(format!("{}/", self.prefix)).filter(|folder| folder != "/");
+        let (folder, mut options) = (folder.as_deref(), PaginatedListOptions::default());
+        for _ in 0..PAGES_MAX {
+            let page = self
+                .run(async |client| client.store.list_paginated(folder, options.clone()).await)?;
+            for object in page.result.objects {
+                let name = object
+                    .location
+                    .as_ref()
+                    .strip_prefix(folder.unwrap_or_default());
                 let listed = Listed {
                     size: object.size,
                     written_ms: object.last_modified.timestamp_millis().max(0) as u64,
                 };
-                if let Err(why) = visit(name.unwrap_or_default().trim_start_matches('/'), listed) {
-                    return Ok(Err(why));
-                }
+                visit(name.unwrap_or_default(), listed)?;
             }
-            Ok(Ok(()))
-        })?
+            let Some(token) = page.page_token.filter(|token| !token.is_empty()) else {
+                return Ok(());
+            };
+            if token.len() > validate::VALUE_BYTES_MAX
+                || options.page_token.as_ref() == Some(&token)
+            {
+                return Err("the server does not lead to the next page; check it, and any cache in front of it".to_owned());
+            }
+            options.page_token = Some(token);
+        }
+        Err(format!(
+            "there is no end after {PAGES_MAX} pages; check the server, and give the backups a folder of their own"
+        ))
     }
 
     fn get(&self, name: &str, size: u64) -> Result<Option<Bytes>, String> {

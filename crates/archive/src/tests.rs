@@ -391,6 +391,30 @@ fn reader(endpoint: &str, places: &[&str]) -> Archive {
 }
 
 #[test]
+fn an_answer_that_is_no_listing_or_has_no_end_is_an_error() {
+    let endless =
+        "<ListBucketResult><NextContinuationToken>next</NextContinuationToken></ListBucketResult>";
+    let moved = "307 Moved\r\nlocation: https://far.invalid/b?secret";
+    for (status, body, cause) in [
+        (
+            "200 OK",
+            "<html><body>Log in</body></html>",
+            "other than a listing",
+        ),
+        ("200 OK", "", "other than a listing"),
+        (moved, "", "a redirect to https://far.invalid:443;"),
+        ("200 OK", endless, "does not lead to the next page"),
+    ] {
+        let (url, seen) = mock(status, body);
+        let why = reader(&url, &["s3://b/p"]).list().unwrap_err();
+        assert!(why.contains(cause), "{why}");
+        let seen = seen.lock().unwrap();
+        assert!(seen.contains("prefix=p%2F"), "{seen}");
+        assert_eq!(seen.contains("continuation-token=next"), body == endless);
+    }
+}
+
+#[test]
 fn a_read_outlasts_a_short_outage() {
     let (url, _) = mock_of(|number| if number < 4 { "503 Busy" } else { "200 OK" }, "x");
     let (tool, object) = (

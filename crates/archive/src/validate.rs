@@ -12,7 +12,7 @@ use crate::credentials::Settings;
 use crate::wire::parse_server;
 
 /// A URL has at most 64 KiB, and escapes may triple a value.
-const VALUE_BYTES_MAX: usize = 16 << 10;
+pub(crate) const VALUE_BYTES_MAX: usize = 16 << 10;
 
 /// Ends of the names of settings, by the use of their values.
 const URLS: [&str; 8] = [

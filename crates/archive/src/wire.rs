@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Request, Uri, header};
+use http::{Request, Response, Uri, header};
 use http_body_util::BodyExt as _;
 use object_store::ClientOptions;
 use object_store::client::{
@@ -142,6 +142,12 @@ impl HttpService for Wire {
             http_client::Error::Timeout(_) => failed(HttpErrorKind::Timeout, why),
             _ => failed(HttpErrorKind::Unknown, why),
         })?;
+        if let Some(what) = stray(&asked, &answer) {
+            let why = format!(
+                "{server} answers with {what}; check the server's address and port, and the region"
+            );
+            return Err(failed(HttpErrorKind::Unknown, why));
+        }
         if !answer.status().is_success() {
             return Ok(answer.map(|body| reason(&body).into()));
         }
@@ -150,6 +156,25 @@ impl HttpService for Wire {
         let valid = valid.map_err(|why| failed(HttpErrorKind::Unknown, why))?;
         Ok(HttpResponse::from_parts(head, body.slice_ref(valid).into()))
     }
+}
+
+/// Describes an answer that does not come from the bucket. The library would take a web page for an empty listing.
+fn stray(asked: &Uri, answer: &Response<Bytes>) -> Option<String> {
+    if answer.status().is_redirection() {
+        let target = answer.headers().get(header::LOCATION);
+        // Only the server, because the query may have a token.
+        let target = target.and_then(|url| parse_server(url.to_str().ok()?));
+        let target = target.map_or(String::new(), |server| format!(" to {server}"));
+        return Some(format!("a redirect{target}"));
+    }
+    let is_listing =
+        (asked.query()?.split('&')).any(|pair| ["list-type=2", "comp=list"].contains(&pair));
+    let start = String::from_utf8_lossy(&answer.body()[..answer.body().len().min(1024)]);
+    let is_listed = ["ListBucket", "ListObjects", "EnumerationResults"]
+        .iter()
+        .any(|root| start.contains(root));
+    (is_listing && answer.status().is_success() && !is_listed)
+        .then(|| "something other than a listing".to_owned())
 }
 
 /// The code and the sentence in an error's body. The rest may repeat the request's credentials.
