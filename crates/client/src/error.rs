@@ -23,6 +23,16 @@ impl Error {
         matches!(self, Error::Status(status) if status.message == error.text)
     }
 
+    /// Whether the request is above a limit of etcd, or of gRPC.
+    pub fn is_too_large(&self) -> bool {
+        let is_of_grpc = |status: &Status| {
+            status.code == Code::ResourceExhausted && status.message.contains("larger than max")
+        };
+        self.is(&error::TOO_MANY_OPS)
+            || self.is(&error::REQUEST_TOO_LARGE)
+            || matches!(self, Error::Status(status) if is_of_grpc(status))
+    }
+
     /// A call that was not made, because the options can't be used.
     pub fn of_options(why: String) -> Error {
         Status::new(Code::InvalidArgument, why).into()

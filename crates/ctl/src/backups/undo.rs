@@ -75,7 +75,7 @@ pub(super) fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = runtime.worker_threads(1).enable_all().build();
     let runtime = runtime.map_err(|why| format!("no event loop: {why}"))?;
-    let session = Session::new(given)?;
+    let session = Session::new(given)?.without_send_limit();
     let channel = runtime.block_on(session.channel())?;
     let cluster = Cluster { session, channel };
     let (header, revision) = runtime.block_on(probe(&cluster, given, wish, &range))?;
@@ -99,6 +99,7 @@ pub(super) fn run(given: &ArgMatches) -> Result<(), CommandError> {
         leases: BTreeMap::new(),
         done: 0,
         left: 0,
+        too_large: 0,
     };
     let mut spool = Spool::new(&scratch.dir.join("changes")).map_err(no_file)?;
     let count = runtime.block_on(undo.compare(past, &range, &mut spool))?;
@@ -111,7 +112,13 @@ pub(super) fn run(given: &ArgMatches) -> Result<(), CommandError> {
     }
     let applied = runtime.block_on(undo.apply(spool, count));
     say!("Keys changed: {}. Left alone: {}.", undo.done, undo.left);
-    applied.map_err(|why| why.within("the undo is not complete; the same command does the rest"))
+    applied
+        .map_err(|why| why.within("the undo is not complete; the same command does the rest"))?;
+    if undo.too_large > 0 {
+        let why = "the undo is not complete; raise the members' --max-request-bytes, and the same command does the rest";
+        return Err(why.to_owned().into());
+    }
+    Ok(())
 }
 
 fn no_file(why: io::Error) -> String {
@@ -246,6 +253,8 @@ struct Undo<'a> {
     leases: BTreeMap<i64, bool>,
     done: u64,
     left: u64,
+    /// Part of `left`.
+    too_large: u64,
 }
 
 impl Undo<'_> {
@@ -345,7 +354,8 @@ impl Undo<'_> {
                 }
                 Ok(_) => "it has changed meanwhile",
                 Err(why) if why.is(&error::LEASE_NOT_FOUND) => "its lease has ended",
-                Err(why) if why.is(&error::TOO_MANY_OPS) || why.is(&error::REQUEST_TOO_LARGE) => {
+                Err(why) if why.is_too_large() => {
+                    self.too_large += u64::from(part.len() == 1);
                     "it is too large for the cluster"
                 }
                 Err(why) => return Err(why.into()),

@@ -164,6 +164,12 @@ impl Session {
         })
     }
 
+    /// Leaves the limit on the size of a request to the server.
+    pub(crate) fn without_send_limit(mut self) -> Self {
+        self.options.message_bytes_max.0 = usize::MAX;
+        self
+    }
+
     /// The endpoints of the cluster as given.
     pub(super) fn endpoints(&self) -> &[Endpoint] {
         &self.options.endpoints

@@ -165,3 +165,31 @@ fn the_history_of_the_cluster_needs_no_repository_even_on_etcd() {
     ok(ctl.run(&["compact", "5"]));
     assert!(undo("4").err.contains("--from URL"));
 }
+
+#[test]
+fn a_large_value_comes_back_or_is_named_and_fails_the_undo() {
+    let place = Place::folder();
+    let server = place
+        .launch()
+        .flags(["--max-request-bytes=4000000"])
+        .start();
+    let ctl = place.ctl(&server);
+    ok(ctl.run_with(
+        &["put", "large", "--max-request-bytes=4000000"],
+        &"v".repeat(3_000_000),
+    ));
+    let revision = format!("--revision={}", put(&place, &server, "small", "1"));
+    let before = keys(&ctl);
+    ok(ctl.run(&["del", "", "--prefix"]));
+    let undo = ["undo", "--all-keys", "-y", &revision, "--endpoints"];
+    place.ok(&[&undo[..], &[&server.address()]].concat());
+    assert!(keys(&ctl) == before);
+
+    let usual = Server::start(&place.quorate);
+    let said = place.refuses(
+        &[&undo[..], &[&usual.address(), "--other-cluster"]].concat(),
+        "--max-request-bytes",
+    );
+    assert!(said.contains("too large for the cluster: large"), "{said}");
+    assert_eq!(keys(&place.ctl(&usual)), "small 1");
+}
