@@ -243,7 +243,8 @@ impl History {
     }
 
     /// The newest point that any object names.
-    pub(crate) fn tip(&self) -> Option<Point> {
+    #[must_use]
+    pub fn tip(&self) -> Option<Point> {
         let points = self.objects.keys().filter_map(|object| match object.kind {
             Kind::Base { at, .. } | Kind::Hashes(at) => Some(at),
             Kind::Log(piece) => Some(piece.last),

@@ -3,6 +3,7 @@
 mod bump;
 mod changes;
 mod copies;
+mod founding;
 mod list;
 mod restore;
 mod scratch;

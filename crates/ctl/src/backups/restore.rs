@@ -12,6 +12,7 @@ use storage::disk::OsDisk;
 use storage::wal::{self, Identity};
 
 use super::bump::Bump;
+use super::founding::{Founding, flags};
 use super::snapshot;
 use super::source::{self, Source, is_given, local};
 use crate::CommandError;
@@ -40,13 +41,6 @@ pub(super) fn command() -> Command {
                 .default_value("1000000000"),
             switch("dry-run", "show what would be read, try the key, and write nothing"),
         ])
-}
-
-/// The new cluster.
-struct Founding {
-    members: Vec<Member>,
-    own: u64,
-    bump: Bump,
 }
 
 fn members(given: &ArgMatches) -> Result<(Vec<Member>, u64), String> {
@@ -147,16 +141,15 @@ fn fill(
     source: &Source,
     plan: &Plan,
     data_dir: &mut DataDir,
-    Founding { members, own, bump }: &Founding,
+    founding: &Founding,
 ) -> Result<(String, u64), String> {
+    let Founding { members, own, bump } = founding;
     let store = data_dir.begin_restore().map_err(|fault| local(&fault))?;
     let restored = source.restore(plan, Arc::new(OsDisk), &store, *own as u32)?;
     let (at, bump) = (restored.at, bump.at(restored.at.revision));
-    let ids = members.iter().map(|member| member.id);
+    founding.refuse_late(&source.inventory, plan.line, &restored)?;
     let identity = Identity {
-        cluster_id: plan
-            .line
-            .heir(&ids.chain([at.index, bump]).collect::<Vec<_>>()),
+        cluster_id: founding.cluster_id(plan.line, at, bump),
         member_id: *own,
     };
     let created = data_dir.create(identity, wal::Options::default(), |wal, _| {
@@ -165,11 +158,7 @@ fn fill(
     });
     created.map_err(|fault| local(&fault))?;
     super::bump::say(at.revision, bump);
-    let (line, index) = (plan.line.number, at.index);
-    Ok((
-        format!("--line {line} --index {index} --bump-revision {bump}"),
-        identity.cluster_id,
-    ))
+    Ok((flags(plan.line, at, bump), identity.cluster_id))
 }
 
 fn advise(dir: &Path, founding: &Founding, cluster_id: u64, flags: &str) {

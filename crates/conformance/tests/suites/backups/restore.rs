@@ -147,46 +147,61 @@ fn a_cluster_that_changes_leaders_and_vanishes_comes_back_as_three_members() {
     let urls = ports.map(|port| format!("http://127.0.0.1:{port}"));
     let all = format!("a={},b={},c={}", urls[0], urls[1], urls[2]);
     let clients: [u16; 3] = free_ports();
-    let members = ["a", "b", "c"]
-        .into_iter()
-        .zip(&urls)
-        .zip(clients)
-        .map(|((name, url), port)| {
-            let (dir, client) = (place.path(name), format!("http://127.0.0.1:{port}"));
-            let said = place.ok(&[
-                "restore",
-                "--data-dir",
-                &dir,
-                "--name",
-                name,
-                "--initial-cluster",
-                &all,
-            ]);
-            assert!(said.contains("--line 1 --index "), "{said}");
-            let flags = [
-                "--name",
-                name,
-                "--data-dir",
-                &dir,
-                "--listen-peer-urls",
-                url,
-            ];
-            let launch = Launch::new(&place.quorate).bare().flags(flags);
-            launch
-                .flags([
-                    "--listen-client-urls",
-                    &client,
-                    "--advertise-client-urls",
-                    &client,
-                ])
-                .spawn()
-        });
-    let _members: Vec<Server> = members.collect();
+    let names = ["a", "b", "c"];
+    let dirs = names.map(|name| place.path(name));
+    let own = |member: usize| ["--name", names[member], "--data-dir", &dirs[member]];
+    let restore = |member, more: &[&str]| {
+        place.run(
+            &[
+                &["restore", "--initial-cluster", &all],
+                &own(member)[..],
+                more,
+            ]
+            .concat(),
+        )
+    };
+    let start = |member: usize| {
+        let client = format!("http://127.0.0.1:{}", clients[member]);
+        let launch = place.launch().bare().flags(own(member));
+        launch
+            .flags(["--listen-peer-urls", &urls[member]])
+            .flags(["--listen-client-urls", &client])
+            .flags(["--advertise-client-urls", &client])
+            .spawn()
+    };
+    let [said, _] = [0, 1].map(|member| ok(restore(member, &[])));
+    let (_, flags) = said.split_once("restore them with ").expect("advice");
+    let (flags, _) = flags.split_once('.').expect("a sentence");
+    assert!(flags.starts_with("--line 1 --index "), "{said}");
+    let _quorum = [0, 1].map(start);
+    wait::until(LIMIT, "the new line", || {
+        place.run(&["restore", "--dry-run", "--line", "2"]).code == 0
+    });
+
+    // The third member comes late, and must not found a cluster of its own.
+    for point in [&[][..], &["--line", "1"]] {
+        let answer = restore(2, point);
+        assert!(answer.code != 0 && answer.err.contains(flags), "{answer:?}");
+    }
+    ok(restore(2, &flags.split(' ').collect::<Vec<_>>()));
+    let _third = start(2);
     let ctl = |member: usize| Ctl::ours(&place.quorate, format!("127.0.0.1:{}", clients[member]));
     wait::until(LIMIT, "a write", || {
-        ctl(0).run(&["put", "0/0", "v"]).code == 0
+        ctl(2).run(&["put", "0/0", "v"]).code == 0
     });
     assert!((0..3).all(|member| keys(&ctl(member)).split(' ').count() == 40));
+    let next = place.path("next");
+    wait::until(LIMIT, "a restore of the new cluster", || {
+        let args = [
+            "restore",
+            "--initial-cluster",
+            &all,
+            "--name=c",
+            "--data-dir",
+            &next,
+        ];
+        place.run(&args).code == 0
+    });
 }
 
 #[test]

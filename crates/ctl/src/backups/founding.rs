@@ -1,0 +1,76 @@
+//! The identity of a restored cluster. Its members are restored apart, and must arrive at the same one.
+
+use backup::{Inventory, Line, Point, Restored};
+use state::membership::Member;
+
+use super::bump::Bump;
+
+/// The new cluster.
+pub(super) struct Founding {
+    pub(super) members: Vec<Member>,
+    pub(super) own: u64,
+    pub(super) bump: Bump,
+}
+
+/// The flags that give the same cluster, whatever is uploaded later.
+pub(super) fn flags(line: Line, at: Point, bump: u64) -> String {
+    format!(
+        "--line {} --index {} --bump-revision {bump}",
+        line.number, at.index
+    )
+}
+
+impl Founding {
+    pub(super) fn cluster_id(&self, line: Line, at: Point, bump: u64) -> u64 {
+        let ids = self.members.iter().map(|member| member.id);
+        line.heir(&ids.chain([at.index, bump]).collect::<Vec<_>>())
+    }
+
+    /// Refuses to guess when the other members have started already. Their line changes the newest point
+    /// and the usual bump, so the same command would found a second cluster.
+    pub(super) fn refuse_late(
+        &self,
+        inventory: &Inventory,
+        line: Line,
+        restored: &Restored,
+    ) -> Result<(), String> {
+        let Some((number, flags)) = self.earlier(inventory, line, restored) else {
+            return Ok(());
+        };
+        let bump = self.bump.at(restored.at.revision);
+        Err(format!(
+            "a cluster of these members was restored before, and has begun line {number}. Choose one:\n  \
+             to join it, if this member has never run in it, name the point with {flags}\n  \
+             to replace it, restore all members with --bump-revision {bump}"
+        ))
+    }
+
+    /// The number of the newest line and the flags of its restore, if that was the same command.
+    fn earlier(
+        &self,
+        inventory: &Inventory,
+        line: Line,
+        restored: &Restored,
+    ) -> Option<(u32, String)> {
+        let (Bump::Beyond(_, step), [_, _, ..]) = (self.bump, &self.members[..]) else {
+            return None;
+        };
+        let (newest, history) = inventory.lines.last_key_value()?;
+        let (origin, at) = if line == *newest {
+            let view = restored.view();
+            let has_run = !view
+                .members()
+                .members
+                .get(&self.own)?
+                .client_urls
+                .is_empty();
+            inventory.newest(..line).filter(|_| !has_run)?
+        } else {
+            (line, restored.at)
+        };
+        let ahead = history.tip()?.revision.checked_sub(at.revision)?;
+        let bump = u64::try_from(ahead).ok()? / step * step;
+        (self.cluster_id(origin, at, bump) == newest.cluster_id)
+            .then(|| (newest.number, flags(origin, at, bump)))
+    }
+}
