@@ -65,8 +65,19 @@ fn members(given: &ArgMatches) -> Result<(Vec<Member>, u64), String> {
     initial_cluster::members(&cluster, token, name, &urls)
 }
 
+/// The path that a flag gives to write to.
+fn target(given: &ArgMatches, flag: &str) -> Result<Option<PathBuf>, CommandError> {
+    let why = match given.text(flag) {
+        "" => return Ok(None),
+        "-" => "standard output can't be used; name a path",
+        path if Path::new(path).starts_with("~") => "the shell has not replaced the ~; write $HOME",
+        path => return Ok(Some(path.into())),
+    };
+    Err(CommandError::bad_args(format!("--{flag}: {why}")))
+}
+
 pub(super) fn run(given: &ArgMatches) -> Result<(), CommandError> {
-    let path = |flag| Some(PathBuf::from(given.text(flag))).filter(|p| !p.as_os_str().is_empty());
+    let path = |flag| target(given, flag);
     let (wish, bump) = (source::wish(given)?, given.unsigned("bump-revision"));
     if bump > BUMP_MAX {
         return Err(CommandError::bad_args(format!(
@@ -74,12 +85,14 @@ pub(super) fn run(given: &ArgMatches) -> Result<(), CommandError> {
         )));
     }
     let (members, own) = members(given).map_err(CommandError::bad_args)?;
-    let (wal_dir, file, is_dry) = (path("wal-dir"), path("snapshot"), given.is_on("dry-run"));
-    let layout = path("data-dir").map(|dir| Layout::new(dir, wal_dir.clone()));
+    let (wal_dir, file, is_dry) = (path("wal-dir")?, path("snapshot")?, given.is_on("dry-run"));
+    let layout = path("data-dir")?.map(|dir| Layout::new(dir, wal_dir.clone()));
     match (&layout, &file) {
-        (Some(layout), None) => refuse_used(layout, wal_dir.as_deref()).map_err(|why| {
-            format!("{why}; stop the member and move its directory aside, or name a new one")
-        })?,
+        (Some(layout), None) => {
+            refuse_used(layout, wal_dir.as_deref(), &["lost+found"]).map_err(|why| {
+                format!("{why}; stop the member and move its directory aside, or name a new one")
+            })?
+        }
         (None, Some(file)) if !is_given(given, "initial-cluster") => snapshot::refuse_used(file)?,
         (None, None) if is_dry => {}
         _ => {

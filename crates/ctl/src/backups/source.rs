@@ -196,7 +196,13 @@ impl Source {
 
     /// Plans the way to a point, and prints it.
     pub(super) fn plan(&self, wish: Wish) -> Result<Plan, CommandError> {
-        let plan = backup::plan(&self.inventory, wish).map_err(|why| why.text(&show))?;
+        let plan = backup::plan(&self.inventory, wish).map_err(|why| match why {
+            Refusal::Outside(..) if self.inventory.lines.len() > 1 => {
+                why.text(&show)
+                    + "\nThat holds for one line; `quorate backup list` shows the others."
+            }
+            _ => why.text(&show),
+        })?;
         let history = &self.inventory.lines[&plan.line];
         let (newest, now) = (history.restorable().unwrap_or(plan.until), times::now());
         if newest.time_ms > now + CLOCKS_MS {

@@ -99,6 +99,12 @@ fn reordered(text: &str, mut year: i32) -> Option<String> {
 
 /// Date and time at the start of `text`, and what follows.
 fn calendar(text: &str, today: NaiveDate) -> Option<(NaiveDateTime, &str)> {
+    // systemd puts the day of the week first.
+    let named = text.split_once(' ').filter(|(day, rest)| {
+        day.parse::<chrono::Weekday>().is_ok()
+            && NaiveDate::parse_and_remainder(rest, "%Y-%m-%d").is_ok()
+    });
+    let text = named.map_or(text, |(_, rest)| rest);
     let dated = ["%Y-%m-%d", "%Y/%m/%d"].iter().find_map(|form| {
         let has_century = text.bytes().take_while(u8::is_ascii_digit).count() == 4;
         NaiveDate::parse_and_remainder(text, form)
@@ -188,6 +194,7 @@ mod tests {
             ("Sat Dec 26 13:03:07 UTC 2026", 0),
             ("Sat, 26 Dec 2026 14:03:07 +0100", 0),
             ("Dec 26 14:03:07", 0),
+            ("Sat 2026-12-26 13:03:07 UTC", 0),
             ("14:03:07,000", 0),
             ("now", 0),
             ("“10 minutes ago”", 600),
@@ -218,6 +225,7 @@ mod tests {
             "12/11/2026",
             "2026-02-30",
             "2:03 pm",
+            "Monday 14:03",
             "2026-12-26 14:03:07 CST",
             "2026-12-26 14:03:77",
             "2026-12-26 24:03",

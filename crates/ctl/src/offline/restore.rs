@@ -55,7 +55,7 @@ pub(crate) fn run(flags: &Restore) -> Result<(), CommandError> {
     let data_dir = given(&flags.data_dir).unwrap_or_else(default_dir);
     let wal_dir = given(&flags.wal_dir);
     let layout = Layout::new(&data_dir, wal_dir.clone());
-    refuse_used(&layout, wal_dir.as_deref())?;
+    refuse_used(&layout, wal_dir.as_deref(), &[])?;
     let say = |what: &str| {
         let [path, wal_dir, data_dir] =
             [path, &layout.wal_dir(), &data_dir].map(|path| path.display().to_string());
@@ -227,7 +227,12 @@ fn founding_entry(member: &Member, index: u64) -> raftpb::Entry {
 
 /// Rejects a directory that is in use. It may be new or empty, or hold only the leftovers of a
 /// killed restore.
-pub(crate) fn refuse_used(layout: &Layout, wal_dir: Option<&Path>) -> Result<(), String> {
+/// The data directory may also have the `ignored` names.
+pub(crate) fn refuse_used(
+    layout: &Layout,
+    wal_dir: Option<&Path>,
+    ignored: &[&str],
+) -> Result<(), String> {
     let data_dir = layout.data_dir();
     let mut is_unfinished = false;
     if data_dir.exists() {
@@ -240,7 +245,8 @@ pub(crate) fn refuse_used(layout: &Layout, wal_dir: Option<&Path>) -> Result<(),
         for entry in std::fs::read_dir(data_dir).map_err(|_| refused())? {
             let name = entry.map_err(|_| refused())?.file_name();
             is_unfinished |= name == "member.tmp";
-            if name != "member.tmp" && name != "lock" {
+            if name != "member.tmp" && name != "lock" && !ignored.iter().any(|other| name == *other)
+            {
                 return Err(refused());
             }
         }

@@ -143,9 +143,13 @@ fn a_point_that_is_not_there_and_a_directory_in_use_are_refused() {
         ("--at", "lunch", "is no time"),
         ("--revision", "6", "the newest is"),
         ("--line", "2", "no line 2"),
+        ("--snapshot", "-", "standard output"),
+        ("--data-dir", "~/data", "$HOME"),
     ] {
         place.refuses(&["restore", "--dry-run", flag, value], cause);
     }
+    fs::create_dir_all(place.path("disk/lost+found")).expect("a new disk");
+    place.ok(&["restore", "--data-dir", &place.path("disk")]);
     let (stranger, files) = (place.launch().start(), place.files(""));
     until_logged(&stranger, "this place has the backups of cluster");
     ok(place.ctl(&stranger).run(&["put", "own", "1"]));
