@@ -6,11 +6,13 @@
 use std::fs::{File, Metadata};
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use config::Config;
 use storage::datadir::Layout;
+use storage::disk::OsDisk;
+use storage::wal::Wal;
 
 /// Time between two looks.
 const PERIOD: Duration = Duration::from_millis(250);
@@ -18,20 +20,29 @@ const PERIOD: Duration = Duration::from_millis(250);
 /// The directories of the log and of the store.
 pub(super) struct Presence(Vec<Dir>);
 
+/// Whether a directory has its data. `None`: it can't be listed.
+type HasData = fn(&Path) -> Option<bool>;
+
 struct Dir {
     path: PathBuf,
+    has_data: HasData,
     /// Some file systems keep the number of an inode only while it is open.
     open: Option<File>,
-    /// Time of the last change after which the directory still had files.
+    /// Time of the last change after which the directory still had data.
     filled: Option<SystemTime>,
 }
 
 impl Presence {
     pub(super) fn new(config: &Config) -> Presence {
         let layout = Layout::new(&config.data_dir, config.wal_dir.clone());
-        let dirs = [layout.wal_dir(), layout.store_dir()].map(|path| Dir {
+        // Spares don't count: the member makes them also in an emptied directory.
+        let has_log: HasData = |dir| Wal::exists(&OsDisk, dir).ok();
+        let has_files: HasData = |dir| Some(dir.read_dir().ok()?.next().is_some());
+        let dirs = [(layout.wal_dir(), has_log), (layout.store_dir(), has_files)];
+        let dirs = dirs.map(|(path, has_data)| Dir {
             open: File::open(&path).ok(),
             path,
+            has_data,
             filled: None,
         });
         Presence(dirs.into())
@@ -78,10 +89,10 @@ impl Dir {
         if changed == self.filled {
             return false;
         }
-        let Ok(mut entries) = std::fs::read_dir(&self.path) else {
+        let Some(has_data) = (self.has_data)(&self.path) else {
             return false;
         };
-        if entries.next().is_none() {
+        if !has_data {
             return true;
         }
         // Times are coarse: a change just after the listing may get the same one.

@@ -2,9 +2,10 @@
 //! that have lost their names.
 
 use conformance::server::{Launch, Server};
-use conformance::{need, programs};
+use conformance::{need, programs, wait};
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 const SUITE: &str = "the place of the data";
 
@@ -35,7 +36,7 @@ fn no_cluster_is_founded_beside_the_data_of_etcd() {
 #[test]
 fn a_member_whose_directory_is_gone_stops() {
     let program = need!(SUITE, programs::quorate());
-    let losses: [fn(&Path, &Path); 4] = [
+    let losses: [fn(&Path, &Path); 5] = [
         |data, _| fs::remove_dir_all(data).expect("a removal"),
         |data, _| fs::rename(data, data.with_extension("old")).expect("a move"),
         |data, _| {
@@ -45,11 +46,8 @@ fn a_member_whose_directory_is_gone_stops() {
             rustix::fs::renameat_with(here, copy, here, data.join("member"), exchange)
                 .expect("a swap");
         },
-        |_, log| {
-            for file in fs::read_dir(log).expect("a listing").flatten() {
-                fs::remove_file(file.path()).expect("a removal");
-            }
-        },
+        |_, log| remove_files(log, ""),
+        |_, log| remove_files(log, ".wal"),
     ];
     for lose in losses {
         let folder = tempfile::tempdir().expect("a folder");
@@ -58,8 +56,28 @@ fn a_member_whose_directory_is_gone_stops() {
         let mut server: Server = launch
             .flags([format!("--wal-dir={}", log.display())])
             .start();
+        // Its rename would make a removal fail.
+        wait::until(Duration::from_secs(60), "a spare", || {
+            !files(&log, ".spare").is_empty()
+        });
         lose(&data, &log);
         assert_eq!(server.wait_end().expect("it stops").code(), Some(66));
         assert!(server.log().contains("put it back and start the member"));
+    }
+}
+
+fn files(dir: &Path, end: &str) -> Vec<PathBuf> {
+    let paths = fs::read_dir(dir)
+        .expect("a listing")
+        .flatten()
+        .map(|entry| entry.path());
+    paths
+        .filter(|path| path.to_string_lossy().ends_with(end))
+        .collect()
+}
+
+fn remove_files(dir: &Path, end: &str) {
+    for file in files(dir, end) {
+        fs::remove_file(file).expect("a removal");
     }
 }
