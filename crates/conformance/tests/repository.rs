@@ -140,6 +140,7 @@ const STOREYS: &[&[&str]] = &[
     &["cluster"],
     &["threads"],
     &["backend_file", "defragment", "events", "overview", "reads"],
+    &["verdict"],
     &["member"],
     &["backups"],
     &[

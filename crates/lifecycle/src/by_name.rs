@@ -1,9 +1,11 @@
 //! DNS and the catalog of a member. They are its clients, over pairs of sockets.
 
 use std::os::unix::net::UnixStream;
+use std::sync::Arc;
 
 use client::Credentials;
 use config::Config;
+use member::Member;
 use services::{Given, Mistake, Ports, Server, Settings, Source};
 use tokio::sync::{Mutex, mpsc};
 use transport::{Protocols, Transport};
@@ -58,7 +60,12 @@ pub(super) struct ByName {
 }
 
 impl ByName {
-    pub(super) fn start(config: &Config, settings: Settings, ports: Ports) -> Result<Self, String> {
+    pub(super) fn start(
+        config: &Config,
+        settings: Settings,
+        ports: Ports,
+        _member: &Arc<Member>,
+    ) -> Result<Self, String> {
         // When it is full, the client waits.
         let (sender, connections) = mpsc::channel(4);
         let host = config.host_whitelist.first().filter(|host| *host != "*");

@@ -171,7 +171,7 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
         data,
     };
     if let Some((names, ports)) = names.zip(name_ports) {
-        match ByName::start(&running.config, names, ports) {
+        match ByName::start(&running.config, names, ports, running.data.member()) {
             Ok(by_name) => running.by_name = Some(by_name),
             Err(why) => {
                 drop(running.stop(&End::Fault(why.clone())));

@@ -31,6 +31,8 @@ pub mod stages;
 pub mod testing;
 pub mod threads;
 pub mod traces;
+mod verdict;
 
 pub use error::{Error, Overload};
 pub use member::{Limits, Member, Parts, RaftStatus, ReplicaPort, Settings, V2Outlet};
+pub use verdict::Verdict;
