@@ -6,6 +6,8 @@
 //!   <data-dir>/member/store/       segments and catalog
 //!   <data-dir>/member/wal-dir      where the raft log lies, if --wal-dir was given
 //!   <data-dir>/member/peers        the program that each other member runs
+//!   <data-dir>/member/fenced       why the member must not run; see [`notes`]
+//!   <data-dir>/member/forced       the last start had --force-new-cluster
 //!   <data-dir>/member.tmp/         a member being created; becomes member/ in one rename
 //! ```
 //!
@@ -23,6 +25,7 @@
 //! never decides which member this should be, and never touches the contents of the store. Start
 //! with [`DataDir::acquire`].
 
+pub mod notes;
 pub mod switch;
 
 use std::io;
@@ -529,7 +532,9 @@ fn check_foreign(
         ));
     }
     for name in names {
-        if !["member", "member.tmp", "lock", "fixtures", ".touch"].contains(&name.as_str()) {
+        let fence = notes::Note::Fence.name();
+        let known = ["member", "member.tmp", "lock", "fixtures", ".touch", fence];
+        if !known.contains(&name.as_str()) {
             warnings.push(format!(
                 "found invalid file under data directory: {}",
                 data_dir.join(name).display()

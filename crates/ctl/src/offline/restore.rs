@@ -18,6 +18,7 @@ use state::membership::{self, ChangeContext, Member};
 use state::{Importer, Params, V2Keys, backup};
 use storage::bolt::Reader;
 use storage::catalog::Catalog;
+use storage::datadir::notes::Note;
 use storage::datadir::{DataDir, Layout, Permissions};
 use storage::disk::OsDisk;
 use storage::fault::Fault;
@@ -245,8 +246,8 @@ pub(crate) fn refuse_used(
         for entry in std::fs::read_dir(data_dir).map_err(|_| refused())? {
             let name = entry.map_err(|_| refused())?.file_name();
             is_unfinished |= name == "member.tmp";
-            if name != "member.tmp" && name != "lock" && !ignored.iter().any(|other| name == *other)
-            {
+            let own = ["member.tmp", "lock", Note::Fence.name()];
+            if !own.iter().chain(ignored).any(|other| name == *other) {
                 return Err(refused());
             }
         }

@@ -1,0 +1,76 @@
+//! Short texts that a member keeps across restarts, beside its log and store.
+//!
+//! Each is replaced as a whole. `docs/formats/notes.md` has their formats.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use crate::disk::{self, Disk, Open};
+
+const BYTES_MAX: usize = 16 << 10;
+
+/// A file in the member's directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Note {
+    /// The reason why this member must not run. It is in the data directory if there is no member.
+    Fence,
+    /// The last start had `--force-new-cluster`.
+    Forced,
+}
+
+impl Note {
+    /// The name of its file.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Note::Fence => "fenced",
+            Note::Forced => "forced",
+        }
+    }
+
+    /// The path of its file in `dir`.
+    #[must_use]
+    pub fn path(self, dir: &Path) -> PathBuf {
+        dir.join(self.name())
+    }
+
+    /// The text that was written last, if there is one.
+    ///
+    /// # Errors
+    /// The file cannot be read.
+    pub fn read(self, disk: &dyn Disk, dir: &Path) -> io::Result<Option<String>> {
+        let path = self.path(dir);
+        if !disk.exists(&path)? {
+            return Ok(None);
+        }
+        let mut text = vec![0; BYTES_MAX];
+        let length = disk::read_full_at(&*disk.open(&path, Open::Read)?, 0, &mut text)?;
+        Ok(Some(String::from_utf8_lossy(&text[..length]).into_owned()))
+    }
+
+    /// Replaces the text, durably.
+    ///
+    /// # Errors
+    /// The file cannot be written. It then has the old text or the new one.
+    pub fn write(self, disk: &dyn Disk, dir: &Path, text: &str) -> io::Result<()> {
+        let next = self.path(dir).with_extension("tmp");
+        let file = disk.open(&next, Open::Create)?;
+        file.set_len(0)?;
+        file.write_at(0, text.as_bytes())?;
+        file.sync()?;
+        disk.rename(&next, &self.path(dir))?;
+        disk.sync_dir(dir)
+    }
+
+    /// Removes the file, durably, if it exists.
+    ///
+    /// # Errors
+    /// The file cannot be removed.
+    pub fn remove(self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+        if !disk.exists(&self.path(dir))? {
+            return Ok(());
+        }
+        disk.remove(&self.path(dir))?;
+        disk.sync_dir(dir)
+    }
+}
