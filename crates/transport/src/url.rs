@@ -110,6 +110,12 @@ impl Url {
         matches!(self.scheme, Scheme::Unix | Scheme::Unixs)
     }
 
+    /// Whether the URL names a TCP address that only this machine can reach.
+    pub fn is_loopback(&self) -> bool {
+        let address = self.hostname().parse::<std::net::IpAddr>();
+        self.hostname() == "localhost" || address.is_ok_and(|address| address.is_loopback())
+    }
+
     /// `host:port` of a TCP URL as written. For a socket the part before the path.
     pub fn host_port(&self) -> &str {
         &self.host

@@ -140,8 +140,8 @@ fn may_be_added(config: &Config, old: Option<u64>, listing: &Listing) -> Result<
         ));
     }
     // Such as the default. The learner would catch up all the same, on its own connections.
-    if config.urls.advertise_peer.iter().all(is_loopback)
-        && !others().flat_map(urls_of).any(|url| is_loopback(&url))
+    if config.urls.advertise_peer.iter().all(Url::is_loopback)
+        && !others().flat_map(urls_of).any(|url| url.is_loopback())
     {
         return Err(
             "--initial-advertise-peer-urls has only addresses that other machines \
@@ -155,11 +155,6 @@ fn may_be_added(config: &Config, old: Option<u64>, listing: &Listing) -> Result<
 fn urls_of(member: &Member) -> impl Iterator<Item = Url> {
     let urls = member.peer_ur_ls.iter();
     urls.filter_map(|url| Url::parse(url).ok())
-}
-
-fn is_loopback(url: &Url) -> bool {
-    let address = url.hostname().parse::<std::net::IpAddr>();
-    !url.is_socket() && (url.hostname() == "localhost" || address.is_ok_and(|a| a.is_loopback()))
 }
 
 #[cfg(test)]

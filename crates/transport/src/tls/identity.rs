@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use arc_swap::ArcSwap;
+use rustls::pki_types::UnixTime;
 
 use super::Role;
 use super::files::{Files, Kind, Stamp};
@@ -20,6 +21,7 @@ use super::loaded::{Loaded, Terms};
 use super::options::Setup;
 use super::self_signed;
 use super::suites::Offer;
+use super::x509::{self, Certificate, Roots};
 use crate::counters::{Counter, Gauge};
 use crate::go_errors;
 use logging::{Level, Note, timestamp};
@@ -156,6 +158,41 @@ impl TlsIdentity {
     pub fn ends(&self) -> Vec<(&'static str, i64)> {
         let ends = &self.current.load().ends;
         ends.iter().map(|(kind, end)| (kind.name(), *end)).collect()
+    }
+
+    /// Whether the other end of an incoming connection must present a certificate.
+    pub fn demands_certificate(&self) -> bool {
+        self.terms.demands_certificate
+    }
+
+    /// Whether a certificate that was issued for the connections of `other` passes here, too: no
+    /// name is required, and a CA of `other` is one of ours or was issued by one. The system's CAs
+    /// issue certificates to everybody.
+    pub fn accepts_certificates_of(&self, other: &TlsIdentity) -> bool {
+        if !(self.terms.common_names.is_empty() && self.terms.hosts.is_empty()) {
+            return false;
+        }
+        let (own, theirs) = (self.current.load(), other.current.load());
+        let Some(own) = &own.authorities else {
+            return true;
+        };
+        let mut roots = Roots::default();
+        let mut keys = Vec::new();
+        for authority in own {
+            keys.extend(Certificate::parse(authority).map(|parsed| parsed.key.der));
+            // Loading has accepted it.
+            let _ = roots.add(authority.clone());
+        }
+        let algorithms = self.terms.offer.provider.signature_verification_algorithms;
+        let options = || x509::Options {
+            roots: &roots,
+            usage: x509::Usage::Client,
+            now: UnixTime::now(),
+            algorithms: algorithms.all,
+        };
+        let theirs = theirs.authorities.iter().flatten();
+        let mut theirs = theirs.filter_map(|authority| Certificate::parse(authority).ok());
+        theirs.any(|ca| keys.contains(&ca.key.der) || x509::verify(&ca, &[], options()).is_ok())
     }
 
     pub(super) fn skips_addresses(&self) -> bool {

@@ -40,6 +40,8 @@ pub struct Loaded {
     pub client: Arc<ClientConfig>,
     /// Expiry times in seconds since 1970. If a file has several certificates, the earliest.
     pub ends: Vec<(Kind, i64)>,
+    /// The CAs of the file. `None`: those of the system.
+    pub authorities: Option<Vec<CertificateDer<'static>>>,
 }
 
 impl Loaded {
@@ -79,7 +81,7 @@ impl Loaded {
             hosts: terms.hosts.clone(),
             revoked,
         });
-        let roots = authorities.map(roots).transpose()?;
+        let roots = authorities.clone().map(roots).transpose()?;
         let server = match &own {
             Some(own) => Some(server(terms, own, &roots, &rules)?),
             None => None,
@@ -89,6 +91,7 @@ impl Loaded {
             server,
             client,
             ends,
+            authorities,
         })
     }
 }
