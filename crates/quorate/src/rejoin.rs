@@ -15,6 +15,7 @@ mod local;
 mod plan;
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -135,7 +136,8 @@ fn connect(
     if endpoints.is_empty() {
         let voters = known.iter().flat_map(|cluster| &cluster.members);
         let voters = voters.filter(|member| !member.is_learner && member.peer_urls() != texts(own));
-        endpoints.extend(voters.flat_map(|member| member.client_urls.clone()));
+        endpoints
+            .extend(voters.flat_map(|member| dialable(&member.client_urls, member.peer_urls())));
         endpoints.sort();
         endpoints.dedup();
     }
@@ -161,6 +163,30 @@ fn connect(
             listing.cluster_id, other.id
         )),
     }
+}
+
+/// A member's client URLs, with the host of its peer URL in the place of `0.0.0.0` and `[::]`, and
+/// of a loopback address if that member is on another machine.
+fn dialable(client_urls: &[String], peer_urls: &[String]) -> Vec<String> {
+    let peer = peer_urls.iter().filter_map(|url| Url::parse(url).ok());
+    let peer = peer
+        .min_by_key(Url::is_loopback)
+        .filter(|url| !url.is_socket());
+    let dialable = |text: &String| {
+        let (url, peer) = (Url::parse(text).ok()?, peer.as_ref()?);
+        let is_any = url
+            .hostname()
+            .parse()
+            .is_ok_and(|ip: IpAddr| ip.is_unspecified());
+        let host = peer.host_port().rsplit_once(':')?.0;
+        (is_any || url.is_loopback() && !peer.is_loopback()).then(|| {
+            url.with_host(format!("{host}:{}", url.port_text()))
+                .to_string()
+        })
+    };
+    let urls = client_urls.iter();
+    urls.map(|url| dialable(url).unwrap_or(url.clone()))
+        .collect()
 }
 
 /// The member's files for clients. The other members usually trust the same authority.
@@ -232,8 +258,9 @@ impl Work<'_> {
         if !answers.iter().any(Result::is_ok) {
             let why: Vec<_> = answers.into_iter().filter_map(Result::err).collect();
             return Err(format!(
-                "no other member answers at its peer URL ({}); check the network, and the \
-                 certificates for peers",
+                "no other member answers at its peer URL ({}). If a member's address has changed, run \
+                 `etcdctl member update ID --peer-urls=URL` for it; otherwise check the network, and \
+                 the certificates for peers",
                 why.join("; ")
             ));
         }
@@ -350,4 +377,43 @@ fn peer_urls<'a>(members: impl Iterator<Item = &'a Member>) -> Vec<String> {
 
 fn texts(urls: &[Url]) -> Vec<String> {
     urls.iter().map(ToString::to_string).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_client_url_that_names_no_machine_gets_the_host_of_the_peer_url() {
+        for (client, peer, expected) in [
+            (
+                "http://0.0.0.0:2379",
+                "http://10.0.0.1:2380",
+                "http://10.0.0.1:2379",
+            ),
+            (
+                "https://[::]:2379",
+                "https://[fd00::1]:2380",
+                "https://[fd00::1]:2379",
+            ),
+            (
+                "http://localhost:2379",
+                "http://one:2380",
+                "http://one:2379",
+            ),
+            (
+                "http://127.0.0.2:2379",
+                "http://127.0.0.1:2380",
+                "http://127.0.0.2:2379",
+            ),
+            (
+                "http://10.0.1.1:2379",
+                "http://10.0.0.1:2380",
+                "http://10.0.1.1:2379",
+            ),
+        ] {
+            assert_eq!(
+                super::dialable(&[client.into()], &[peer.into()]),
+                [expected]
+            );
+        }
+    }
 }
