@@ -29,6 +29,8 @@ pub(super) const DOORS: &[&str] = &[
     "cipher-suites",
     "cors",
     "host-whitelist",
+    "root-password",
+    "root-password-file",
     "enable-v2",
     "enable-grpc-gateway",
     "discovery-cacert",

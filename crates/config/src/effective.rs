@@ -244,7 +244,7 @@ pub enum AutoCompaction {
 }
 
 /// Auth tokens and password hashing.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Auth {
     /// `simple`, or `jwt,…` as given.
     pub token: String,
@@ -252,6 +252,19 @@ pub struct Auth {
     pub bcrypt_cost: u32,
     /// Lifetime of a simple token in seconds.
     pub token_ttl_s: u64,
+    /// Empty: none was given.
+    pub root_password: String,
+    pub root_password_file: Option<PathBuf>,
+}
+
+impl std::fmt::Debug for Auth {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Auth")
+            .field("token", &self.token)
+            .field("bcrypt_cost", &self.bcrypt_cost)
+            .field("token_ttl_s", &self.token_ttl_s)
+            .finish_non_exhaustive()
+    }
 }
 
 /// Thresholds and intervals of monitoring.
@@ -467,6 +480,12 @@ impl Config {
             .into_iter()
             .filter_map(table::find)
             .any(|row| self.given.is_changed(row))
+    }
+
+    /// Whether the advertised peer URLs are the operator's choice, and not a default.
+    pub fn names_peer_urls(&self) -> bool {
+        let row = table::find("initial-advertise-peer-urls");
+        row.is_some_and(|row| self.given.is_changed(row))
     }
 
     /// The given options.
@@ -723,6 +742,8 @@ fn auth(given: &Given, notes: &mut Vec<Note>) -> Auth {
         token: given.text("auth-token"),
         bcrypt_cost: cost.unwrap_or(BCRYPT_COST_DEFAULT),
         token_ttl_s: given.uint("auth-token-ttl"),
+        root_password: given.text("root-password"),
+        root_password_file: path(given, "root-password-file"),
     }
 }
 

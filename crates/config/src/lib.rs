@@ -186,11 +186,11 @@ pub fn read(args: &[String], env: &Env<'_>) -> Outcome {
     let mut command_line = vec![env.program.clone()];
     command_line.extend(shown(args));
     let mut report = Report::default();
-    let running = Note::new(Level::Info, "Running: ").with("args", command_line);
+    let running = Note::new(Level::Info, "Running: ").with("args", command_line.clone());
     report.notes.push(running.routine());
     match load(flags, env, &EnvFile::find(env), &mut report) {
         Some(mut config) => {
-            config.command_line = [std::slice::from_ref(&env.program), args].concat();
+            config.command_line = command_line;
             Outcome::Run(Box::new(config), report.notes)
         }
         None => failed(report.notes, report.mistakes),
@@ -216,7 +216,8 @@ fn gather(flags: Given, env: &Env<'_>, file: &EnvFile, report: &mut Report) -> O
     let path = path.as_deref().or(env.variable("ETCD_CONFIG_FILE"));
     let given = match path.filter(|path| !path.is_empty()) {
         Some(path) => {
-            let given = from_file(path, env, file, report);
+            let mut given = from_file(path, env, file, report);
+            variables::beside_file(&mut given, &env.env, file, report);
             variables::overridden(&given, &flags, &env.env, file, report);
             given
         }

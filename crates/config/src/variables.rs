@@ -48,6 +48,24 @@ pub(super) fn read(
     lost_lines(given, file, report);
 }
 
+/// Reads the variables that count even beside a configuration file. Bitnami's image has both, and
+/// the store would be open without the password.
+pub(super) fn beside_file(
+    given: &mut Given,
+    env: &[(String, String)],
+    file: &EnvFile,
+    report: &mut Report,
+) {
+    for (key, text) in env.iter().filter(|(_, text)| !text.is_empty()) {
+        if let Some(row) = table::find_variable(key)
+            && row.name.starts_with("root-password")
+            && !given.is_given(row.name)
+        {
+            read_one(given, row, text, file, report);
+        }
+    }
+}
+
 /// Warns about flags and variables that would restrict access, had no configuration file
 /// overridden them, and about the lines of `file` that set nothing.
 pub(super) fn overridden(

@@ -4,8 +4,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use config::{Config, Finding};
-use logging::Note;
+use logging::{Level, Note};
 use transport::tls::{Options, Role, Setup, TlsIdentities};
+use transport::url::Url;
 
 /// [`TlsIdentities::load`], with the line of the option in its error.
 pub(super) fn load(
@@ -17,6 +18,38 @@ pub(super) fn load(
         let found = at_fault(Role::Clients, clients).or_else(|| at_fault(Role::Members, members));
         found.map_or(why, |finding| config.explain(&finding))
     })
+}
+
+/// A warning if clients need a certificate, and could get around their permissions at the peer port.
+pub(super) fn open_peer_port(config: &Config, tls: &TlsIdentities) -> Option<Note> {
+    if !(tls.clients.is_used() && tls.clients.demands_certificate()) {
+        return None;
+    }
+    let is_open = |url: &&Url| !(url.is_tls() && tls.members.demands_certificate());
+    let mut reachable = config
+        .urls
+        .listen_peer
+        .iter()
+        .filter(|url| !url.is_socket());
+    // The default of a member without peers.
+    let has_peers = |url: &&Url| !url.is_loopback() || config.names_peer_urls();
+    let text = if let Some(url) = reachable.clone().filter(has_peers).find(is_open) {
+        format!(
+            "the peer port {url} asks for no certificate, so any client can read and change all data \
+             through raft; use an https URL with --peer-client-cert-auth and a CA of its own in \
+             --peer-trusted-ca-file"
+        )
+    } else if reachable.any(|url| !is_open(&url))
+        && tls.members.accepts_certificates_of(&tls.clients)
+    {
+        "the peer port accepts the certificates of clients, which can then read and change all data \
+         through raft, whatever their roles; give the members a CA of their own in \
+         --peer-trusted-ca-file, or name their certificates in --peer-cert-allowed-cn"
+            .to_owned()
+    } else {
+        return None;
+    };
+    Some(Note::new(Level::Warn, text))
 }
 
 /// Loads each file or pair by itself, to find the one that fails.

@@ -1,5 +1,6 @@
 //! Lets other threads stop a member, also while it starts.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
 
 use tokio::runtime::Runtime;
@@ -12,6 +13,7 @@ use super::StartError;
 #[derive(Debug, Default)]
 pub struct Control {
     is_stopping: watch::Sender<bool>,
+    has_started: AtomicBool,
     socket_files: Mutex<Vec<Weak<SocketFile>>>,
 }
 
@@ -30,6 +32,11 @@ impl Control {
         {
             file.remove();
         }
+    }
+
+    /// Counts a start. Returns false for one after [`End::Restart`](super::End::Restart).
+    pub(super) fn is_first_start(&self) -> bool {
+        !self.has_started.swap(true, Ordering::Relaxed)
     }
 
     pub(super) fn track(&self, listener: &Listener) {

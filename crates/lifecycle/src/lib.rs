@@ -26,6 +26,7 @@ mod repair;
 mod running;
 mod settings;
 mod start;
+mod startup;
 mod takeover;
 mod untouched;
 

@@ -75,7 +75,8 @@ impl Sockets {
     ) -> Result<Arc<TlsIdentities>, String> {
         let (clients, members) = (config.tls(Role::Clients), config.tls(Role::Members));
         let (tls, notes) = certificates::load(config, &clients, &members)?;
-        notes.iter().for_each(logging::note);
+        let open_port = certificates::open_peer_port(config, &tls);
+        notes.iter().chain(&open_port).for_each(logging::note);
         for listening in &mut self.clients {
             listening.secure(&tls, files)?;
         }

@@ -12,6 +12,7 @@ use archive::Location;
 use config::{Config, Finding, Report};
 use logging::{Level, Output};
 use member::auth::TokenKind;
+use member::cluster::root_password;
 use member::traces::Traces;
 use services::Mistake;
 use storage::datadir::{DataDir, Layout, Permissions, State, switch};
@@ -22,6 +23,7 @@ use transport::listen::{Listener, SocketOptions};
 use transport::tls::{Acceptor, Address, Role, Setup};
 use transport::url::Url;
 
+use super::startup::{self, Fence};
 use super::untouched::Untouched;
 use super::{certificates, is_proxy, settings, takeover};
 
@@ -73,6 +75,9 @@ impl Rehearsal<'_> {
             "auth-token",
             TokenKind::read(&config.auth.token, config.auth.token_ttl_s),
         );
+        if let Err(why) = root_password::read(config) {
+            self.report.stop(why);
+        }
         if let Some(output) = &config.audit_log {
             self.log_file("audit-log", output);
         }
@@ -154,7 +159,10 @@ impl Rehearsal<'_> {
             Ok(loaded) => loaded,
             Err(why) => return self.report.stop(why),
         };
-        for note in notes.into_iter().filter(|note| note.level != Level::Info) {
+        let notes = notes
+            .into_iter()
+            .chain(certificates::open_peer_port(config, &tls));
+        for note in notes.filter(|note| note.level != Level::Info) {
             self.report.warn(note.message);
         }
         let secured = config.urls.listen_peer.iter().find(|url| url.is_tls());
@@ -246,12 +254,18 @@ impl Rehearsal<'_> {
     /// Checks the options that count only without data.
     fn founding(&mut self, state: State) {
         let config = self.config;
-        if state == State::Fresh && config.force_new_cluster {
-            let text = format!(
-                "--force-new-cluster needs the data of a member, and there is none in {}",
-                config.data_dir.display()
-            );
-            self.stop(Finding::new("force-new-cluster", text));
+        match (state, config.force_new_cluster, Fence::read(config)) {
+            (State::Fresh, true, _) => {
+                self.stop(Finding::new("force-new-cluster", startup::nothing_to_force(config)));
+            }
+            (State::Member, true, _) => self.report.warn(
+                "--force-new-cluster removes all other members if they are down; set it for one start only"
+                    .to_owned(),
+            ),
+            (State::Member, false, Some(fence)) => self.stop(Finding::new("data-dir", fence.refusal)),
+            // It does not hold for a member that was added again.
+            (State::Fresh, false, Some(fence)) => self.report.warn(fence.refusal),
+            (_, false, None) => {}
         }
         self.check("data-dir", super::neighbours::check(config));
         if config.bootstrap.discovery.is_some() {

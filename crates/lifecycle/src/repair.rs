@@ -4,14 +4,13 @@ use std::sync::Arc;
 
 use config::Config;
 use member::peer::client::PeerClient;
-use member::peer::recovery;
+use member::peer::{Ports, recovery};
 use member::threads::NO_SPACE_RETRY;
 use replica::boot::{self, Booted};
 use replica::repair::{self, Repair};
 use storage::disk::Disk;
 use storage::fault::{Fault, FaultKind};
 use storage::outdated;
-use tokio::runtime::Runtime;
 
 use super::{Control, StartError};
 
@@ -21,22 +20,24 @@ pub(super) struct Opener<'a> {
     pub params: boot::Params,
     pub disk: Arc<dyn Disk>,
     pub peer_client: &'a PeerClient,
-    pub runtime: &'a Runtime,
+    pub ports: &'a Ports,
     pub control: &'a Control,
 }
 
 impl Opener<'_> {
-    /// Also returns the damage that was repaired.
-    pub(super) fn open(&self) -> Result<(Booted, Vec<Fault>), StartError> {
+    /// Makes the repairs that need no decision, and adds their damage to `repaired`.
+    pub(super) fn open(
+        &self,
+        repaired: &mut Vec<Fault>,
+    ) -> Result<Result<Booted, Fault>, StartError> {
         let layout = &self.params.layout;
         let had_member = layout.has_member(&*self.disk).unwrap_or(false);
-        let mut repaired = Vec::new();
         let mut booted = self.boot_when_there_is_room(had_member)?;
         if booted.is_ok() && outdated::take(&*self.disk, &layout.store_dir()) {
             drop(booted);
             let text = "the store lacks a record that the other members have compacted away";
             let damage = Fault::new(FaultKind::Gap, text);
-            if self.copy_store(&damage)? {
+            if self.has_peers() && self.copy_store(&damage)? {
                 repaired.push(damage);
             }
             booted = self.boot_when_there_is_room(had_member)?;
@@ -61,13 +62,16 @@ impl Opener<'_> {
                 booted = self.boot_when_there_is_room(had_member)?;
             }
         }
-        if let Some(damage) = damage_of(&booted)
-            && self.copy_store(&damage)?
-        {
-            repaired.push(damage);
-            booted = self.boot_when_there_is_room(had_member)?;
-        }
-        Ok((booted?, repaired))
+        Ok(booted)
+    }
+
+    /// Whether the copy of another member would end this fault.
+    pub(super) fn can_repair(&self, fault: &Fault) -> bool {
+        fault.is_damage() && self.params.layout.has_member(&*self.disk).unwrap_or(false)
+    }
+
+    pub(super) fn has_peers(&self) -> bool {
+        !self.other_urls().is_empty()
     }
 
     /// A start writes the ends of its files again, and a file system that copies on write needs room for
@@ -89,18 +93,18 @@ impl Opener<'_> {
     }
 
     /// Returns whether another member has given a copy of its store.
-    fn copy_store(&self, damage: &Fault) -> Result<bool, StartError> {
-        let urls = self.other_urls();
-        if urls.is_empty() || self.config.force_new_cluster {
-            return Ok(false);
-        }
+    pub(super) fn copy_store(&self, damage: &Fault) -> Result<bool, StartError> {
+        let (urls, me) = (self.other_urls(), self.params.identity);
         tracing::error!(
             damage = damage.finding(),
             "found damage in a file; asking the other members for a copy of the store"
         );
         let begin = || Repair::begin(self.disk.clone(), self.params.clone());
-        let copy = recovery::copy_store(self.peer_client, self.params.identity, &urls, begin);
-        let copied = self.control.unless_stopped(self.runtime, copy)?;
+        let copy = recovery::copy_store(self.peer_client, me, &urls, begin);
+        let copy = self
+            .ports
+            .serve_during(self.peer_client, me.cluster_id, copy);
+        let copied = self.control.unless_stopped(self.ports.runtime(), copy)?;
         match &copied {
             Ok(url) => tracing::info!(from = url, "copied the store"),
             Err(why) => tracing::error!(error = why, "cannot replace the store by a copy"),

@@ -1,18 +1,20 @@
 //! A member that has started: it serves, and stops.
 
+use std::cell::RefCell;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use config::Config;
 use member::Member;
+use member::cluster::{addresses, comparison, root_password};
 use member::peer::Peers;
 use member::threads::Threads;
 use member::threads::metered::MeteredDisk;
 use storage::datadir::DataDir;
 use storage::fault::FaultKind;
 use tokio::runtime::Runtime;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use transport::{Protocols, Transport};
 
 use super::Control;
@@ -21,6 +23,7 @@ use super::leadership::{hand_over, until_published};
 use super::lines::{log_closing, log_ready, log_removed, urls};
 use super::listeners::{Listening, accept_all, accept_local};
 use super::presence::Presence;
+use super::startup::{Fence, Guard};
 
 /// Time limits of a graceful stop: for open calls, then for the last checkpoint.
 const DRAIN: Duration = Duration::from_secs(5);
@@ -48,6 +51,9 @@ pub enum End {
 /// A member that has started. The fields are dropped in their order, the data last.
 pub struct Running {
     pub(super) by_name: Option<ByName>,
+    /// Taken by [`Running::serve`].
+    pub(super) guard: RefCell<Option<Guard>>,
+    pub(super) admission: Admission,
     pub(super) config: Config,
     pub(super) control: Arc<Control>,
     pub(super) runtime: Runtime,
@@ -56,6 +62,36 @@ pub struct Running {
     pub(super) peers: Peers,
     pub(super) threads: Threads,
     pub(super) data: Data,
+}
+
+/// The steps between taking part in the cluster and serving clients.
+pub(super) struct Admission {
+    pub root_password: Option<String>,
+    /// Whether clients wait for a comparison with the other members.
+    pub is_compared: bool,
+}
+
+impl Admission {
+    async fn until_passed(&self, member: &Arc<Member>, config: &Config) {
+        until_published(member, &config.name, &urls(&config.urls.advertise_client)).await;
+        addresses::update_if_alone(member, config).await;
+        if self.is_compared {
+            comparison::before_serving(member).await;
+        }
+        if let Some(password) = &self.root_password {
+            root_password::enable_authentication(member, password).await;
+        }
+    }
+}
+
+/// Waits until a member that has started has been without a leader for two election timeouts.
+async fn until_leaderless(member: &Member) {
+    loop {
+        tokio::time::sleep(2 * member.settings().election_timeout).await;
+        if !member.raft.has_leader() {
+            return;
+        }
+    }
 }
 
 impl Running {
@@ -81,8 +117,10 @@ impl Running {
         // Serve metrics from the start, so that monitoring sees a member that still waits for the
         // others.
         let serve_metrics = accept_all(&metrics, transport);
+        let admitted = Notify::new();
         let serve_clients = async {
-            until_published(member, &config.name, &urls(&config.urls.advertise_client)).await;
+            self.admission.until_passed(member, config).await;
+            admitted.notify_one();
             log_ready(clients.iter().chain(&metrics).copied());
             ready();
             tokio::join!(accept_all(&clients, transport), async {
@@ -91,11 +129,17 @@ impl Running {
                 }
             });
         };
-        // So is DNS: after a restart without a quorum, it answers from the member's own data.
+        // After a restart without a quorum, DNS answers from the member's own data.
         let serve_names = async {
-            self.by_name.as_ref()?.serve(transport).await;
+            let by_name = self.by_name.as_ref()?;
+            tokio::select! {
+                () = admitted.notified() => {}
+                () = until_leaderless(member) => {}
+            }
+            by_name.serve(transport).await;
             Some(())
         };
+        let guard = self.guard.take().expect("a member serves once");
         let mut presence = Presence::new(config);
         let end = self.runtime.block_on(async {
             tokio::select! {
@@ -103,8 +147,13 @@ impl Running {
                 () = member.removed.notified() => End::Removed,
                 fault = self.threads.fault() => match fault.kind() {
                     FaultKind::Reopen => End::Restart(fault.to_string()),
+                    FaultKind::Identity => {
+                        Fence::write(config, member.member_id, fault.message());
+                        End::Fault(fault.to_string())
+                    }
                     _ => End::Fault(fault.to_string()),
                 },
+                refusal = guard.run(member, config) => End::Fault(refusal),
                 loss = presence.until_lost() => End::DataGone(loss),
                 _ = futures_util::future::join(serve_clients, serve_metrics) => {
                     End::Fault("the listeners ended without an error".to_owned())

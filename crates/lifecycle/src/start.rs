@@ -15,8 +15,8 @@ use member::auth::TokenKind;
 use member::backups::Backups;
 use member::calls;
 use member::calls::watching::{self, Hubs};
-use member::cluster::bootstrap::{self, BootstrapError, Bootstrapped};
-use member::cluster::{corruption, monitor};
+use member::cluster::bootstrap::{self, BootstrapError};
+use member::cluster::{corruption, monitor, root_password};
 use member::memory::Memory;
 use member::peer::client::PeerClient;
 use member::peer::dial;
@@ -30,16 +30,15 @@ use replica::boot::Booted;
 use state::membership;
 use storage::datadir::Layout;
 use storage::disk::{OsDisk, OsDiskUnsynced};
-use storage::fault::Fault;
 use tokio::runtime::Runtime;
 
 use super::by_name::{self, ByName};
 use super::leadership::elect_early;
 use super::lines::{log_identity, log_start};
 use super::listeners::Sockets;
-use super::repair::Opener;
-use super::running::{Data, End, Running};
-use super::settings::{boot_params, file_limit, settings, transport_options, watch_limits};
+use super::running::{Admission, Data, End, Running};
+use super::settings::{file_limit, settings, transport_options, watch_limits};
+use super::startup::{Opened, Starter};
 use super::{Control, takeover};
 
 /// Reasons for giving up a start. The texts are for the operator.
@@ -75,7 +74,7 @@ impl From<BootstrapError> for StartError {
     }
 }
 
-/// Starts a member. It takes part in its cluster at once, and serves clients in [`Running::serve`].
+/// Starts a member. It takes part in its cluster and serves clients in [`Running::serve`].
 ///
 /// # Errors
 /// No thread, socket or lock is left then.
@@ -83,6 +82,7 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
     let files = file_limit().map_err(StartError::System)?;
     let tokens = TokenKind::read(&config.auth.token, config.auth.token_ttl_s);
     let tokens = tokens.map_err(StartError::Config)?;
+    let root_password = root_password::read(&config).map_err(StartError::Config)?;
     let names = by_name::settings(&config).map_err(|why| StartError::Config(why.to_string()))?;
     let backups = super::backups::settings(&config);
     let backups = backups.map_err(|why| StartError::Config(why.to_string()))?;
@@ -110,8 +110,20 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
     let dialer = dial::to_members(&config, tls.members.clone());
     let peer_client = PeerClient::new(dialer.clone());
     let memory = Arc::new(Memory::new(config.memory_limit));
-    let (beginning, booted, repaired) =
-        open_data(&config, &disk, &peer_client, &memory, &runtime, &control)?;
+    let Opened {
+        beginning,
+        booted,
+        repaired,
+        guard,
+    } = open_data(&Starter {
+        config: &config,
+        disk: disk.clone(),
+        peer_client: &peer_client,
+        memory: &memory,
+        ports: &sockets.peers,
+        runtime: &runtime,
+        control: &control,
+    })?;
 
     let cores = std::thread::available_parallelism()
         .map_or(1, usize::from)
@@ -140,7 +152,6 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
         backups,
         traces,
     });
-    member::threads::backups::start(&member).map_err(no_thread)?;
     for damage in &repaired {
         member.metrics.damaged_files.inc();
         log_repair(&member, damage);
@@ -159,8 +170,14 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
     let transport = api.start(&options, queues.answers, queues.deliveries);
     let transport = transport.map_err(no_thread)?;
     spawn_tasks(&runtime, &config, member, is_new, beginning.remotes);
+    let admission = Admission {
+        root_password,
+        is_compared: !is_new && config.checks.initial_corrupt != InitialCheck::Off,
+    };
     let mut running = Running {
         by_name: None,
+        guard: Some(guard).into(),
+        admission,
         config,
         control,
         runtime,
@@ -170,14 +187,9 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
         threads,
         data,
     };
-    if let Some((names, ports)) = names.zip(name_ports) {
-        match ByName::start(&running.config, names, ports, running.data.member()) {
-            Ok(by_name) => running.by_name = Some(by_name),
-            Err(why) => {
-                drop(running.stop(&End::Fault(why.clone())));
-                return Err(StartError::System(why));
-            }
-        }
+    if let Err(why) = start_features(&mut running, names.zip(name_ports)) {
+        drop(running.stop(&End::Fault(why.to_string())));
+        return Err(why);
     }
     Ok(running)
 }
@@ -195,29 +207,22 @@ fn disk(config: &Config) -> Arc<MeteredDisk> {
     }
 }
 
-/// Finds the member's identity, and opens or creates its data. Also returns the damage that was repaired.
-fn open_data(
-    config: &Config,
-    disk: &Arc<MeteredDisk>,
-    peer_client: &PeerClient,
-    memory: &Memory,
-    runtime: &Runtime,
-    control: &Control,
-) -> Result<(Bootstrapped, Booted, Vec<Fault>), StartError> {
-    takeover::run(config, disk.clone(), peer_client, runtime, control)?;
-    super::neighbours::check(config).map_err(StartError::Data)?;
-    let begin = bootstrap::begin(config, &**disk, peer_client);
-    let mut beginning = control.unless_stopped(runtime, begin)??;
-    let opener = Opener {
+/// Takes over, opens or creates the member's data.
+fn open_data(starter: &Starter<'_>) -> Result<Opened, StartError> {
+    let Starter {
         config,
-        params: boot_params(config, &beginning, memory),
-        disk: disk.clone(),
         peer_client,
         runtime,
         control,
-    };
-    let (booted, repaired) = opener.open()?;
+        ..
+    } = *starter;
+    takeover::run(config, starter.disk.clone(), peer_client, runtime, control)?;
+    super::neighbours::check(config).map_err(StartError::Data)?;
+    let mut opened = starter.open()?;
     control.check()?;
+    let Opened {
+        beginning, booted, ..
+    } = &mut opened;
     if booted.is_blank && !booted.is_new {
         let cluster = bootstrap::cluster_to_join(config, peer_client);
         beginning.remotes = control.unless_stopped(runtime, cluster)??;
@@ -226,15 +231,32 @@ fn open_data(
         tracing::warn!("{warning}");
     }
     log_identity(config, beginning.identity, booted.is_new);
-    if config.checks.initial_corrupt == InitialCheck::Before && !booted.is_new {
-        let (identity, timeout) = (beginning.identity, config.raft.request_timeout());
-        let view = booted.apply.published().view;
-        let check = corruption::check_start(&view, identity, peer_client, timeout);
-        control
-            .unless_stopped(runtime, check)?
-            .map_err(StartError::Data)?;
+    Ok(opened)
+}
+
+/// Starts what uses the member's data by itself, once an empty founder has listened for the members of
+/// a cluster that it may have lost.
+fn start_features(
+    running: &mut Running,
+    names: Option<(services::Settings, services::Ports)>,
+) -> Result<(), StartError> {
+    let (config, member) = (&running.config, running.data.member());
+    if let Some(guard) = running
+        .guard
+        .get_mut()
+        .as_mut()
+        .filter(|guard| guard.must_listen())
+    {
+        let listened =
+            (running.control).unless_stopped(&running.runtime, guard.settle(member, config))?;
+        listened.map_err(StartError::Data)?;
     }
-    Ok((beginning, booted, repaired))
+    member::threads::backups::start(member).map_err(no_thread)?;
+    if let Some((names, ports)) = names {
+        let by_name = ByName::start(config, names, ports, member);
+        running.by_name = Some(by_name.map_err(StartError::System)?);
+    }
+    Ok(())
 }
 
 /// The queues between the workers and the connection threads.

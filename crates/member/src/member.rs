@@ -19,6 +19,7 @@ use replica::{Input, Request, Status, v2_watch};
 use state::auth::Caller;
 use state::version::Version;
 use state::{ReadView, v2};
+use storage::wal::Identity;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use transport::counters::Counter;
 use transport::tls::TlsIdentities;
@@ -37,6 +38,11 @@ use crate::peer::queues::PeerQueues;
 use crate::programs::Programs;
 use crate::stages::Stages;
 use crate::traces::Traces;
+use gate::RaftGate;
+use verdicts::Verdicts;
+
+mod gate;
+mod verdicts;
 
 /// Limits for clients.
 #[derive(Clone, Debug)]
@@ -210,6 +216,8 @@ pub struct Member {
     pub links: Arc<PeerQueues>,
     pub programs: Programs,
     pub marks: Marks,
+    pub(crate) verdicts: Verdicts,
+    pub gate: RaftGate,
     /// Sends requests to other members.
     pub peer_client: PeerClient,
     /// Requests to the replica that do not come from a connection thread.
@@ -254,6 +262,8 @@ impl Member {
             links: Arc::new(PeerQueues::new(parts.member_id)),
             programs: Programs::load(parts.settings.member_dir.clone()),
             marks: Marks::default(),
+            verdicts: Verdicts::default(),
+            gate: RaftGate::default(),
             peer_client: parts.peer_client,
             internal_calls: InternalCalls::default(),
             removed: Notify::new(),
@@ -267,6 +277,21 @@ impl Member {
             core: parts.core,
             downgrade_cancelled: AtomicBool::new(false),
         })
+    }
+
+    /// The ids of this member and its cluster.
+    pub fn identity(&self) -> Identity {
+        Identity {
+            cluster_id: self.cluster_id,
+            member_id: self.member_id,
+        }
+    }
+
+    /// Whether a peer runs Quorate, by its connection or else by the notes of an earlier process.
+    /// `None`: it has never connected.
+    pub fn runs_quorate(&self, id: u64) -> Option<bool> {
+        let is_connected_quorate = self.links.is_quorate(id).then_some(true);
+        is_connected_quorate.or_else(|| self.programs.is_quorate(id))
     }
 
     /// Locks the watchers of v2 keys. Don't wait for anything while holding the lock.

@@ -85,7 +85,7 @@ async fn row(member: &Member, other: &ClusterMember) -> Value {
         Ok(report(member))
     } else {
         match client
-            .report(urls, (member.cluster_id, other.id), PEER_TIMEOUT)
+            .report((other.id, urls), member.identity(), PEER_TIMEOUT)
             .await
         {
             // etcd and our earlier versions know only this path.

@@ -101,6 +101,12 @@ impl Programs {
         }
     }
 
+    /// Whether this peer runs Quorate. `None`: it has never connected.
+    pub fn is_quorate(&self, id: u64) -> Option<bool> {
+        let program = *self.known.load().get(&id)?;
+        Some(matches!(program, Program::Quorate | Program::EarlyQuorate))
+    }
+
     /// Whether this peer is known to run etcd up to 3.5.
     pub fn is_etcd_with_v2(&self, id: u64) -> bool {
         self.known.load().get(&id) == Some(&Program::EtcdWithV2)

@@ -1,9 +1,10 @@
 //! Reads the whole key space for hashes, on another thread.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use state::KvHash;
+use state::digest::Digest;
 
 use crate::{Error, Member};
 
@@ -15,6 +16,20 @@ pub async fn hash_of(member: &Arc<Member>, revision: i64) -> Result<KvHash, Erro
     let hash = beside(place, move || view.hash_kv(revision)).await??;
     member.metrics.hash_rev.observe(begun.elapsed());
     Ok(hash)
+}
+
+/// Waits for the digest at a mark, with the hash of the keys. The caller needs a time limit: a
+/// snapshot can skip the mark.
+pub(crate) async fn digest_at(member: &Member, mark: u64) -> Option<Digest> {
+    let digest = member.marks.digest(mark).await?;
+    let place = member.long_calls.hash().await.ok()?;
+    let mut view = member.view.load_full();
+    // The marks of a batch may be handed over before its view.
+    while view.applied().0 < mark {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        view = member.view.load_full();
+    }
+    beside(place, move || digest.hash_keys(&view)).await.ok()
 }
 
 /// Runs a long read on another thread. It holds `place` until it is done, even if the client is

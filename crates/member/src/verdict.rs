@@ -1,4 +1,20 @@
 //! The verdict on this member's data. Everything that copies or serves the data follows it.
+//!
+//! | consumer | `Agrees` | `Unknown` | disputed | `Differs` |
+//! |---|---|---|---|---|
+//! | clients, after a start | served | served | wait | refused |
+//! | DNS, the catalog, backups | served | served | served | refused |
+//! | a snapshot for a peer | sent | sent | refused | refused |
+//! | a copy for a repair | sent | sent after a delay | refused | refused |
+//!
+//! `Unknown` data is used, because a cluster with a member of etcd, or with just a quorum left, can't
+//! do better. `cluster::comparison` finds the verdict.
+
+use std::time::Duration;
+
+use proto::etcdserverpb::AlarmType;
+use replica::corruption::ANY_MEMBER;
+use replica::digests::Standing;
 
 use crate::Member;
 
@@ -13,17 +29,92 @@ pub enum Verdict {
     Differs,
 }
 
+/// The reason why a member gives no copy of its store to another one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum NoCopy {
+    #[error("the data of this member differs from that of the others")]
+    Differs,
+    #[error(
+        "the data of this member differs from that of another one, and no majority shows which is \
+         right; compare their keys, and stop the member whose data is wrong"
+    )]
+    Disputed,
+}
+
 impl Member {
     /// The current verdict. Does not block.
     pub fn verdict(&self) -> Verdict {
-        if self.raft.is_quarantined() {
+        let view = self.view.load();
+        let is_corrupt = |id| view.alarms().has(id, AlarmType::Corrupt);
+        if view.alarms().is_quarantined(self.member_id)
+            || is_corrupt(self.member_id)
+            || is_corrupt(ANY_MEMBER.0)
+        {
             return Verdict::Differs;
         }
-        Verdict::Unknown
+        if self.is_sole_voter() {
+            let index = view.applied().0;
+            return Verdict::Agrees { index };
+        }
+        match self.verdicts.last() {
+            Some((Standing::Agrees, index)) => Verdict::Agrees { index },
+            Some((Standing::Differs, _)) => Verdict::Differs,
+            _ => Verdict::Unknown,
+        }
     }
 
     /// A verdict that covers everything applied before this call. Works on every tokio runtime.
     pub async fn verify(&self) -> Verdict {
-        self.verdict()
+        let applied = self.view.load().applied().0;
+        let current = || match self.verdict() {
+            Verdict::Agrees { index } if index < applied => Verdict::Unknown,
+            verdict => verdict,
+        };
+        if current() == Verdict::Unknown {
+            let _ = tokio::time::timeout(self.verify_timeout(), self.verdicts.next()).await;
+        }
+        current()
+    }
+
+    /// A comparison that is in flight may have to end first.
+    fn verify_timeout(&self) -> Duration {
+        3 * self.settings().request_timeout
+    }
+
+    /// Whether another voter has other data, and no majority has decided which is right.
+    pub fn is_disputed(&self) -> bool {
+        matches!(self.verdicts.last(), Some((Standing::Disputed, _))) && !self.is_sole_voter()
+    }
+
+    fn is_sole_voter(&self) -> bool {
+        let view = self.view.load();
+        let voters = view.members().members.values().filter(|m| !m.is_learner);
+        voters.map(|voter| voter.id).eq([self.member_id])
+    }
+
+    /// Verifies the data before it replaces that of `receiver`, which takes no part. Returns whether
+    /// it is confirmed, or there is no other voter that could confirm it.
+    pub(crate) async fn verify_copy(&self, receiver: u64) -> Result<bool, NoCopy> {
+        let view = self.view.load_full();
+        let voters = view.members().members.values().filter(|m| !m.is_learner);
+        let voters: Vec<u64> = voters.map(|voter| voter.id).collect();
+        let is_witness = |id: &&u64| ![self.member_id, receiver].contains(id);
+        let witnesses = || voters.iter().filter(is_witness);
+        let connected = witnesses().filter(|id| self.connected_for(**id).is_some());
+        let connected = connected.count();
+        // A comparison needs a quorum.
+        let is_possible = connected > 0 && 2 * (1 + connected) > voters.len();
+        let verdict = match is_possible {
+            true => self.verify().await,
+            false => self.verdict(),
+        };
+        match verdict {
+            // There is no other data. An alarm may be left from a member that was removed.
+            _ if self.is_sole_voter() => Ok(true),
+            Verdict::Differs => Err(NoCopy::Differs),
+            _ if is_possible && self.is_disputed() => Err(NoCopy::Disputed),
+            Verdict::Agrees { .. } if is_possible => Ok(true),
+            _ => Ok(witnesses().count() == 0),
+        }
     }
 }

@@ -21,13 +21,10 @@ pub(crate) fn run(config: &Config) -> ExitCode {
         Ok(signals) => signals,
         Err(why) => return fatal(format!("cannot handle signals: {why}")),
     };
-    let mut config = config.clone();
     loop {
-        if let Some(code) = run_once(&config, &signals) {
+        if let Some(code) = run_once(config, &signals) {
             return code;
         }
-        // It has had its effect, and would now remove the members that were added since.
-        config.force_new_cluster = false;
         member::allocator_trim::ask();
         member::allocator_trim::give();
     }

@@ -10,7 +10,7 @@
 //! on all of them, and counts them as committed. etcd bootstraps in the same way. So the membership
 //! is part of the log.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use prost::Message as _;
@@ -94,6 +94,10 @@ pub struct Booted {
     /// Whether the log has no entry yet: the member was added to a cluster, and can't know who else
     /// belongs to it.
     pub is_blank: bool,
+    /// The members after all changes in the log, committed or not.
+    pub members: Vec<Member>,
+    /// Index and term of the last entry known to be committed.
+    pub committed: (u64, u64),
 }
 
 /// Opens or creates the member in its directories.
@@ -160,7 +164,9 @@ pub fn start(disk: Arc<dyn Disk>, params: Params) -> Result<Booted, Fault> {
     );
     let is_blank = log.last_index == 0;
     let ids = Arc::new(RequestIds::new(params.config.member, params.drawn));
+    let members = members_after(&state, &log.entries).into_values().collect();
     let core = start_raft(&params, &state, log)?;
+    let committed = core.committed();
     let duties = start_duties(&params, &state);
     let view = state.view();
     let mut replica = Replica::new(
@@ -182,6 +188,8 @@ pub fn start(disk: Arc<dyn Disk>, params: Params) -> Result<Booted, Fault> {
         data_dir,
         is_new,
         is_blank,
+        members,
+        committed,
     })
 }
 
@@ -280,20 +288,19 @@ fn go_on_alone(
     Ok(())
 }
 
-/// Changes that leave only this member, to be applied after the whole log. It becomes a voter
-/// first, because a configuration needs one.
-fn changes_to_be_alone(
-    me: u64,
-    state: &State,
-    entries: &[raftpb::Entry],
-) -> Vec<raftpb::ConfChange> {
+/// The members by id, once the entries that the state has not applied yet are applied. It includes
+/// those whose addition the state will reject.
+fn members_after(state: &State, entries: &[raftpb::Entry]) -> BTreeMap<u64, Member> {
     use raftpb::ConfChangeType as Kind;
     let view = state.view();
-    let conf_state = view.members().conf_state();
-    let mut voters: BTreeSet<u64> = conf_state.voters.into_iter().collect();
-    let mut all: BTreeSet<u64> = view.members().members.keys().copied().collect();
-    all.extend(&voters);
-    all.extend(conf_state.learners);
+    let (mut members, known) = (view.members().members.clone(), view.members().conf_state());
+    // Raft's configuration decides, also if it differs from the list.
+    for id in known.voters.iter().chain(&known.learners) {
+        members.entry(*id).or_default().id = *id;
+    }
+    for member in members.values_mut() {
+        member.is_learner = !known.voters.contains(&member.id);
+    }
     let is_new = |entry: &&raftpb::Entry| {
         entry.index() > state.applied().0 && entry.r#type() == raftpb::EntryType::EntryConfChange
     };
@@ -302,30 +309,45 @@ fn changes_to_be_alone(
     });
     for change in changes {
         let id = change.node_id();
+        let named = Member {
+            id,
+            is_learner: change.r#type() == Kind::ConfChangeAddLearnerNode,
+            ..Member::from_json(change.context()).unwrap_or_default()
+        };
+        let voters = members.values().filter(|member| !member.is_learner);
+        let is_last_voter = voters.map(|member| member.id).eq([id]);
         match change.r#type() {
-            Kind::ConfChangeAddNode => {
-                all.insert(id);
-                voters.insert(id);
-            }
-            Kind::ConfChangeAddLearnerNode => {
-                all.insert(id);
-            }
+            Kind::ConfChangeAddNode => members.entry(id).or_insert(named).is_learner = false,
+            Kind::ConfChangeAddLearnerNode => _ = members.entry(id).or_insert(named),
             // The state rejects this change: the last voter stays.
-            Kind::ConfChangeRemoveNode if voters.iter().eq([&id]) => {}
-            Kind::ConfChangeRemoveNode => {
-                all.remove(&id);
-                voters.remove(&id);
+            Kind::ConfChangeRemoveNode if is_last_voter => {}
+            Kind::ConfChangeRemoveNode => _ = members.remove(&id),
+            Kind::ConfChangeUpdateNode => {
+                if let Some(member) = members.get_mut(&id) {
+                    member.peer_urls = named.peer_urls;
+                }
             }
-            Kind::ConfChangeUpdateNode => {}
         }
     }
+    members
+}
+
+/// Changes that leave only this member, to be applied after the whole log. It becomes a voter
+/// first, because a configuration needs one.
+fn changes_to_be_alone(
+    me: u64,
+    state: &State,
+    entries: &[raftpb::Entry],
+) -> Vec<raftpb::ConfChange> {
+    use raftpb::ConfChangeType as Kind;
+    let all = members_after(state, entries);
     let change = |kind: Kind, id: u64, context: Vec<u8>| raftpb::ConfChange {
         r#type: Some(kind as i32),
         node_id: Some(id),
         context: (!context.is_empty()).then(|| context.into()),
         ..Default::default()
     };
-    let is_member = all.contains(&me);
+    let is_member = all.contains_key(&me);
     let own = |kind: Kind, urls: &[&str]| {
         let member = Member {
             id: me,
@@ -336,10 +358,10 @@ fn changes_to_be_alone(
         change(kind, me, ChangeContext { member, is_promote }.to_json())
     };
     let mut changes = Vec::new();
-    if !voters.contains(&me) {
+    if all.get(&me).is_none_or(|own| own.is_learner) {
         changes.push(own(Kind::ConfChangeAddNode, &[]));
     }
-    let others = all.into_iter().filter(|id| *id != me);
+    let others = all.into_keys().filter(|id| *id != me);
     changes.extend(others.map(|id| change(Kind::ConfChangeRemoveNode, id, Vec::new())));
     // The member of a backup. Until now another one may have had this URL.
     if !is_member {

@@ -107,7 +107,7 @@ pub fn compare_compaction(me: MemberId, own: &KvHash, told: &[Reported]) -> Comp
 }
 
 /// Compares this member's value with those of all others. `None`: it is not known.
-pub(crate) fn compare_values<V: Ord>(
+fn compare_values<V: Ord>(
     (me, own): (MemberId, V),
     others: impl Iterator<Item = (MemberId, Option<V>)>,
 ) -> Compared {

@@ -1,6 +1,7 @@
 //! Compares the digests of all members at one mark of the log ([`state::digest`]).
 //!
-//! Members whose v2 stores only count from different numbers have the same data. They are
+//! The majority of the voters decides. A learner has no say, because its data is a copy of the
+//! leader's. Members whose v2 stores only count from different numbers have the same data. They are
 //! renumbered, not blamed.
 
 use std::collections::BTreeMap;
@@ -10,11 +11,13 @@ use state::digest::Digest;
 use state::v2;
 
 use crate::MemberId;
-use crate::corruption::{ANY_MEMBER, Compared, compare_values};
+use crate::corruption::ANY_MEMBER;
 
 /// The parts of the data that are compared, each by itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
+    Revision,
+    Keys,
     V2Keys,
     Users,
     /// A difference is no proof of damage: see [`Digest::passwords`].
@@ -24,10 +27,22 @@ pub enum Part {
 }
 
 impl Part {
+    const ALL: [Part; 7] = [
+        Part::Revision,
+        Part::Keys,
+        Part::V2Keys,
+        Part::Users,
+        Part::Passwords,
+        Part::Leases,
+        Part::Members,
+    ];
+
     /// Its name in the log.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
+            Part::Revision => "revision",
+            Part::Keys => "keys",
             Part::V2Keys => "keys of the v2 API",
             Part::Users => "users and roles",
             Part::Passwords => "passwords",
@@ -37,9 +52,32 @@ impl Part {
     }
 }
 
+/// One member of a comparison.
+#[derive(Clone, Copy, Debug)]
+pub struct Participant {
+    pub id: MemberId,
+    pub is_learner: bool,
+    /// `None`: it has not responded.
+    pub digest: Option<Digest>,
+}
+
+/// How the data of the comparing member relates to that of the voters. Ordered from good to bad.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Standing {
+    /// A majority has the same data.
+    Agrees,
+    /// Too few have responded, and none of them differs.
+    Unknown,
+    /// A voter differs, and the missing responses would decide which is right.
+    Disputed,
+    /// A majority has other data, or no majority is possible.
+    Differs,
+}
+
 /// Result of a comparison.
 #[derive(Debug, PartialEq)]
 pub struct Findings {
+    pub standing: Standing,
     /// The members that differ from the majority in a part; [`ANY_MEMBER`] if there is no majority.
     pub different: Vec<(Part, Vec<MemberId>)>,
     /// The request to propose if the v2 stores differ only in their numbers.
@@ -48,49 +86,42 @@ pub struct Findings {
     pub is_complete: bool,
 }
 
-/// Compares this member's digest at `mark` with those of the others. `None`: no answer.
+/// Compares the digests at `mark`. `all` begins with the comparing member, which has a digest.
 #[must_use]
-pub fn compare(
-    mark: u64,
-    own: (MemberId, Digest),
-    others: &[(MemberId, Option<Digest>)],
-) -> Findings {
-    let answered = others.iter().filter_map(|(_, digest)| *digest);
-    let all: Vec<Digest> = answered.chain([own.1]).collect();
-    let is_complete = all.len() > others.len();
+pub fn compare(mark: u64, all: &[Participant]) -> Findings {
+    let own = all[0].digest.expect("the comparing member has its digest");
+    let digests: Vec<Digest> = all.iter().filter_map(|one| one.digest).collect();
+    let is_complete = digests.len() == all.len();
     // If the nodes have other numbers, the store's index must be off by the same difference.
-    let are_nodes_off = all.iter().any(|d| d.v2_newest != own.1.v2_newest);
-    let value = |part, digest: Digest| match part {
-        Part::V2Keys if are_nodes_off => {
-            (digest.v2, digest.v2_index.wrapping_sub(digest.v2_newest))
-        }
-        Part::V2Keys => (digest.v2, 0),
-        Part::Users => (digest.users.into(), 0),
-        Part::Passwords => (digest.passwords.into(), 0),
-        Part::Leases => (digest.leases.into(), 0),
-        Part::Members => (digest.members.into(), 0),
+    let are_nodes_off = digests.iter().any(|d| d.v2_newest != own.v2_newest);
+    let value = |part, digest: Digest| {
+        Some(match part {
+            Part::Revision => (digest.keys?.revision.unsigned_abs(), 0),
+            Part::Keys if digest.keys?.compacted != own.keys?.compacted => return None,
+            Part::Keys => (digest.keys?.hash?.into(), 0),
+            Part::V2Keys if are_nodes_off => {
+                (digest.v2, digest.v2_index.wrapping_sub(digest.v2_newest))
+            }
+            Part::V2Keys => (digest.v2, 0),
+            Part::Users => (digest.users.into(), 0),
+            Part::Passwords => (digest.passwords.into(), 0),
+            Part::Leases => (digest.leases.into(), 0),
+            Part::Members => (digest.members.into(), 0),
+        })
     };
-    let mut different = Vec::new();
-    let mut are_keys_same = false;
-    for part in [
-        Part::V2Keys,
-        Part::Users,
-        Part::Passwords,
-        Part::Leases,
-        Part::Members,
-    ] {
-        let others = others.iter();
-        let others = others.map(|(id, digest)| (*id, digest.map(|digest| value(part, digest))));
-        match compare_values((own.0, value(part, own.1)), others) {
-            Compared::Same => are_keys_same |= part == Part::V2Keys,
-            Compared::Incomplete => {}
-            // The missing answer may make a majority, and then only one member goes out of service.
-            Compared::Different(members) if members == [ANY_MEMBER] && !is_complete => {}
-            Compared::Different(members) => different.push((part, members)),
+    let (mut standing, mut different) = (Standing::Agrees, Vec::new());
+    for part in Part::ALL {
+        let (found, members) = vote(all, |digest| value(part, digest));
+        if part != Part::Passwords {
+            standing = standing.max(found);
+        }
+        if !members.is_empty() {
+            different.push((part, members));
         }
     }
+    let are_keys_same = is_complete && different.iter().all(|(part, _)| *part != Part::V2Keys);
     let mut indexes = BTreeMap::<u64, usize>::new();
-    for digest in &all {
+    for digest in &digests {
         *indexes.entry(digest.v2_index).or_default() += 1;
     }
     // Most clients keep their numbers. Among equally many the highest wins.
@@ -99,16 +130,58 @@ pub fn compare(
         .filter(|_| are_keys_same && indexes.len() > 1)
         .map(|(index, _)| v2::to_index_at_mark(mark, *index, are_nodes_off));
     Findings {
+        standing,
         different,
         renumbering,
         is_complete,
     }
 }
 
+/// Compares one part. Returns the standing of the first member, and the members to blame.
+fn vote<V: Ord>(
+    all: &[Participant],
+    value: impl Fn(Digest) -> Option<V>,
+) -> (Standing, Vec<MemberId>) {
+    let value = |one: &Participant| value(one.digest?);
+    let voters = || all.iter().filter(|one| !one.is_learner);
+    let mut votes = BTreeMap::<V, usize>::new();
+    for value in voters().filter_map(value) {
+        *votes.entry(value).or_default() += 1;
+    }
+    let own = value(&all[0]);
+    if let Some((right, _)) = votes.iter().find(|(_, n)| 2 * **n > voters().count()) {
+        let is_wrong = |one: &&Participant| value(one).is_some_and(|value| value != *right);
+        let standing = match own {
+            Some(own) if own == *right => Standing::Agrees,
+            Some(_) => Standing::Differs,
+            None => Standing::Unknown,
+        };
+        return (
+            standing,
+            all.iter().filter(is_wrong).map(|one| one.id).collect(),
+        );
+    }
+    match votes.len() {
+        0 | 1 => (Standing::Unknown, Vec::new()),
+        _ if votes.values().sum::<usize>() == voters().count() => {
+            (Standing::Differs, vec![ANY_MEMBER])
+        }
+        // The missing response may make a majority, and then only one member is quarantined.
+        _ => (Standing::Disputed, Vec::new()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use state::digest::KeysDigest;
+
     use super::*;
 
+    const KEYS: KeysDigest = KeysDigest {
+        revision: 7,
+        compacted: 3,
+        hash: Some(6),
+    };
     const SAME: Digest = Digest {
         v2: 1,
         v2_newest: 14,
@@ -117,12 +190,27 @@ mod tests {
         passwords: 3,
         leases: 4,
         members: 5,
+        keys: Some(KEYS),
     };
 
     /// Member 1 compares.
     fn of(own: Digest, others: &[Option<Digest>]) -> Findings {
-        let others: Vec<_> = (2..).map(MemberId).zip(others.iter().copied()).collect();
-        compare(9, (MemberId(1), own), &others)
+        with_learners(own, others, &[])
+    }
+
+    fn with_learners(own: Digest, others: &[Option<Digest>], learners: &[u64]) -> Findings {
+        let digests = [&[Some(own)], others].concat();
+        let all = (1..).zip(digests).map(|(id, digest)| Participant {
+            id: MemberId(id),
+            is_learner: learners.contains(&id),
+            digest,
+        });
+        compare(9, &all.collect::<Vec<_>>())
+    }
+
+    fn keyed(keys: KeysDigest) -> Digest {
+        let keys = Some(keys);
+        Digest { keys, ..SAME }
     }
 
     fn numbered(v2_newest: u64, v2_index: u64) -> Digest {
@@ -136,6 +224,20 @@ mod tests {
     #[test]
     fn a_member_that_differs_in_any_part_is_named_with_it() {
         for (part, odd) in [
+            (
+                Part::Revision,
+                keyed(KeysDigest {
+                    revision: 8,
+                    ..KEYS
+                }),
+            ),
+            (
+                Part::Keys,
+                keyed(KeysDigest {
+                    hash: Some(0),
+                    ..KEYS
+                }),
+            ),
             (Part::V2Keys, Digest { v2: 0, ..SAME }),
             (Part::V2Keys, numbered(15, 16)),
             (Part::Users, Digest { users: 0, ..SAME }),
@@ -150,6 +252,51 @@ mod tests {
             // The third member decides, when it is back.
             let found = of(odd, &[Some(SAME), None]);
             assert_eq!((found.different, found.is_complete), (vec![], false));
+        }
+    }
+
+    #[test]
+    fn only_a_majority_of_the_voters_confirms_a_member() {
+        use Standing::{Agrees, Differs, Disputed, Unknown};
+        let odd = keyed(KeysDigest {
+            hash: Some(0),
+            ..KEYS
+        });
+        let compacted = keyed(KeysDigest {
+            compacted: 5,
+            hash: Some(0),
+            ..KEYS
+        });
+        let (old_release, salted) = (
+            Digest { keys: None, ..SAME },
+            Digest {
+                passwords: 0,
+                ..SAME
+            },
+        );
+        for (own, others, learners, standing, blamed) in [
+            (SAME, vec![], &[][..], Agrees, &[][..]),
+            (SAME, vec![Some(SAME), None], &[], Agrees, &[]),
+            (SAME, vec![None, None], &[], Unknown, &[]),
+            (SAME, vec![Some(odd), None], &[], Disputed, &[]),
+            (SAME, vec![Some(odd), Some(SAME)], &[], Agrees, &[2]),
+            (odd, vec![Some(SAME), Some(SAME)], &[], Differs, &[1]),
+            (odd, vec![Some(SAME)], &[], Differs, &[0]),
+            (SAME, vec![Some(compacted); 2], &[], Unknown, &[]),
+            (SAME, vec![Some(old_release); 2], &[], Unknown, &[]),
+            (salted, vec![Some(SAME); 2], &[], Agrees, &[1]),
+            (SAME, vec![Some(odd)], &[2], Agrees, &[2]),
+            (odd, vec![Some(SAME)], &[1], Differs, &[1]),
+            (odd, vec![Some(odd), Some(SAME), None], &[2], Disputed, &[]),
+        ] {
+            let found = with_learners(own, &others, learners);
+            let ids = found.different.iter().flat_map(|(_, ids)| ids);
+            let ids: Vec<u64> = ids.map(|id| id.0).collect();
+            assert_eq!(
+                (found.standing, &ids[..]),
+                (standing, blamed),
+                "{own:?} {others:?}"
+            );
         }
     }
 

@@ -69,20 +69,48 @@ pub fn judge(me: MemberId, answers: &[(MemberId, Vec<Member>)]) -> PriorMembersh
 }
 
 /// The message with which a member stops whose log is lost.
-pub(crate) fn lost(me: MemberId) -> Fault {
+#[must_use]
+pub fn lost(me: MemberId) -> Fault {
     Fault::new(
-        FaultKind::Gap,
+        FaultKind::Identity,
         format!(
             "the cluster knows this member ({:x}) as one that has started before, but its data directory is empty: its log is lost, and \
-             with an empty one it could vote twice. Run `quorate rejoin` with the options of this member, and then start it \
+             with an empty one it could vote twice. Run `quorate rejoin --set-aside` with the options of this member, and then start it \
              as usual. {WITHOUT_QUORUM}",
             me.0
         ),
     )
 }
 
+/// The same for a member whose log is new, but whose store has keys. Its data may well be right.
+pub(crate) fn restored_alone(me: MemberId) -> Fault {
+    Fault::new(
+        FaultKind::Gap,
+        format!(
+            "this member ({:x}) was restored from a snapshot, but other members still run with the data from before the restore, and \
+             know it as one that has started before. To restore the cluster, stop and restore all members, and then start them. To \
+             keep the cluster's data instead, run `quorate rejoin --set-aside` with the options of this member.",
+            me.0
+        ),
+    )
+}
+
+/// The message with which a member stops that has committed an entry which the cluster does not have.
+#[must_use]
+pub fn diverged(me: MemberId, index: u64) -> Fault {
+    Fault::new(
+        FaultKind::Identity,
+        format!(
+            "this member ({:x}) has another history than its cluster, which does not have its committed entry {index}: the other \
+             members were restored from a snapshot or from older files, and this one was not. Run `quorate rejoin --set-aside` with \
+             the options of this member, and then start it as usual.",
+            me.0
+        ),
+    )
+}
+
 /// What to do if the member can't be removed, because it takes a quorum to do so.
-pub(crate) const WITHOUT_QUORUM: &str = "If too few members are left for a quorum, first start the one with the newest data once with \
+pub const WITHOUT_QUORUM: &str = "If too few members are left for a quorum, first start the one with the newest data once with \
      --force-new-cluster.";
 
 /// Whether a message shows that the cluster has history, to a member whose log has no entry of a
@@ -99,7 +127,7 @@ pub(crate) fn is_shown(message: &Message, term: u64, vote: u64) -> bool {
 }
 
 /// Term of the entries that every founder writes itself. No leader has it.
-pub(crate) const FOUNDING_TERM: u64 = 1;
+pub const FOUNDING_TERM: u64 = 1;
 
 #[cfg(test)]
 mod tests {

@@ -283,6 +283,9 @@ impl RaftCore {
             T::MsgHeartbeat if message.term >= raft.term && promised > last => {
                 return Err(LogLost { promised, last });
             }
+            // The sender has another history, as after a restore that it missed. Its
+            // acknowledgement would count for entries that it does not have.
+            T::MsgAppendResponse if !message.reject && message.index > last => {}
             // Drop it as if the network had lost it. The leader notices, and resends from where our
             // disk is.
             T::MsgAppend if self.exceeds_unwritten_bytes() => {}
@@ -305,6 +308,25 @@ impl RaftCore {
         }
         self.redraw_timeout();
         Ok(())
+    }
+
+    /// Whether the message of a current leader has another term for an entry that this member has
+    /// committed. That is impossible within one history.
+    pub fn contradicts(&self, message: &raftpb::Message) -> bool {
+        let (raft, index) = (&self.node.raft, message.index());
+        let differs = |term| term != 0 && term != message.log_term();
+        message.r#type() == raftpb::MessageType::MsgApp
+            && message.to() == raft.id
+            && message.term() >= raft.term
+            && message.log_term() != 0
+            && index <= raft.raft_log.committed
+            && raft.raft_log.term(index).is_ok_and(differs)
+    }
+
+    /// Index and term of the last entry known to be committed.
+    pub fn committed(&self) -> (u64, u64) {
+        let log = &self.node.raft.raft_log;
+        (log.committed, log.term(log.committed).unwrap_or(0))
     }
 
     pub fn report_unreachable(&mut self, peer: u64) {

@@ -219,7 +219,8 @@ impl Replica {
     /// Handles `inputs` in order and appends the resulting effects to `effects`, in the order in
     /// which they must be done.
     ///
-    /// After an [`Effect::Stop`] the member ignores all inputs.
+    /// After an [`Effect::Stop`] the member ignores all inputs. A fault of kind `Identity` means that
+    /// its data is not of the cluster's history, and must not be used again.
     pub fn step(
         &mut self,
         now: Now,
@@ -269,6 +270,10 @@ impl Replica {
             Input::Peer(message) if self.is_doubtful(&message) => self.ask_past(now, effects),
             Input::Peer(message) if self.must_wait(&message) => self.keep_forwarded(now, message),
             Input::Peer(message) if self.must_drop(&message) => {}
+            Input::Peer(message) if self.core.contradicts(&message) => {
+                let fault = lost_log::diverged(self.config.member, message.index());
+                self.stop(fault, effects);
+            }
             Input::Peer(message) => {
                 if let Err(lost) = self.core.receive(&message) {
                     self.log_is_lost(lost, effects);
@@ -630,7 +635,7 @@ impl Replica {
              and then start it as usual. {WITHOUT_QUORUM}",
             self.config.member.0
         );
-        self.stop(Fault::new(FaultKind::Gap, message), effects);
+        self.stop(Fault::new(FaultKind::Identity, message), effects);
     }
 
     fn stop(&mut self, fault: Fault, effects: &mut Vec<Effect>) {

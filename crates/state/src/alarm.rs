@@ -11,7 +11,8 @@
 //! Users see the mark as an alarm CORRUPT of this member.
 //!
 //! The entry that sets the mark is an alarm request with the action ACTIVATE and the type NONE.
-//! Members of etcd from 3.5 on do nothing when they apply it. The mark has no influence on the
+//! Members of etcd from 3.5 on do nothing when they apply it; with an older one it is not proposed.
+//! The mark has no influence on the
 //! result of any other entry, so members of both kinds still agree on all data.
 
 use std::collections::BTreeSet;

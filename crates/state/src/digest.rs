@@ -1,8 +1,9 @@
-//! Hashes of all replicated data besides the keys of v3: v2 keys, users, leases and members.
+//! Hashes of all replicated data at one position of the log.
 //!
-//! This data has no history, so members can only compare it at the same position of the log. A
-//! member that wants to compare proposes a [`mark`]. Applying it hands out a [`Mark`] in O(1), and
-//! another thread computes its [`Digest`].
+//! v2 keys, users, leases and members have no history, so members can only compare them at the same
+//! position. A member that wants to compare proposes a [`mark`]. Applying it hands out a [`Mark`] in
+//! O(1), and another thread computes its [`Digest`]. The v3 keys have a history, so a mark holds
+//! only their revision, and [`Digest::hash_keys`] reads them from a later view.
 //!
 //! A digest covers meanings, not stored bytes, and nothing that may differ between healthy members.
 //! It is sent between members, so the hash of given data must never change.
@@ -47,6 +48,7 @@ pub struct Mark {
     v2: v2::View,
     leases: lease::View,
     small: Arc<SmallTables>,
+    keys: KeysDigest,
 }
 
 /// Hashes of the data at a [`Mark`].
@@ -66,6 +68,35 @@ pub struct Digest {
     pub leases: u32,
     /// Members, removed members, alarms and the cluster's version.
     pub members: u32,
+    /// The v3 keys. Earlier releases do not send it.
+    #[serde(default)]
+    pub keys: Option<KeysDigest>,
+}
+
+/// The v3 keys at a [`Mark`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeysDigest {
+    pub revision: i64,
+    /// Hashes are comparable only after the same compaction.
+    pub compacted: i64,
+    /// `None` before [`Digest::hash_keys`], and if that has failed.
+    pub hash: Option<u32>,
+}
+
+impl Digest {
+    /// Adds the hash of the v3 keys, unless a compaction has followed the mark. `view` must not be
+    /// older than the mark. Walks the whole index.
+    #[must_use]
+    pub fn hash_keys(mut self, view: &ReadView) -> Digest {
+        if let Some(keys) = &mut self.keys
+            && keys.compacted == view.compact_revision()
+        {
+            // Not `ReadView::hash_kv`: the hash that it keeps of a compaction is lost at a restart.
+            let hashed = view.reader().hash_kv(keys.revision);
+            keys.hash = hashed.ok().map(|hashed| hashed.hash);
+        }
+        self
+    }
 }
 
 impl Mark {
@@ -80,6 +111,11 @@ impl Mark {
             v2: state.v2.view(),
             leases: state.leases.view(),
             small: Arc::clone(&state.small),
+            keys: KeysDigest {
+                revision: state.store.revision,
+                compacted: state.store.compacted,
+                hash: None,
+            },
         }
     }
 
@@ -101,6 +137,7 @@ impl Mark {
             passwords,
             leases: leases.0,
             members: self.members(),
+            keys: Some(self.keys),
         }
     }
 
@@ -157,6 +194,11 @@ impl ReadView {
     #[must_use]
     pub fn mark(&self) -> Mark {
         Mark {
+            keys: KeysDigest {
+                revision: self.revision(),
+                compacted: self.compact_revision(),
+                hash: None,
+            },
             index: self.applied.0,
             v2: self.v2.clone(),
             leases: self.leases.clone(),

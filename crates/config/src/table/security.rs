@@ -70,4 +70,8 @@ pub(super) const AUTH: &[Row] = &[
         "Cost of hashing passwords, 4 to 31."),
     Row::new("auth-token-ttl", Uint, "300", "567", Works,
         "Seconds for which a simple token is valid."),
+    Row::new("root-password", Text, "", "", Works,
+        "If authentication is off at a start, enable it with this password for the user root, before any client is served.").secret(),
+    Row::new("root-password-file", Text, "", "", Works,
+        "File with that password. It takes precedence."),
 ];

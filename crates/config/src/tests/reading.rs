@@ -193,7 +193,7 @@ fn a_flag_may_not_open_the_door_that_its_variable_closes() {
 #[test]
 fn unknown_and_empty_variables_are_reported_without_their_values() {
     let env = [
-        ("ETCD_ROOT_PASSWORD", "hunter2"),
+        ("ETCD_REPLICA_SECRET", "hunter2"),
         ("ETCD_CORS", ""),
         ("ETCD_VERSION", "false"),
         ("ETCDCTL_API", "3"),
@@ -202,7 +202,7 @@ fn unknown_and_empty_variables_are_reported_without_their_values() {
     assert!(has_note(
         &notes,
         "unrecognized environment variable",
-        "ETCD_ROOT_PASSWORD"
+        "ETCD_REPLICA_SECRET"
     ));
     assert!(has_note(
         &notes,

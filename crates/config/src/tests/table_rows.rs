@@ -62,6 +62,8 @@ const OURS: &[&str] = &[
     "services-prefix",
     "services-user",
     "services-password",
+    "root-password",
+    "root-password-file",
 ];
 
 #[test]

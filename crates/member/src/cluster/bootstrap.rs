@@ -7,7 +7,7 @@
 //!   --initial-cluster-state=existing -----> ids listed by the other members, matched by peer URLs
 //! ```
 //! Without a directory, the member also asks the others whether it has started before. If so, its
-//! log is lost, and it must not start.
+//! log is lost, and `lifecycle` refuses the start.
 //!
 //! Nothing is written here, so that a mistake leaves no directory behind. Error texts are etcd's,
 //! because people search for them. Where etcd's text does not say what to do next, ours adds it.
@@ -89,13 +89,6 @@ pub async fn begin(
     // To open a directory that can't be read will fail for the same reason, and report it.
     if layout.has_member(disk).unwrap_or(true) {
         return Ok(returning(config, disk, &layout));
-    }
-    if config.force_new_cluster {
-        return Err(format!(
-            "--force-new-cluster needs the data of a member, and there is none in {}",
-            config.data_dir.display()
-        )
-        .into());
     }
     // The cluster may be listed elsewhere than in --initial-cluster.
     let config = &*discover::complete(config).await?;
@@ -188,14 +181,6 @@ async fn founding(config: &Config, peer_client: &PeerClient) -> Result<Bootstrap
     let founders = founders(config)?;
     let identity = identity_of(config, &founders)?;
     let past = past_of(peer_client, identity, &founders, TIMEOUT_NEW).await;
-    if past == PriorMembership::Started {
-        let id = id_to_hex(identity.member_id);
-        return Err(format!(
-            "member {id} has already been bootstrapped (the other members know it, and the data directory {} is empty). If its data is \
-             lost, run `quorate rejoin` with the options of this member, and then start it as usual",
-            config.data_dir.display()
-        ));
-    }
     Ok(Bootstrapped {
         identity,
         founders,
@@ -244,7 +229,6 @@ async fn joining(config: &Config, peer_client: &PeerClient) -> Result<Bootstrapp
         cluster_id: cluster.id,
         member_id,
     };
-    // If this member has started before, `replica::boot::start` rejects it.
     let past = past_of(peer_client, identity, &cluster.members, TIMEOUT_PAST).await;
     Ok(Bootstrapped {
         identity,
@@ -288,10 +272,7 @@ async fn past_of(
 /// Asks the other members again whenever the replica requests it, for as long as this member runs.
 /// They are `remotes` until a membership is applied.
 pub async fn answer_prior_membership(member: Arc<Running>, remotes: Vec<Member>) {
-    let identity = Identity {
-        cluster_id: member.cluster_id,
-        member_id: member.member_id,
-    };
+    let identity = member.identity();
     loop {
         member.prior_membership_wanted.notified().await;
         let applied = member.view.load().members().list();

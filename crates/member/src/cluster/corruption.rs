@@ -1,10 +1,10 @@
-//! Compares the hashes of all members' keys. One that differs from a majority goes out of service.
-//! [`super::digests`] does the same for all other data.
+//! etcd's checks of the members' keys, by their hashes. They also work with members of etcd.
+//! [`super::comparison`] compares all data among members of Quorate.
 //!
-//! The leader compares periodically, and each member once after it was started again. If no
+//! The leader compares periodically. A member that differs from a majority is quarantined. If no
 //! majority agrees, or if the member that differs is etcd, the leader raises the alarm CORRUPT
 //! instead, which stops the writes of the whole cluster. With `InitialCorruptCheck=true` a member
-//! compares its data before it starts, and does not start if they differ.
+//! compares its data before it takes part, and does not start if they differ.
 //!
 //! An empty store is not compared. etcd hashes it differently before and after a
 //! compaction at its newest revision. So members with equal data would seem to differ
@@ -17,49 +17,35 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::{Checks, InitialCheck};
+use config::Checks;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest};
 use replica::corruption::{self, ANY_MEMBER, Compared, Reported};
 use replica::{MemberId, Request};
-use state::ReadView;
 use state::membership::id_to_hex;
-use storage::wal::Identity;
 
 use crate::Member;
-use crate::peer::client::PeerClient;
 use crate::reads::hash_of;
 
-/// Time before a member first compares its data with the others after its start, and between two
-/// attempts.
-pub(super) const OWN_CHECK_PAUSE: Duration = Duration::from_secs(10);
-/// Most attempts while other members don't answer.
-pub(super) const OWN_CHECKS_MAX: usize = 6;
-
-/// Compares the data of this member, before it starts, with that of the others. Members that don't
-/// answer are ignored: they may be starting, too.
+/// Compares the data of this member, before it takes part, with that of the others. If the responses
+/// leave open which is right, the comparison before clients are served decides.
 ///
 /// # Errors
-/// Another member has different data. The text is for the operator.
-pub async fn check_start(
-    view: &ReadView,
-    identity: Identity,
-    peer_client: &PeerClient,
-    timeout: Duration,
-) -> Result<(), String> {
+/// A majority has different data, or no majority is possible. The text is for the operator.
+pub async fn check_start(member: &Arc<Member>) -> Result<(), String> {
+    let (view, timeout) = (member.view.load_full(), member.settings().request_timeout);
     if view.key_count() == 0 {
         return Ok(());
     }
-    let me = id_to_hex(identity.member_id);
+    let me = id_to_hex(member.member_id);
     tracing::info!(
         "local-member-id" = me,
         timeout = format!("{timeout:?}"),
         "starting initial corruption check"
     );
-    let own = view
-        .hash_kv(0)
-        .map_err(|why| format!("{me} failed to fetch hash ({why})"))?;
-    let reported = ask_all(view, identity, peer_client, own.hash_revision, timeout).await;
+    let own = hash_of(member, 0).await;
+    let own = own.map_err(|why| format!("{me} failed to fetch hash ({why})"))?;
+    let reported = peer_hashes(member, own.hash_revision).await;
     let differing = corruption::differing(&own, &reported);
     let mut same = 0;
     for (peer, hash) in &reported {
@@ -85,11 +71,22 @@ pub async fn check_start(
             "found different {what} values from remote peer"
         );
     }
-    if differing.is_empty() {
-        tracing::info!(
-            "local-member-id" = me,
-            "initial corruption checking passed; no corruption"
-        );
+    let (all, compared) = (1 + reported.len(), 1 + same + differing.len());
+    let is_refuted = 2 * differing.len() > all || compared == all && 2 * (1 + same) <= all;
+    if !is_refuted {
+        match (same, differing.len()) {
+            (1.., 0) => tracing::info!(
+                "local-member-id" = me,
+                "number-of-peers-checked" = same,
+                "initial corruption checking passed; no corruption"
+            ),
+            (0, 0) => tracing::info!(
+                "local-member-id" = me,
+                "skipped the initial corruption check: no other member has a comparable hash yet; \
+                 the data is compared when there is a leader"
+            ),
+            _ => {}
+        }
         return Ok(());
     }
     Err(format!(
@@ -103,11 +100,6 @@ pub async fn check_start(
 
 /// Compares at the configured intervals, for as long as the member runs.
 pub async fn run(member: Arc<Member>, checks: Checks) {
-    let own = async {
-        if checks.initial_corrupt == InitialCheck::After {
-            check_own(&member).await;
-        }
-    };
     let newest = async {
         let Some(period) = checks.corrupt else { return };
         tracing::info!(
@@ -134,43 +126,8 @@ pub async fn run(member: Arc<Member>, checks: Checks) {
             }
         }
     };
-    let others = super::digests::run(&member, &checks);
-    tokio::join!(own, newest, compactions, others);
-}
-
-/// Compares this member's data with that of the others, once after its start. If a majority has
-/// other data, this member takes itself out of service.
-async fn check_own(member: &Arc<Member>) {
-    for _ in 0..OWN_CHECKS_MAX {
-        tokio::time::sleep(OWN_CHECK_PAUSE).await;
-        let view = member.view.load_full();
-        // Releases of etcd before 3.5.16 compute other hashes from the same data.
-        let is_comparable = match member.links.are_all_quorate() {
-            Some(false) => return,
-            is_known => is_known.is_some(),
-        };
-        if view.members().members.len() < 2 {
-            return;
-        }
-        if !is_comparable || view.key_count() == 0 || !member.raft.has_leader() {
-            continue;
-        }
-        let Ok(own) = hash_of(member, 0).await else {
-            continue;
-        };
-        let me = MemberId(member.member_id);
-        let reported = peer_hashes(member, own.hash_revision).await;
-        match corruption::compare_compaction(me, &own, &reported) {
-            Compared::Same => return,
-            Compared::Incomplete => {}
-            Compared::Different(members) => {
-                if members.contains(&me) {
-                    blame(member, me).await;
-                }
-                return;
-            }
-        }
-    }
+    let all_data = super::comparison::run(&member, &checks);
+    tokio::join!(newest, compactions, all_data);
 }
 
 /// Waits for the next interval at whose end this member is the leader and has keys.
@@ -213,7 +170,7 @@ async fn check_newest(member: &Arc<Member>) -> Result<(), crate::Error> {
                     blame(member, different).await;
                 }
             }
-            _ => blame(member, first.member).await,
+            _ => _ = blame(member, first.member).await,
         }
     }
     let checked = reported.iter().filter(|(_, hash)| hash.is_some()).count();
@@ -292,14 +249,17 @@ fn are_quarantined(member: &Member, members: &[MemberId]) -> bool {
 
 /// Takes a member out of service until it is replaced or an operator disarms its alarm. If the
 /// member does not know about that, or if it is unknown whose data is wrong, raises the alarm
-/// CORRUPT, after which the whole cluster rejects writes.
-pub(super) async fn blame(member: &Member, corrupt: MemberId) {
-    if are_quarantined(member, &[corrupt]) {
-        return;
+/// CORRUPT, after which the whole cluster rejects writes. Returns whether the alarm is on.
+pub(super) async fn blame(member: &Member, corrupt: MemberId) -> bool {
+    let view = member.view.load_full();
+    if are_quarantined(member, &[corrupt]) || view.alarms().has(corrupt.0, AlarmType::Corrupt) {
+        return true;
     }
-    let is_known = corrupt.0 == member.member_id || member.links.is_quorate(corrupt.0);
+    let is_quorate = |id: &u64| *id == member.member_id || member.runs_quorate(*id) == Some(true);
     // Members of etcd before 3.5 do not ignore the entry; see `state::alarm`.
-    let may_quarantine = is_known && member.view.load().cluster_version().is_at_least(3, 5);
+    let may_quarantine = is_quorate(&corrupt.0)
+        && (view.cluster_version().is_at_least(3, 5)
+            || view.members().members.keys().all(is_quorate));
     let kind = if may_quarantine {
         AlarmType::None
     } else {
@@ -313,28 +273,16 @@ pub(super) async fn blame(member: &Member, corrupt: MemberId) {
         }),
         ..Default::default()
     };
-    if let Err(why) = member.propose(request).await {
+    let raised = member.propose(request).await.inspect_err(|why| {
         tracing::warn!(error = why.text, "the CORRUPT alarm could not be raised");
-    }
-}
-
-async fn peer_hashes(member: &Member, revision: i64) -> Vec<Reported> {
-    let identity = Identity {
-        cluster_id: member.cluster_id,
-        member_id: member.member_id,
-    };
-    let (view, timeout) = (member.view.load_full(), member.settings().request_timeout);
-    ask_all(&view, identity, &member.peer_client, revision, timeout).await
+    });
+    raised.is_ok()
 }
 
 /// Hashes of all other members up to a revision, by ascending id.
-async fn ask_all(
-    view: &ReadView,
-    me: Identity,
-    peer_client: &PeerClient,
-    revision: i64,
-    timeout: Duration,
-) -> Vec<Reported> {
+async fn peer_hashes(member: &Member, revision: i64) -> Vec<Reported> {
+    let (me, peer_client) = (member.identity(), &member.peer_client);
+    let (view, timeout) = (member.view.load_full(), member.settings().request_timeout);
     let members = view.members().members.values();
     let others = members.filter(|other| other.id != me.member_id);
     let asked = others.map(async |other| {

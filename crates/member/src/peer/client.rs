@@ -21,7 +21,10 @@ use transport::http_client::{self, Client, Connection, Incoming, Limits};
 use transport::url::Url;
 
 pub use super::copies::CLUSTER_ID;
-use super::copies::{Records, Wanted};
+use super::copies::{CONFIRMED_ONLY, Records, SERVER_FROM, Wanted};
+use proof::{PROOF, Proof, Proofs};
+
+pub(crate) mod proof;
 
 /// Largest answer with records. It ends with the first record beyond a MiB.
 const RECORDS_MAX: usize = (1 << 30) + (2 << 20);
@@ -63,17 +66,93 @@ pub struct Versions {
     pub cluster: String,
 }
 
+/// Whether another member has an entry that this one has committed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Coverage {
+    /// It has applied an entry of at least this index and term.
+    Reached,
+    /// It has not, although a quorum has confirmed that it is up to date.
+    Missing,
+    /// It has not, but it may be behind.
+    Unconfirmed,
+}
+
+/// The response of a member that is starting, with status 503.
+pub(crate) fn starting(cluster_id: u64) -> String {
+    format!("a member of cluster {} is starting", id_to_hex(cluster_id))
+}
+
 /// Sends requests to other members. Cheap to clone; all clones share the idle connections.
 #[derive(Clone, Debug)]
 pub struct PeerClient {
     http: Client,
+    proofs: Proofs,
 }
 
 impl PeerClient {
     pub fn new(dialer: Dialer) -> Self {
         PeerClient {
             http: Client::new(dialer),
+            proofs: Proofs::default(),
         }
+    }
+
+    /// Names `me` as the sender of a request that only members may make. Keep the proof until the
+    /// response has begun.
+    fn as_member(&self, me: Identity, head: request::Builder) -> (Request<Bytes>, Proof) {
+        let proof = self.proofs.issue(me.member_id);
+        let head = (head.header(CLUSTER_ID, id_to_hex(me.cluster_id)))
+            .header(SERVER_FROM, id_to_hex(me.member_id))
+            .header(PROOF, &proof.number);
+        (build(head, ""), proof)
+    }
+
+    /// Whether `path` names the proof of a request that this client has in flight.
+    pub(crate) fn confirms(&self, path: &str) -> bool {
+        self.proofs.confirms(path)
+    }
+
+    /// Asks member `id` whether it has sent the request with this proof.
+    pub(crate) async fn check_proof(
+        &self,
+        (id, urls): (u64, &[String]),
+        number: &str,
+        timeout: Duration,
+    ) -> Result<(), RequestError> {
+        let path = proof::path(id, number).ok_or_else(|| RequestError::Refused {
+            status: StatusCode::FORBIDDEN,
+            text: "the request has no proof of its sender".to_owned(),
+        })?;
+        let response = self
+            .first(urls, build(Request::get(&path), ""), timeout)
+            .await?;
+        // Not any server that responds with 200.
+        match response.body() == path.as_bytes() {
+            true => Ok(()),
+            false => Err(refused(&response, "the response is no proof")),
+        }
+    }
+
+    /// Whether one of `urls` leads to this process. Its peer port must be served meanwhile.
+    pub async fn reaches_itself(&self, urls: &[String], timeout: Duration) -> bool {
+        let proof = self.proofs.issue(0);
+        self.check_proof((0, urls), &proof.number, timeout)
+            .await
+            .is_ok()
+    }
+
+    /// `GET /members/history/<index>/<term>` of a member.
+    pub async fn coverage(
+        &self,
+        urls: &[String],
+        me: Identity,
+        (index, term): (u64, u64),
+        timeout: Duration,
+    ) -> Result<Coverage, RequestError> {
+        let head = Request::get(format!("/members/history/{index}/{term}"));
+        let (request, _proof) = self.as_member(me, head);
+        read_json(&self.first(urls, request, timeout).await?)
     }
 
     /// `GET /members` of one member.
@@ -115,17 +194,16 @@ impl PeerClient {
         })
     }
 
-    /// `GET /members/report/<id>` of a member, with the ids of cluster and member: its state, for the console.
+    /// `GET /members/report/<id>` of the member `id`: its state, for the console.
     pub async fn report(
         &self,
-        urls: &[String],
-        (cluster_id, id): (u64, u64),
+        (id, urls): (u64, &[String]),
+        me: Identity,
         timeout: Duration,
     ) -> Result<Value, RequestError> {
         let head = Request::get(format!("/members/report/{}", id_to_hex(id)));
-        let request = build(head.header(CLUSTER_ID, id_to_hex(cluster_id)), "");
-        let response = self.first(urls, request, timeout).await?;
-        serde_json::from_slice(response.body()).map_err(|why| refused(&response, &why.to_string()))
+        let (request, _proof) = self.as_member(me, head);
+        read_json(&self.first(urls, request, timeout).await?)
     }
 
     /// `GET /downgrade/enabled` of a member.
@@ -231,17 +309,17 @@ impl PeerClient {
     pub async fn digest(
         &self,
         urls: &[String],
-        cluster_id: u64,
+        me: Identity,
         mark: u64,
         timeout: Duration,
     ) -> Result<Digest, RequestError> {
-        let request = build(Request::get(format!("/members/digest/{mark}")), "");
+        let (request, _proof) = self.as_member(me, Request::get(format!("/members/digest/{mark}")));
         let response = self.first(urls, request, timeout).await?;
         let cluster = response.headers().get(&CLUSTER_ID);
-        if cluster.is_none_or(|cluster| *cluster != id_to_hex(cluster_id)) {
+        if cluster.is_none_or(|cluster| *cluster != id_to_hex(me.cluster_id)) {
             return Err(refused(&response, "cluster ID mismatch"));
         }
-        serde_json::from_slice(response.body()).map_err(|why| refused(&response, &why.to_string()))
+        read_json(&response)
     }
 
     /// The sound records of `from..=to` that a member has.
@@ -252,25 +330,28 @@ impl PeerClient {
         (from, to): (Revision, Revision),
         timeout: Duration,
     ) -> Result<Records, RequestError> {
-        let request = Wanted::Records(from, to).request(me);
+        let head = Request::post(Wanted::Records(from, to).path());
+        let (request, _proof) = self.as_member(me, head);
         let response = self.send(url, request, RECORDS_MAX, timeout).await?;
         Records::decode(response.body().clone())
             .ok_or_else(|| refused(&response, "these are no records"))
     }
 
     /// All rows of a member, as they arrive. They end when the connection is dropped. The caller limits the
-    /// time.
+    /// time. With `confirmed_only`, the member refuses unless a majority has just confirmed its data.
     pub async fn copy(
         &self,
         url: &str,
         me: Identity,
         need: Need,
+        confirmed_only: bool,
     ) -> Result<(Connection, Incoming), RequestError> {
         let url = Url::parse(url).map_err(RequestError::Url)?;
         let mut connection = self.http.connect(&url).await?;
-        let request = Wanted::Copy(need)
-            .request(me)
-            .map(|_| http_body_util::Empty::new());
+        let head = Request::post(Wanted::Copy(need).path());
+        let head = head.header(CONFIRMED_ONLY, confirmed_only.to_string());
+        let (request, _proof) = self.as_member(me, head);
+        let request = request.map(|_| http_body_util::Empty::new());
         let (head, body) = connection.send(request).await?.into_parts();
         if head.status == StatusCode::OK {
             return Ok((connection, body));
@@ -340,6 +421,12 @@ fn protobuf(path: &str, message: &impl Message) -> Request<Bytes> {
     build(head, message.encode_to_vec())
 }
 
+fn read_json<T: serde::de::DeserializeOwned>(
+    response: &Response<Bytes>,
+) -> Result<T, RequestError> {
+    serde_json::from_slice(response.body()).map_err(|why| refused(response, &why.to_string()))
+}
+
 fn expect_ok(response: Response<Bytes>) -> Result<Response<Bytes>, RequestError> {
     if response.status() == StatusCode::OK {
         return Ok(response);
@@ -361,6 +448,11 @@ impl RequestError {
     pub fn may_pass(&self) -> bool {
         matches!(self, RequestError::Http(_))
             || self.refused_with(StatusCode::SERVICE_UNAVAILABLE).is_some()
+    }
+
+    /// Whether a member of this cluster has responded that it is starting.
+    pub fn is_starting(&self, cluster_id: u64) -> bool {
+        self.refused_with(StatusCode::SERVICE_UNAVAILABLE) == Some(&starting(cluster_id))
     }
 
     /// The text of the answer, if the member rejected the request with status `wanted`.

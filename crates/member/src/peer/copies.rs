@@ -7,19 +7,19 @@
 //!
 //!   records:  compacted revision i64 · { main i64 · sub i64 · tombstone u8 · length u32 · payload }
 //! ```
-//! Numbers are little-endian. Like raft's requests, they name the cluster and the member that asks.
+//! Numbers are little-endian. The member that asks proves who it is (`client::proof`).
 
 use bytes::{Buf as _, BufMut as _, Bytes};
-use http::{HeaderName, Request};
+use http::HeaderName;
 use replica::repair::Need;
-use state::membership::id_to_hex;
 use storage::segments::{Record, Revision};
-use storage::wal::Identity;
 
 /// Header with the id of the sender's cluster.
 pub const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 /// Header with the id of the sender.
 pub(crate) const SERVER_FROM: HeaderName = HeaderName::from_static("x-server-from");
+/// Header that is `true` if the sender takes only data that a majority has just confirmed.
+pub(crate) const CONFIRMED_ONLY: HeaderName = HeaderName::from_static("x-quorate-confirmed-only");
 
 /// What a member asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,16 +30,12 @@ pub enum Wanted {
 }
 
 impl Wanted {
-    pub(crate) fn request(self, me: Identity) -> Request<Bytes> {
-        let path = match self {
+    pub(crate) fn path(self) -> String {
+        match self {
             Wanted::Records(from, to) => format!("/members/records/{from}/{to}"),
             Wanted::Copy(Need::From(index)) => format!("/members/copy/{index}"),
             Wanted::Copy(Need::Barrier) => "/members/copy/barrier".to_owned(),
-        };
-        let head = Request::post(path)
-            .header(CLUSTER_ID, id_to_hex(me.cluster_id))
-            .header(SERVER_FROM, id_to_hex(me.member_id));
-        head.body(Bytes::new()).expect("a valid path and headers")
+        }
     }
 
     /// `None` if the path is that of another request.
@@ -117,16 +113,12 @@ mod tests {
                 sub: 9,
             },
         );
-        let me = Identity {
-            cluster_id: 1,
-            member_id: 2,
-        };
         for wanted in [
             Wanted::Records(from, to),
             Wanted::Copy(Need::From(5)),
             Wanted::Copy(Need::Barrier),
         ] {
-            assert_eq!(Wanted::parse(wanted.request(me).uri().path()), Some(wanted));
+            assert_eq!(Wanted::parse(&wanted.path()), Some(wanted));
         }
         for path in [
             "/members/records/-1.0/2.0",

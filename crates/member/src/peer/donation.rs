@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use http::{HeaderMap, Method, Response, StatusCode};
 use replica::repair::Need;
-use state::membership::{id_from_hex, id_to_hex};
+use state::membership::id_to_hex;
 
-use super::copies::{CLUSTER_ID, Records, SERVER_FROM, Wanted};
+use super::copies::{CONFIRMED_ONLY, Records, Wanted};
 use super::rafthttp::{Body, rows, rows_of};
 use super::response::{Rejection, allow, refuse, with_type};
-use crate::{Error, Member, reads};
+use crate::verdict::NoCopy;
+use crate::{Error, Member, Verdict, reads};
 
 /// Bytes of records in one answer, unless a single one is larger.
 const RECORDS_BYTES: usize = 1 << 20;
@@ -17,32 +18,19 @@ const RECORDS_BYTES: usize = 1 << 20;
 pub(crate) async fn answer(
     member: &Arc<Member>,
     wanted: Wanted,
+    asker: u64,
     method: &Method,
     headers: &HeaderMap,
 ) -> Result<Response<Body>, Rejection> {
     allow(method, Method::POST)?;
-    let id = |name| id_from_hex(headers.get(name)?.to_str().ok()?);
-    if id(CLUSTER_ID) != Some(member.cluster_id) {
-        return Err(refuse(
-            StatusCode::PRECONDITION_FAILED,
-            "cluster ID mismatch",
-        ));
-    }
-    let Some(asker) = id(SERVER_FROM).filter(|asker| member.peers().contains(asker)) else {
-        return Err(refuse(
-            StatusCode::FORBIDDEN,
-            "the sender is no other member of this cluster",
-        ));
-    };
-    if member.raft.is_quarantined() {
-        return Err(refuse(
-            StatusCode::CONFLICT,
-            "the data of this member differs from that of the others",
-        ));
+    let conflict = |why: NoCopy| refuse(StatusCode::CONFLICT, &why.to_string());
+    if member.verdict() == Verdict::Differs {
+        return Err(conflict(NoCopy::Differs));
     }
     let not_now = |why: &str| refuse(StatusCode::SERVICE_UNAVAILABLE, why);
     let failed = |why: Error| not_now(&why.message());
     match wanted {
+        // The other member checks each against a checksum of its own.
         Wanted::Records(from, to) => {
             let place = member.long_calls.range().await.map_err(failed)?;
             let view = member.view.load_full();
@@ -71,8 +59,19 @@ pub(crate) async fn answer(
             if matches!(need, Need::From(index) if view.applied().0 < index) {
                 return Err(not_now("this member has not reached the entry"));
             }
+            let is_confirmed = member.verify_copy(asker).await.map_err(conflict)?;
+            if !is_confirmed
+                && headers
+                    .get(CONFIRMED_ONLY)
+                    .is_some_and(|only| only == "true")
+            {
+                return Err(not_now(
+                    "no other member has confirmed the data of this one",
+                ));
+            }
             tracing::info!(
                 "remote-peer-id" = id_to_hex(asker),
+                confirmed = is_confirmed,
                 index = view.applied().0,
                 "sending a copy of the store to a member whose files are damaged"
             );

@@ -16,7 +16,7 @@ use replica::{Reply, Request as InternalCall};
 use serde_json::Value;
 use state::membership::{Member as ClusterMember, id_to_hex};
 
-use super::client::CLUSTER_ID;
+use super::client::{CLUSTER_ID, Coverage};
 use super::response::{Rejection, allow, not_found, refuse, with_type};
 use crate::Member;
 use crate::cluster::changes;
@@ -32,13 +32,16 @@ const QUESTION_TIMEOUT: Duration = Duration::from_secs(5);
 const LEASE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time limit for reaching a mark and hashing the data. The member that asks waits a little longer.
 const DIGEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time limit for a quorum to confirm that this member is up to date.
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const PROMOTE: &str = "/members/promote/";
 const LEASE_TIMED_OUT: &str = "waiting for node to catch up its applied index has timed out";
 const LEASE_NOT_FOUND: &str = "lease not found";
 
 type PeerResponse = Response<Bytes>;
 type Outcome = Result<PeerResponse, Rejection>;
 
-/// Answers every path of the peer port outside of `/raft`.
+/// Answers the paths of etcd outside of `/raft`.
 pub(crate) async fn answer<B>(member: &Arc<Member>, request: Request<B>) -> Outcome
 where
     B: Body<Data = Bytes> + Send,
@@ -66,37 +69,66 @@ where
         }
         "/leases" => renew(member, body).await,
         "/leases/internal" => time_to_live(member, body).await,
-        path => match path
-            .strip_prefix("/members/")
-            .and_then(|rest| rest.split_once('/'))
-        {
-            Some(("promote", id)) => {
-                allow(Method::POST)?;
-                whole(body).await?;
-                promote(member, id, head.headers.get(header::AUTHORIZATION)).await
-            }
-            Some(("report", id)) => {
-                allow(Method::GET)?;
-                report(member, id, head.headers.get(&CLUSTER_ID))
-            }
-            Some(("digest", mark)) => {
-                allow(Method::GET)?;
-                digest(member, mark).await
-            }
-            _ => Err(not_found()),
-        },
+        path => {
+            let id = path.strip_prefix(PROMOTE).ok_or_else(not_found)?;
+            allow(Method::POST)?;
+            whole(body).await?;
+            promote(member, id, head.headers.get(header::AUTHORIZATION)).await
+        }
     }
 }
 
-fn report(member: &Member, id: &str, cluster: Option<&HeaderValue>) -> Outcome {
-    let is_cluster = cluster.is_some_and(|id| *id == id_to_hex(member.cluster_id));
-    if !is_cluster || id != id_to_hex(member.member_id) {
+/// Answers the member `caller` on the paths that only Quorate has, except those of `donation`.
+pub(crate) async fn answer_member(
+    member: &Member,
+    caller: u64,
+    method: &Method,
+    path: &str,
+) -> Outcome {
+    let route = path.strip_prefix("/members/");
+    let (name, rest) = route
+        .and_then(|route| route.split_once('/'))
+        .ok_or_else(not_found)?;
+    allow(method, Method::GET)?;
+    match name {
+        "report" => report(member, rest),
+        "digest" => digest(member, rest).await,
+        "history" => coverage(member, caller, rest).await,
+        _ => Err(not_found()),
+    }
+}
+
+fn report(member: &Member, id: &str) -> Outcome {
+    if id != id_to_hex(member.member_id) {
         return Err(refuse(
             StatusCode::PRECONDITION_FAILED,
             "another member has this address",
         ));
     }
     Ok(json(crate::overview::report(member).to_string()))
+}
+
+/// Answers whether this member has reached the entry `<index>/<term>`.
+async fn coverage(member: &Member, caller: u64, entry: &str) -> Outcome {
+    let (index, term) = entry.split_once('/').ok_or_else(not_found)?;
+    let (Ok(index), Ok(term)) = (index.parse::<u64>(), term.parse::<u64>()) else {
+        return Err(not_found());
+    };
+    let has_reached = || {
+        let applied = member.view.load().applied();
+        applied.0 >= index && applied.1 >= term
+    };
+    // The caller is starting, so it does not lead any more.
+    let is_current = !has_reached() && ![0, caller].contains(&member.raft.get().leader) && {
+        let barrier = tokio::time::timeout(BARRIER_TIMEOUT, member.ask(InternalCall::ReadBarrier));
+        matches!(barrier.await, Ok(Ok(_)))
+    };
+    let coverage = match (has_reached(), is_current) {
+        (true, _) => Coverage::Reached,
+        (false, true) => Coverage::Missing,
+        (false, false) => Coverage::Unconfirmed,
+    };
+    Ok(json(serde_json::to_vec(&coverage).expect("a word")))
 }
 
 fn members(member: &Member) -> PeerResponse {
@@ -225,7 +257,7 @@ where
 /// Answers with this member's digest at a mark of the log, when it has applied that entry.
 async fn digest(member: &Member, mark: &str) -> Outcome {
     let unknown = || refuse(StatusCode::NOT_FOUND, "no digest at this entry");
-    let digest = member.marks.digest(mark.parse().map_err(|_| unknown())?);
+    let digest = reads::digest_at(member, mark.parse().map_err(|_| unknown())?);
     let digest = tokio::time::timeout(DIGEST_TIMEOUT, digest).await;
     let digest = digest.ok().flatten().ok_or_else(unknown)?;
     let body = serde_json::to_vec(&digest).expect("a digest has only numbers");

@@ -5,7 +5,7 @@
 //! | a request to another member: its members, version or hash, a lease, a promotion | [`client`] | `handlers` |
 //! | a message or a snapshot of raft | [`queues`], then `rafthttp` | `rafthttp` |
 //!
-//! A new request is a method of [`client::PeerClient`] and a route in `handlers::answer`. When and
+//! A new request is a method of [`client::PeerClient`] and a route in `handlers::answer_member`. When and
 //! whom to ask is decided in [`crate::cluster`].
 //!
 //! The public modules know no [`Member`](crate::Member): it holds them, and any thread may use them.

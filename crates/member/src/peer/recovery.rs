@@ -15,10 +15,12 @@ use super::rafthttp::rows::Rows;
 
 /// Time for which members that can't answer yet are asked again. They may be starting, too.
 const PATIENCE: Duration = Duration::from_secs(20);
+/// Time for which only data is taken that a third member has confirmed. That one may be starting.
+const CONFIRMED_ONLY: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(500);
 /// Time limit for the answer to begin, and for each further piece. The other member may have to wait
-/// for a repair of its own.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// for a repair of its own, and compares its data first.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 const PIECE_TIMEOUT: Duration = Duration::from_secs(60);
 const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 
@@ -57,17 +59,19 @@ pub async fn copy_store(
     let (begun, mut repair) = (Instant::now(), None);
     loop {
         let (mut reasons, mut may_pass) = (Vec::new(), false);
+        let confirmed_only = begun.elapsed() < CONFIRMED_ONLY;
         for url in urls {
             if repair.is_none() {
                 repair = Some(begin().map_err(|fault| fault.to_string())?);
             }
-            let Err(failure) = copy_from(peer_client, me, url, &mut repair).await else {
+            let copied = copy_from(peer_client, me, url, confirmed_only, &mut repair).await;
+            let Err(failure) = copied else {
                 return Ok(url.clone());
             };
             reasons.push(format!("{url}: {}", failure.why));
             may_pass |= failure.may_pass;
         }
-        if !may_pass || begun.elapsed() > PATIENCE {
+        if !may_pass || !confirmed_only && begun.elapsed() > PATIENCE {
             return Err(reasons.join("; "));
         }
         tokio::time::sleep(PAUSE).await;
@@ -79,10 +83,15 @@ async fn copy_from(
     peer_client: &PeerClient,
     me: Identity,
     url: &str,
+    confirmed_only: bool,
     repair: &mut Option<Repair>,
 ) -> Result<(), Failure> {
     let need = repair.as_ref().expect("an attempt has begun").need();
-    let answer = timeout(ANSWER_TIMEOUT, peer_client.copy(url, me, need)).await;
+    let answer = timeout(
+        ANSWER_TIMEOUT,
+        peer_client.copy(url, me, need, confirmed_only),
+    )
+    .await;
     let (_connection, mut body) =
         answer
             .map_err(|_| passing("no answer"))?

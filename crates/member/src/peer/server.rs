@@ -1,5 +1,8 @@
 //! Serves the peer port: listens, accepts connections, and routes each request by its path.
 //!
+//! etcd's paths are open to whoever passes the port's TLS settings, as in etcd. All other paths are
+//! below `/members/`, and need a caller that has proved to be a member ([`identify`]).
+//!
 //! There are limits that etcd lacks: on connections, and on the time for a header. Source: upstream
 //! `server/etcdserver/api/etcdhttp/peer.go`.
 
@@ -8,12 +11,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use config::Config;
-use http::{HeaderValue, Request, Response, header};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use state::membership::{id_from_hex, id_to_hex};
 use tokio::sync::Semaphore;
 use transport::dial;
 use transport::listen::{Accepted, Listener, Security, SocketOptions};
@@ -22,12 +27,17 @@ use transport::timed::Timed;
 use transport::tls::{Acceptor, Address, TlsIdentity};
 use transport::url::Url;
 
-use super::copies::Wanted;
-use super::handlers;
+use super::client::{PeerClient, proof};
+use super::copies::{CLUSTER_ID, SERVER_FROM, Wanted};
 use super::rafthttp::{self, Body};
-use super::response::{Rejection, refuse};
+use super::response::{Rejection, TEXT, refuse, with_type};
+use super::{donation, handlers};
 use crate::Member;
 
+mod starting;
+
+/// Time limit per peer URL for a member to confirm its request.
+const PROOF_TIMEOUT: Duration = Duration::from_secs(2);
 /// Open connections per listener: two streams, four posts and a probe for each of some dozens of
 /// members. Further connections are closed at once.
 const CONNECTIONS_MAX: usize = 512;
@@ -178,16 +188,74 @@ impl Port {
         if path == "/raft" || path.starts_with("/raft/") {
             return self.raft.answer(request).await;
         }
-        if let Some(wanted) = Wanted::parse(path) {
-            return super::donation::answer(
-                &self.member,
-                wanted,
-                request.method(),
-                request.headers(),
-            )
-            .await;
+        if path.starts_with(proof::PATH) {
+            return confirm(&self.member.peer_client, path).map(|answer| answer.map(Body::from));
         }
-        let answer = handlers::answer(&self.member, request).await?;
-        Ok(answer.map(Body::from))
+        let (member, method) = (&self.member, request.method());
+        let is_ours = path
+            .strip_prefix("/members/")
+            .is_some_and(|rest| rest.contains('/'))
+            && !path.starts_with(handlers::PROMOTE);
+        if !is_ours {
+            return Ok(handlers::answer(member, request).await?.map(Body::from));
+        }
+        let caller = identify(member, request.headers()).await?;
+        match Wanted::parse(path) {
+            Some(wanted) => {
+                donation::answer(member, wanted, caller, method, request.headers()).await
+            }
+            None => Ok(handlers::answer_member(member, caller, method, path)
+                .await?
+                .map(Body::from)),
+        }
+    }
+}
+
+/// Returns the id of the member that has sent a request with these headers. See [`proof`].
+async fn identify(member: &Member, headers: &HeaderMap) -> Result<u64, Rejection> {
+    let text = |name| {
+        headers
+            .get(name)
+            .and_then(|value: &HeaderValue| value.to_str().ok())
+    };
+    if text(CLUSTER_ID).and_then(id_from_hex) != Some(member.cluster_id) {
+        return Err(refuse(
+            StatusCode::PRECONDITION_FAILED,
+            "cluster ID mismatch",
+        ));
+    }
+    let view = member.view.load_full();
+    let id = text(SERVER_FROM).and_then(id_from_hex);
+    let id = id.filter(|id| *id != member.member_id);
+    let Some(named) = id.and_then(|id| view.members().get(id)).cloned() else {
+        let text = "the sender is no other member of this cluster";
+        return Err(refuse(StatusCode::FORBIDDEN, text));
+    };
+    drop(view);
+    let number = text(proof::PROOF).unwrap_or_default();
+    let client = &member.peer_client;
+    let checked = client.check_proof((named.id, named.peer_urls()), number, PROOF_TIMEOUT);
+    checked.await.map(|()| named.id).map_err(|why| {
+        let status = match why.may_pass() {
+            true => StatusCode::SERVICE_UNAVAILABLE,
+            false => StatusCode::FORBIDDEN,
+        };
+        let (id, urls) = (id_to_hex(named.id), named.peer_urls().join(","));
+        let text = format!(
+            "member {id} has not confirmed this request at {urls} ({why}); it must run this release \
+             or a later one, at these peer URLs"
+        );
+        refuse(status, &text)
+    })
+}
+
+/// Answers `GET /members/proof/…`.
+fn confirm(client: &PeerClient, path: &str) -> Result<Response<Bytes>, Rejection> {
+    match client.confirms(path) {
+        true => Ok(with_type(TEXT, path.to_owned())),
+        false => Err(refuse(
+            StatusCode::NOT_FOUND,
+            "no such request is in flight",
+        )),
     }
 }

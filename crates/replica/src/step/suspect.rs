@@ -54,7 +54,10 @@ impl Replica {
         match past {
             PriorMembership::Nothing => self.suspect = None,
             PriorMembership::Started if self.suspect.is_some() => {
-                let fault = lost_log::lost(self.config.member);
+                let fault = match self.revision > 1 {
+                    true => lost_log::restored_alone(self.config.member),
+                    false => lost_log::lost(self.config.member),
+                };
                 self.stop(fault, effects);
             }
             PriorMembership::Started | PriorMembership::Unknown => {}

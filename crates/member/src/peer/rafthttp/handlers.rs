@@ -109,9 +109,19 @@ impl Handlers {
         &self,
         request: Request<Incoming>,
     ) -> Result<Response<Body>, Rejection> {
+        if request.uri().path() == "/raft/probing" {
+            return Ok(with_type(TEXT, probe::answer()).map(Body::from));
+        }
+        let gate = &self.context.member.gate;
+        if let Some((from, urls)) = headers::sender(request.headers())
+            && text_of(request.headers(), &CLUSTER_ID) == id_to_hex(self.context.own.cluster_id)
+            && self.is_unknown(from)
+        {
+            gate.note_stranger(urls.iter().map(Url::to_string).collect());
+        }
+        gate.pass().await;
         match request.uri().path() {
             "/raft" => self.message(request).await,
-            "/raft/probing" => Ok(with_type(TEXT, probe::answer()).map(Body::from)),
             "/raft/snapshot" => self.snapshot(request).await,
             path if path.starts_with("/raft/stream/") => self.stream(&request),
             _ => Err(not_found()),
@@ -146,7 +156,9 @@ impl Handlers {
         self.admit(&message).map_err(cluster)?;
         // Snapshots have a path of their own. Without the data that
         // follows there, drop the message.
-        let is_for_raft = codec::kind_of(&message) != MessageType::MsgSnap;
+        let is_for_raft = codec::kind_of(&message) != MessageType::MsgSnap
+            // A member that is alone has added nobody else. The sender is of another history.
+            && !(context.member.raft.reads_are_local() && self.is_unknown(message.from()));
         if is_for_raft
             && report::received(&context.member, vec![Input::Peer(Box::new(message))]) > 0
         {
@@ -315,6 +327,11 @@ impl Handlers {
     fn is_removed(&self, id: u64) -> bool {
         let view = self.context.member.view.load();
         view.members().removed.contains(&id)
+    }
+
+    /// Whether this id has never been in the applied membership.
+    fn is_unknown(&self, id: u64) -> bool {
+        !self.is_removed(id) && self.context.member.view.load().members().get(id).is_none()
     }
 
     fn is_member(&self, id: u64) -> bool {

@@ -85,6 +85,7 @@ impl RaftHttp {
 
     /// Stays connected to every member, for ever. `known` counts until a membership is applied.
     pub(crate) async fn follow_membership(&self, known: &[ClusterMember]) {
+        self.context.member.gate.until_open().await;
         loop {
             membership::keep_up(&self.context, known, &mut self.peers.borrow_mut());
             self.context.member.links.members_changed.notified().await;

@@ -31,6 +31,7 @@ use crate::peer::codec;
 /// Time limit for the peer to install a snapshot that was sent completely. Each write
 /// has its own, shorter limit.
 const TIMEOUT: Duration = Duration::from_secs(600);
+const REFUSED_PAUSE: Duration = Duration::from_secs(2);
 const PATH: &str = "/raft/snapshot";
 /// Content type of a backend file.
 const FILE: &str = "application/octet-stream";
@@ -81,6 +82,15 @@ impl Drop for Reported {
 }
 
 async fn send(peer: &Peer, message: Message) -> Result<(), PeerError> {
+    if let Err(why) = peer.context.member.verify_copy(peer.id).await {
+        tracing::error!(
+            "remote-peer-id" = id_to_hex(peer.id),
+            "sending no snapshot: {why}"
+        );
+        // Raft asks again at once, and each attempt compares.
+        tokio::time::sleep(REFUSED_PAUSE).await;
+        return Err(PeerError::Content(why.to_string()));
+    }
     let view = peer.context.member.view.load_full();
     let takes_rows = peer.takes_rows.get();
     let message = if takes_rows {

@@ -1,0 +1,371 @@
+//! The decision at a start: a pure function of the directory, the options and the peers' replies.
+//!
+//! [`decide`] is called again after each reply that it has waited for. Silence is never evidence
+//! against a member: only a reply refuses a start.
+
+use std::time::Duration;
+
+use replica::lost_log::PriorMembership;
+
+/// Time for which an empty founder listens for the members of a cluster that it may have lost. They
+/// dial it at least every 500 ms.
+pub(super) const LISTEN: Duration = Duration::from_secs(1);
+/// Time for which a member with a leftover `--force-new-cluster` waits for the others.
+pub(super) const FORCE_GRACE: Duration = Duration::from_secs(20);
+/// Time for a majority that lacks this member's last entry to elect a leader, which then decides.
+const ELECTION_GRACE: Duration = Duration::from_secs(5);
+/// Time after an empty start in which any former member refutes it, even one without a quorum.
+pub(super) const YOUNG: Duration = Duration::from_secs(60);
+
+/// Everything that the decision depends on.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Facts {
+    pub directory: Directory,
+    pub options: Options,
+    pub replies: Replies,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Directory {
+    /// `is_fenced`: an earlier start has found that this member's data is lost.
+    Empty {
+        is_fenced: bool,
+    },
+    /// The result of `etcdctl backup`, whose member belongs to no cluster.
+    Backup,
+    /// Local repairs do not suffice.
+    Corrupt {
+        has_peers: bool,
+    },
+    Member(Stored),
+}
+
+/// A member whose data has been opened.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Stored {
+    /// An earlier process has found that the data is not of the cluster's history.
+    pub is_fenced: bool,
+    pub is_sole_voter: bool,
+    /// Whether it has committed an entry of a leader. Otherwise `replica::lost_log` guards it.
+    pub has_history: bool,
+    /// Whether it has never had a key or another member, now or within the last [`YOUNG`].
+    pub is_empty: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Options {
+    /// `--initial-cluster-state=existing`.
+    pub joins: bool,
+    pub force: Force,
+    /// Whether the peer URLs are meant for other members: not on loopback, or with TLS.
+    pub expects_peers: bool,
+}
+
+/// `--force-new-cluster`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Force {
+    Off,
+    New,
+    /// The last start had it too, with the same peer URLs.
+    Leftover {
+        is_after_reboot: bool,
+    },
+}
+
+/// `None`: not asked, or no member has responded.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Replies {
+    pub prior: Option<PriorMembership>,
+    pub presence: Option<Presence>,
+    pub history: Option<History>,
+    /// Members that list this one, and that it does not know.
+    pub former: Option<Presence>,
+    /// No member has given a copy of its store, or the copy did not help.
+    pub repair_failed: bool,
+    /// Time since the first question of the current wait.
+    pub waited: Duration,
+}
+
+/// The voters that respond as members of this cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Presence {
+    /// All voters, with this member if it is one.
+    pub voters: usize,
+    /// Those that respond, without this member.
+    pub present: usize,
+    /// This process is not where the cluster expects its member: it runs on a copy of the directory.
+    pub is_copy: bool,
+}
+
+/// Whether the cluster has this member's last committed entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum History {
+    /// No reply speaks against it.
+    Shared,
+    /// A majority lacks it, but has no leader yet.
+    Doubtful,
+    /// A member that a quorum has confirmed lacks it.
+    Foreign,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Decision {
+    /// Take part with the data as it is.
+    Run,
+    /// Remove all other members.
+    Force,
+    Bootstrap,
+    Join,
+    /// Replace the store by the copy of another member.
+    Repair,
+    Wait(Question),
+    Refuse(Refusal),
+}
+
+/// Each has a field in [`Replies`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Question {
+    Prior,
+    Presence,
+    History,
+    Former,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Refusal {
+    NothingToForce,
+    OnlyBackup,
+    Corrupt,
+    Fenced,
+    /// The directory is empty, and the member has started before.
+    DataLost,
+    ForeignHistory,
+    /// It is alone, and a cluster lists it.
+    FormerCluster,
+}
+
+impl Presence {
+    fn is_quorum(self, more: usize) -> bool {
+        2 * (self.present + more) > self.voters
+    }
+}
+
+pub(crate) fn decide(facts: &Facts) -> Decision {
+    let Facts {
+        options, replies, ..
+    } = facts;
+    let is_forced = options.force != Force::Off;
+    match facts.directory {
+        Directory::Empty { .. } if is_forced => Decision::Refuse(Refusal::NothingToForce),
+        Directory::Empty { is_fenced } => match replies.prior {
+            None => Decision::Wait(Question::Prior),
+            Some(PriorMembership::Started) => Decision::Refuse(Refusal::DataLost),
+            Some(PriorMembership::Unknown) if is_fenced => Decision::Refuse(Refusal::Fenced),
+            Some(_) if options.joins => Decision::Join,
+            Some(_) => Decision::Bootstrap,
+        },
+        Directory::Backup if is_forced => Decision::Force,
+        Directory::Backup => Decision::Refuse(Refusal::OnlyBackup),
+        Directory::Corrupt { has_peers: true } if !replies.repair_failed => Decision::Repair,
+        Directory::Corrupt { .. } => Decision::Refuse(Refusal::Corrupt),
+        Directory::Member(stored) => {
+            force(stored, options.force, replies).unwrap_or_else(|| run(stored, options, replies))
+        }
+    }
+}
+
+/// `None`: the flag is off, or is ignored.
+fn force(stored: Stored, force: Force, replies: &Replies) -> Option<Decision> {
+    let leftover = match force {
+        Force::Off => return None,
+        Force::New => None,
+        Force::Leftover { .. } if stored.is_fenced || stored.is_sole_voter => return None,
+        Force::Leftover { is_after_reboot } => Some(is_after_reboot),
+    };
+    let Some(presence) = replies.presence else {
+        return Some(Decision::Wait(Question::Presence));
+    };
+    match leftover {
+        _ if presence.is_copy => Some(Decision::Force),
+        _ if presence.is_quorum(0) => None,
+        None => Some(Decision::Force),
+        // After a power cut, the other machines may boot much later.
+        Some(is_after_reboot) if is_after_reboot || presence.is_quorum(1) => None,
+        Some(_) if replies.waited < FORCE_GRACE => Some(Decision::Wait(Question::Presence)),
+        Some(_) => Some(Decision::Force),
+    }
+}
+
+fn run(stored: Stored, options: &Options, replies: &Replies) -> Decision {
+    if stored.is_fenced {
+        return Decision::Refuse(Refusal::Fenced);
+    }
+    if stored.is_sole_voter {
+        // Data that was restored on purpose outweighs the rest of a cluster without a quorum.
+        let is_refuted = replies
+            .former
+            .is_some_and(|former| stored.is_empty || former.is_quorum(0));
+        return match () {
+            () if is_refuted => Decision::Refuse(Refusal::FormerCluster),
+            () if stored.is_empty && options.expects_peers && replies.waited < LISTEN => {
+                Decision::Wait(Question::Former)
+            }
+            () => Decision::Run,
+        };
+    }
+    match replies.history {
+        _ if !stored.has_history => Decision::Run,
+        None => Decision::Wait(Question::History),
+        Some(History::Doubtful) if replies.waited < ELECTION_GRACE => {
+            Decision::Wait(Question::History)
+        }
+        Some(History::Doubtful | History::Shared) => Decision::Run,
+        Some(History::Foreign) => Decision::Refuse(Refusal::ForeignHistory),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each case is written as words, one for each fact that differs from a healthy member of three
+    /// that has asked nobody. `2of3` is the presence of the other voters.
+    fn facts(words: &str) -> Facts {
+        let has = |word| words.split(' ').any(|found| found == word);
+        let presence = words.split(' ').find_map(|word| {
+            let (present, voters) = word.split_once("of")?;
+            let (present, voters) = (present.parse().ok()?, voters.parse().ok()?);
+            Some(Presence {
+                voters,
+                present,
+                is_copy: has("copy"),
+            })
+        });
+        fn pick<T: Copy>(
+            has: impl Fn(&'static str) -> bool,
+            of: &[(&'static str, T)],
+        ) -> Option<T> {
+            of.iter()
+                .find(|(word, _)| has(word))
+                .map(|(_, value)| *value)
+        }
+        let is_fenced = has("fenced");
+        let member = Directory::Member(Stored {
+            is_fenced,
+            is_sole_voter: has("alone"),
+            has_history: !has("fresh"),
+            is_empty: has("keyless"),
+        });
+        let directories = [
+            ("empty", Directory::Empty { is_fenced }),
+            ("backup", Directory::Backup),
+            (
+                "corrupt",
+                Directory::Corrupt {
+                    has_peers: !has("alone"),
+                },
+            ),
+        ];
+        let leftover = Force::Leftover {
+            is_after_reboot: has("rebooted"),
+        };
+        let priors = [
+            ("new", PriorMembership::Nothing),
+            ("started", PriorMembership::Started),
+            ("silence", PriorMembership::Unknown),
+        ];
+        let histories = [
+            ("shared", History::Shared),
+            ("doubtful", History::Doubtful),
+            ("foreign", History::Foreign),
+        ];
+        Facts {
+            directory: pick(has, &directories).unwrap_or(member),
+            options: Options {
+                joins: has("existing"),
+                force: pick(has, &[("force", Force::New), ("leftover", leftover)])
+                    .unwrap_or(Force::Off),
+                expects_peers: !has("loopback"),
+            },
+            replies: Replies {
+                prior: pick(has, &priors),
+                presence: presence.filter(|_| !has("former")),
+                history: pick(has, &histories),
+                former: presence.filter(|_| has("former")),
+                repair_failed: has("uncopied"),
+                waited: if has("late") {
+                    FORCE_GRACE
+                } else {
+                    Duration::ZERO
+                },
+            },
+        }
+    }
+
+    #[test]
+    fn every_situation_has_its_decision() {
+        use Decision::{Bootstrap, Force, Join, Refuse, Repair, Run, Wait};
+        for (words, expected) in [
+            ("empty", Wait(Question::Prior)),
+            ("empty new", Bootstrap),
+            ("empty silence", Bootstrap),
+            ("empty existing new", Join),
+            ("empty existing silence", Join),
+            ("empty started", Refuse(Refusal::DataLost)),
+            ("empty existing started", Refuse(Refusal::DataLost)),
+            ("empty fenced silence", Refuse(Refusal::Fenced)),
+            ("empty fenced new", Bootstrap),
+            ("empty force", Refuse(Refusal::NothingToForce)),
+            ("backup", Refuse(Refusal::OnlyBackup)),
+            ("backup force", Force),
+            ("corrupt", Repair),
+            ("corrupt leftover", Repair),
+            ("corrupt uncopied", Refuse(Refusal::Corrupt)),
+            ("corrupt alone", Refuse(Refusal::Corrupt)),
+            // A member of a cluster restarts.
+            ("", Wait(Question::History)),
+            ("late", Wait(Question::History)),
+            ("fresh", Run),
+            ("shared", Run),
+            ("doubtful", Wait(Question::History)),
+            ("doubtful late", Run),
+            ("foreign", Refuse(Refusal::ForeignHistory)),
+            ("fenced shared", Refuse(Refusal::Fenced)),
+            // A member that is alone, and may have lost its cluster.
+            ("alone", Run),
+            ("alone keyless loopback", Run),
+            ("alone keyless", Wait(Question::Former)),
+            ("alone keyless late", Run),
+            ("alone keyless former 1of2", Refuse(Refusal::FormerCluster)),
+            (
+                "alone keyless loopback late former 2of3",
+                Refuse(Refusal::FormerCluster),
+            ),
+            ("alone former 2of3", Refuse(Refusal::FormerCluster)),
+            ("alone former 1of3", Run),
+            ("alone fenced", Refuse(Refusal::Fenced)),
+            // --force-new-cluster.
+            ("force", Wait(Question::Presence)),
+            ("force 0of3", Force),
+            ("force 1of3", Force),
+            ("force 2of5", Force),
+            ("force 2of3 shared", Run),
+            ("force 2of3 copy", Force),
+            ("force fenced 0of3", Force),
+            ("force fenced 2of3", Refuse(Refusal::Fenced)),
+            ("leftover alone", Run),
+            ("leftover 2of3 shared", Run),
+            ("leftover 2of3 foreign", Refuse(Refusal::ForeignHistory)),
+            ("leftover 1of2 shared", Run),
+            ("leftover 1of3 shared", Run),
+            ("leftover 1of5", Wait(Question::Presence)),
+            ("leftover 0of3", Wait(Question::Presence)),
+            ("leftover 0of3 late", Force),
+            ("leftover rebooted 0of3 late", Wait(Question::History)),
+            ("leftover 2of3 copy", Force),
+            ("leftover fenced 0of3 late", Refuse(Refusal::Fenced)),
+        ] {
+            assert_eq!(decide(&facts(words)), expected, "{words}");
+        }
+    }
+}

@@ -1,0 +1,207 @@
+//! Carries out the decision for a member whose threads run: it takes part in raft only after the
+//! others have seen its history, and stops when it turns out to have lost its cluster.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use config::{Config, InitialCheck};
+use member::Member;
+use member::cluster::corruption;
+use replica::{MemberId, lost_log};
+use state::membership::{self, id_to_hex};
+use tokio::time::{sleep, timeout};
+
+use super::decision::{
+    Decision, Directory, Facts, History, LISTEN, Presence, Question, Refusal, YOUNG, decide,
+};
+use super::notes::Fence;
+use super::survey::{self, Survey};
+
+/// Time between two questions to the other members.
+const PAUSE: Duration = Duration::from_millis(100);
+/// The same for members that this one does not know. They call several times a second.
+const STRANGER_PAUSE: Duration = Duration::from_millis(500);
+const LOG_EVERY: Duration = Duration::from_secs(30);
+/// Time limit for a sole voter to lead. Its disk may be full.
+const LEAD_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The rest of the decision, after the data was opened.
+pub(crate) struct Guard {
+    pub(super) facts: Facts,
+    pub(super) members: Vec<membership::Member>,
+    pub(super) committed: (u64, u64),
+    pub(super) is_new: bool,
+    /// The end of the time in which an empty start counts; see [`YOUNG`].
+    pub(super) young_until: Option<Instant>,
+    /// The members of a cluster that lists this one, and that it does not know.
+    pub(super) former: Vec<membership::Member>,
+}
+
+impl Guard {
+    /// Whether the member has to listen for a cluster that it may have lost, before it uses its data.
+    pub(crate) fn must_listen(&self) -> bool {
+        decide(&self.facts) == Decision::Wait(Question::Former)
+    }
+
+    /// Waits until the member may take part.
+    ///
+    /// # Errors
+    /// It must not. The finding is stored.
+    pub(crate) async fn settle(&mut self, member: &Member, config: &Config) -> Result<(), String> {
+        if matches!(self.facts.directory, Directory::Member(stored) if stored.is_sole_voter) {
+            self.until_leading(member).await;
+        }
+        let (mut begun, mut logged) = (Instant::now(), None::<Instant>);
+        loop {
+            match decide(&self.facts) {
+                Decision::Wait(Question::Former) => {
+                    let left = LISTEN.saturating_sub(begun.elapsed());
+                    if let Ok(urls) = timeout(left, member.gate.next_stranger()).await {
+                        self.facts.replies.former = self.ask_stranger(member, urls).await;
+                    }
+                }
+                Decision::Wait(_) => {
+                    if self.facts.replies.history.is_some() {
+                        sleep(PAUSE).await;
+                    }
+                    match self.ask_history(member).await {
+                        Ok(history) => self.facts.replies.history = Some(history),
+                        Err(reasons) => {
+                            if logged.is_none_or(|logged| logged.elapsed() > LOG_EVERY) {
+                                logged = Some(Instant::now());
+                                let error = reasons.join("; ");
+                                tracing::warn!(error, "no other member responds; waiting for one");
+                            }
+                            begun = Instant::now();
+                        }
+                    }
+                }
+                Decision::Refuse(why) => return Err(self.refuse(why, member, config)),
+                _ => return Ok(()),
+            }
+            self.facts.replies.waited = begun.elapsed();
+        }
+    }
+
+    /// Lets the member take part, and then watches for a cluster that it has lost. Returns the reason
+    /// to stop.
+    pub(crate) async fn run(mut self, member: &Arc<Member>, config: &Config) -> String {
+        if let Err(why) = self.settle(member, config).await {
+            return why;
+        }
+        if config.checks.initial_corrupt == InitialCheck::Before
+            && !self.is_new
+            && let Err(why) = corruption::check_start(member).await
+        {
+            return why;
+        }
+        member.gate.open();
+        let mut logged = None::<Instant>;
+        loop {
+            let urls = member.gate.next_stranger().await;
+            let Some(former) = self.ask_stranger(member, urls).await else {
+                sleep(PAUSE).await;
+                continue;
+            };
+            self.facts.replies.former = Some(former);
+            self.look_again(member);
+            if let Decision::Refuse(why) = decide(&self.facts) {
+                return self.refuse(why, member, config);
+            }
+            if logged.is_none_or(|logged| logged.elapsed() > LOG_EVERY) {
+                logged = Some(Instant::now());
+                tracing::warn!(
+                    "peer-urls" =
+                        survey::other_urls(self.former.iter(), member.identity()).join(","),
+                    "members of an earlier cluster with the same id still list this one; stop them. \
+                     If they regain a quorum, this member stops"
+                );
+            }
+            sleep(STRANGER_PAUSE).await;
+        }
+    }
+
+    /// Waits until a sole voter has applied its whole log. Then it knows all members it ever had.
+    async fn until_leading(&mut self, member: &Member) {
+        let is_done = || member.view.load().applied().0 > self.committed.0;
+        let leading = async {
+            while !(is_done() && (self.members.len() > 1 || member.raft.reads_are_local())) {
+                sleep(Duration::from_millis(1)).await;
+            }
+        };
+        let _ = timeout(LEAD_TIMEOUT, leading).await;
+        self.look_again(member);
+        if super::is_empty(&member.view.load()) {
+            self.young_until = Some(Instant::now() + YOUNG);
+        }
+    }
+
+    /// Updates the facts about a member that is alone.
+    fn look_again(&mut self, member: &Member) {
+        if let Directory::Member(stored) = &mut self.facts.directory {
+            let is_young = self.young_until.is_some_and(|until| Instant::now() < until);
+            stored.is_empty = is_young || super::is_empty(&member.view.load());
+            stored.is_sole_voter = true;
+        }
+    }
+
+    async fn ask_history(&self, member: &Member) -> Result<History, Vec<String>> {
+        let (client, me) = (&member.peer_client, member.identity());
+        let ask = || survey::history(client, me, &self.members, self.committed);
+        let reasons = match ask().await {
+            Ok(history) => return Ok(history),
+            Err(reasons) => reasons,
+        };
+        match timeout(PAUSE, member.gate.until_called()).await {
+            // The caller may have moved. Only raft brings its new address.
+            Ok(()) => Ok(ask().await.unwrap_or(History::Shared)),
+            Err(_) => Err(reasons),
+        }
+    }
+
+    /// Asks the sender of a raft request for its members. `None`: they prove nothing, or this member
+    /// is not alone, and may just be behind.
+    async fn ask_stranger(&mut self, member: &Member, urls: Vec<String>) -> Option<Presence> {
+        if !member.raft.reads_are_local() {
+            return None;
+        }
+        let me = member.identity();
+        let survey = Survey::take(&member.peer_client, me, urls).await;
+        let view = member.view.load_full();
+        let known = view.members();
+        let is_unknown = |id| known.get(id).is_none() && !known.removed.contains(&id);
+        let proves = |list: &&Vec<membership::Member>| {
+            list.iter()
+                .any(|one| one.id == me.member_id && !one.client_urls.is_empty())
+                && list.iter().any(|one| is_unknown(one.id))
+        };
+        self.former = survey.lists.iter().find(proves)?.clone();
+        Some(survey.presence(&self.former, me)).filter(|_| member.raft.reads_are_local())
+    }
+
+    fn refuse(&self, why: Refusal, member: &Member, config: &Config) -> String {
+        let finding = match why {
+            Refusal::FormerCluster => {
+                let others = self
+                    .former
+                    .iter()
+                    .filter(|other| other.id != member.member_id);
+                let endpoints: Vec<_> =
+                    others.flat_map(|other| other.client_urls.clone()).collect();
+                format!(
+                    "this member ({}) has started alone, but it belongs to a cluster of {} members: \
+                     its data directory was emptied, replaced or set back. Run \
+                     `quorate rejoin --set-aside --endpoints={}` with the options of this member, and \
+                     then start it as usual. {}",
+                    id_to_hex(member.member_id),
+                    self.former.len(),
+                    endpoints.join(","),
+                    lost_log::WITHOUT_QUORUM
+                )
+            }
+            _ => lost_log::diverged(MemberId(member.member_id), self.committed.0).to_string(),
+        };
+        Fence::write(config, member.member_id, &finding);
+        finding
+    }
+}

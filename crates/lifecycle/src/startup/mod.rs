@@ -1,0 +1,334 @@
+//! Decides whether a member may start, and how. A member that may have the wrong history never serves.
+//!
+//! ```text
+//!   directory, options --> decision::decide <--> survey: questions to the other members
+//!                               |
+//!        Starter::open: bootstrap, join, repair, force, or refuse      before any thread runs
+//!        Guard:         run, or refuse and store a fence (`notes`)     before raft, and ever after
+//! ```
+//! Decision 0010 has the reasons, and the cases that can't be noticed.
+
+mod decision;
+mod guard;
+mod notes;
+mod survey;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use config::Config;
+use member::cluster::addresses;
+use member::cluster::bootstrap::{self, Bootstrapped};
+use member::memory::Memory;
+use member::peer::Ports;
+use member::peer::client::PeerClient;
+use replica::boot::{self, Booted};
+use replica::{MemberId, lost_log};
+use state::ReadView;
+use state::membership::{Member, id_to_hex};
+use storage::datadir::{DataDir, Layout, Permissions};
+use storage::disk::Disk;
+use storage::fault::Fault;
+use storage::wal::Identity;
+use tokio::runtime::Runtime;
+use transport::url::Url;
+
+use super::repair::Opener;
+use super::settings::boot_params;
+use super::{Control, StartError};
+use decision::{
+    Decision, Directory, FORCE_GRACE, Facts, Force, Options, Presence, Question, Refusal, Replies,
+    Stored, decide,
+};
+pub(super) use guard::Guard;
+pub(super) use notes::Fence;
+use survey::Survey;
+
+/// Time between two surveys for a leftover `--force-new-cluster`.
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// Everything needed to open or create a member's data.
+pub(super) struct Starter<'a> {
+    pub config: &'a Config,
+    pub disk: Arc<dyn Disk>,
+    pub peer_client: &'a PeerClient,
+    pub memory: &'a Memory,
+    pub ports: &'a Ports,
+    pub runtime: &'a Runtime,
+    pub control: &'a Control,
+}
+
+/// A member whose data is open.
+pub(super) struct Opened {
+    pub beginning: Bootstrapped,
+    pub booted: Booted,
+    /// The corruption that was repaired.
+    pub repaired: Vec<Fault>,
+    pub guard: Guard,
+}
+
+/// The message for `--force-new-cluster` without data.
+pub(super) fn nothing_to_force(config: &Config) -> String {
+    let dir = config.data_dir.display();
+    format!("--force-new-cluster needs the data of a member, and there is none in {dir}")
+}
+
+/// Whether the member has never had a key or another member.
+fn is_empty(view: &ReadView) -> bool {
+    let members = view.members();
+    view.revision() <= 1 && members.members.len() <= 1 && members.removed.is_empty()
+}
+
+fn stored(booted: &Booted, me: Identity, is_fenced: bool) -> Directory {
+    let voters = booted.members.iter().filter(|member| !member.is_learner);
+    Directory::Member(Stored {
+        is_fenced,
+        is_sole_voter: voters.map(|voter| voter.id).eq([me.member_id]),
+        has_history: booted.committed.1 > lost_log::FOUNDING_TERM,
+        is_empty: booted.members.len() == 1 && is_empty(&booted.apply.published().view),
+    })
+}
+
+impl Starter<'_> {
+    /// Finds the member's identity, and opens or creates its data.
+    pub(super) fn open(&self) -> Result<Opened, StartError> {
+        let config = self.config;
+        // A start within the same process follows no change of the options.
+        let is_first = self.control.is_first_start();
+        let is_public = |url: &Url| url.is_tls() || !(url.is_loopback() || url.is_socket());
+        let mut facts = Facts {
+            directory: Directory::Empty { is_fenced: false },
+            options: Options {
+                joins: config.bootstrap.existing,
+                force: if is_first {
+                    notes::force(config)
+                } else {
+                    Force::Off
+                },
+                expects_peers: config.urls.advertise_peer.iter().any(is_public),
+            },
+            replies: Replies::default(),
+        };
+        // To open a directory that can't be read will fail for the same reason, and report it.
+        let beginning = match self.layout().has_member(&*self.disk).unwrap_or(true) {
+            true => self.begin()?,
+            false => self.begin_empty(&mut facts)?,
+        };
+        let (booted, repaired) = self.open_data(&beginning, &mut facts)?;
+        Fence::remove(config).map_err(StartError::Data)?;
+        if is_first {
+            notes::record_force(config);
+        }
+        addresses::warn_if_outdated(config, beginning.identity.member_id, &booted.members);
+        facts.directory = stored(&booted, beginning.identity, false);
+        (facts.options.force, facts.replies) = (Force::Off, Replies::default());
+        let guard = Guard {
+            facts,
+            members: booted.members.clone(),
+            committed: booted.committed,
+            is_new: booted.is_new,
+            young_until: None,
+            former: Vec::new(),
+        };
+        Ok(Opened {
+            beginning,
+            booted,
+            repaired,
+            guard,
+        })
+    }
+
+    fn layout(&self) -> Layout {
+        Layout::new(&self.config.data_dir, self.config.wal_dir.clone())
+    }
+
+    fn begin(&self) -> Result<Bootstrapped, StartError> {
+        let begin = bootstrap::begin(self.config, &*self.disk, self.peer_client);
+        Ok(self.control.unless_stopped(self.runtime, begin)??)
+    }
+
+    /// The beginning of a member without data, if it may bootstrap or join a cluster.
+    fn begin_empty(&self, facts: &mut Facts) -> Result<Bootstrapped, StartError> {
+        if decide(facts) == Decision::Refuse(Refusal::NothingToForce) {
+            return Err(StartError::Cluster(nothing_to_force(self.config)));
+        }
+        let beginning = self.begin()?;
+        let me = beginning.identity.member_id;
+        let fence = Fence::read(self.config).filter(|fence| fence.holds_for(me));
+        facts.directory = Directory::Empty {
+            is_fenced: fence.is_some(),
+        };
+        facts.replies.prior = Some(beginning.past);
+        match (decide(facts), fence) {
+            (Decision::Bootstrap | Decision::Join, _) => Ok(beginning),
+            (Decision::Refuse(Refusal::Fenced), Some(fence)) => {
+                Err(StartError::Data(fence.refusal))
+            }
+            _ => Err(self.refuse_lost(me)),
+        }
+    }
+
+    fn refuse_lost(&self, me: u64) -> StartError {
+        let config = self.config;
+        let why = match config.bootstrap.existing {
+            true => lost_log::lost(MemberId(me)).to_string(),
+            false => format!(
+                "member {} has already been bootstrapped (the other members know it, and the data directory {} is empty). If its data is \
+                 lost, run `quorate rejoin` with the options of this member, and then start it as usual",
+                id_to_hex(me),
+                config.data_dir.display()
+            ),
+        };
+        if let Ok(_locked) = DataDir::acquire(self.disk.clone(), self.layout(), Permissions::Warn) {
+            Fence::write(config, me, &why);
+        }
+        match config.bootstrap.existing {
+            true => StartError::Data(why),
+            false => StartError::Cluster(why),
+        }
+    }
+
+    /// Opens or creates the data, and repairs or forces it if the decision says so.
+    fn open_data(
+        &self,
+        beginning: &Bootstrapped,
+        facts: &mut Facts,
+    ) -> Result<(Booted, Vec<Fault>), StartError> {
+        let (config, me) = (self.config, beginning.identity);
+        let mut opener = Opener {
+            config,
+            params: boot_params(config, beginning, self.memory),
+            disk: self.disk.clone(),
+            peer_client: self.peer_client,
+            ports: self.ports,
+            control: self.control,
+        };
+        opener.params.force_new_cluster = false;
+        let mut repaired = Vec::new();
+        let mut opened = opener.open(&mut repaired)?;
+        let fence = Fence::read(config).filter(|fence| fence.holds_for(me.member_id));
+        let begun = Instant::now();
+        loop {
+            facts.directory = match &opened {
+                Ok(booted) => stored(booted, me, fence.is_some()),
+                Err(fault) if *fault == boot::only_a_backup(&self.layout()) => Directory::Backup,
+                Err(fault) if opener.can_repair(fault) => Directory::Corrupt {
+                    has_peers: opener.has_peers(),
+                },
+                Err(fault) => return Err(fault.clone().into()),
+            };
+            match (decide(facts), &opened) {
+                (Decision::Repair, Err(damage)) => {
+                    facts.replies.repair_failed = true;
+                    if opener.copy_store(damage)? {
+                        repaired.push(damage.clone());
+                        opened = opener.open(&mut repaired)?;
+                    }
+                }
+                (Decision::Wait(Question::Presence), Ok(booted)) => {
+                    let is_repeated = facts.replies.presence.is_some();
+                    facts.replies.presence =
+                        Some(self.presence(me, &booted.members, is_repeated)?);
+                    facts.replies.waited = begun.elapsed();
+                    if !is_repeated && decide(facts) == Decision::Wait(Question::Presence) {
+                        tracing::warn!(
+                            "--force-new-cluster was set at the last start too, and the other members do not \
+                             respond; they are removed unless they do so within {FORCE_GRACE:?}. If the flag is a \
+                             leftover, stop this member now and remove it"
+                        );
+                    }
+                }
+                (Decision::Force, _) => {
+                    drop(opened);
+                    tracing::warn!(
+                        "--force-new-cluster removes all other members; remove the flag from the options now"
+                    );
+                    opener.params.force_new_cluster = true;
+                    return Ok((opener.open(&mut repaired)??, repaired));
+                }
+                (Decision::Refuse(Refusal::Fenced), _) => {
+                    return Err(StartError::Data(
+                        fence.map(|fence| fence.refusal).unwrap_or_default(),
+                    ));
+                }
+                _ => break,
+            }
+        }
+        let booted = opened?;
+        log_ignored(facts);
+        Ok((booted, repaired))
+    }
+
+    /// Asks who else runs. The other members may be asking the same.
+    fn presence(
+        &self,
+        me: Identity,
+        members: &[Member],
+        is_repeated: bool,
+    ) -> Result<Presence, StartError> {
+        let client = self.peer_client;
+        let ask = async {
+            if is_repeated {
+                tokio::time::sleep(PAUSE).await;
+            }
+            let survey = Survey::take(client, me, survey::other_urls(members.iter(), me)).await;
+            let presence = survey.best_presence(members, me);
+            let lists = survey.lists.iter().flatten().chain(members);
+            let own: Vec<_> = lists.filter(|member| member.id == me.member_id).collect();
+            let is_copy = presence.present > 0 && self.is_copy(me, &own).await;
+            Presence {
+                is_copy,
+                ..presence
+            }
+        };
+        let ask = self.ports.serve_during(client, me.cluster_id, ask);
+        self.control.unless_stopped(self.ports.runtime(), ask)
+    }
+
+    /// Whether the other members would not find this process where they list its member.
+    async fn is_copy(&self, me: Identity, listed: &[&Member]) -> bool {
+        let mut urls: Vec<_> = listed
+            .iter()
+            .flat_map(|own| own.peer_urls().to_vec())
+            .collect();
+        urls.sort();
+        urls.dedup();
+        if self
+            .peer_client
+            .reaches_itself(&urls, survey::TIMEOUT)
+            .await
+        {
+            return false;
+        }
+        for url in &urls {
+            let original = self.peer_client.members(url, survey::TIMEOUT).await;
+            if original.is_ok_and(|cluster| cluster.id == me.cluster_id) {
+                return true;
+            }
+        }
+        // A member can't always reach its own address, as behind NAT.
+        !listed
+            .iter()
+            .any(|own| addresses::is_advertised(self.config, own))
+    }
+}
+
+fn log_ignored(facts: &Facts) {
+    let why = match (facts.options.force, facts.replies.presence) {
+        (Force::Off, _) => return,
+        (_, None) => "this member is the only voter",
+        (
+            Force::Leftover {
+                is_after_reboot: true,
+            },
+            Some(Presence { present: 0, .. }),
+        ) => {
+            "it was set before the machine booted, and the other members may still be booting. If they are \
+             lost, restart this member once more"
+        }
+        (_, Some(_)) => {
+            "the cluster has a quorum. To replace it all the same, stop the other members first"
+        }
+    };
+    tracing::warn!("ignoring --force-new-cluster; remove it from the options. Reason: {why}");
+}

@@ -1,0 +1,118 @@
+//! The findings that outlive a process: a fence, and the last use of `--force-new-cluster`.
+//!
+//! `docs/formats/notes.md` has their formats.
+
+use std::path::PathBuf;
+
+use config::Config;
+use state::membership::{id_from_hex, id_to_hex};
+use storage::datadir::Layout;
+use storage::datadir::notes::Note;
+use storage::disk::OsDisk;
+use transport::url::show_list;
+
+use super::decision::Force;
+
+const VERSION: &str = "1";
+
+/// The record that a member's data is lost, or is not of its cluster's history.
+pub(crate) struct Fence {
+    /// `None` if the file can't be understood. It then holds for every member.
+    member: Option<u64>,
+    /// The message for a refused start.
+    pub refusal: String,
+}
+
+/// The fence is part of the member, so it is moved, copied and deleted with the data.
+fn fence_dir(config: &Config) -> PathBuf {
+    let layout = Layout::new(&config.data_dir, None);
+    match layout.has_member(&OsDisk) {
+        Ok(false) => config.data_dir.clone(),
+        _ => layout.member_dir(),
+    }
+}
+
+impl Fence {
+    pub(crate) fn read(config: &Config) -> Option<Fence> {
+        let dir = fence_dir(config);
+        let path = Note::Fence.path(&dir);
+        // A directory that can't be read is reported when it is opened.
+        let text = match Note::Fence.read(&OsDisk, &dir) {
+            Err(why) if path.exists() => format!("\n\nit can't be read: {why}."),
+            read => read.ok()??,
+        };
+        let mut lines = text.splitn(3, '\n');
+        let is_known = lines.next() == Some(VERSION);
+        let member = lines.next().filter(|_| is_known).and_then(id_from_hex);
+        let finding = lines.next().unwrap_or_default().trim_end();
+        let refusal = format!(
+            "an earlier start has fenced this member: {finding} If you have replaced that cluster on \
+             purpose, stop all its members and delete {}",
+            path.display()
+        );
+        Some(Fence { member, refusal })
+    }
+
+    pub(super) fn holds_for(&self, member: u64) -> bool {
+        self.member.is_none_or(|fenced| fenced == member)
+    }
+
+    /// Stores a finding. The caller holds the lock of the data directory.
+    pub(crate) fn write(config: &Config, member: u64, finding: &str) {
+        let finding = finding.trim_end_matches('.');
+        let text = format!("{VERSION}\n{}\n{finding}.\n", id_to_hex(member));
+        if let Err(why) = Note::Fence.write(&OsDisk, &fence_dir(config), &text) {
+            tracing::error!(error = %why, "cannot record that this member must not start again");
+        }
+    }
+
+    /// Removes the fences of a member that may run.
+    pub(super) fn remove(config: &Config) -> Result<(), String> {
+        [config.data_dir.clone(), fence_dir(config)]
+            .iter()
+            .try_for_each(|dir| {
+                let failed =
+                    |why| format!("cannot remove {}: {why}", Note::Fence.path(dir).display());
+                Note::Fence.remove(&OsDisk, dir).map_err(failed)
+            })
+    }
+}
+
+/// The start of the note, and its last line, which changes at each boot of the machine.
+fn forced_now(config: &Config) -> (String, String) {
+    let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
+    let urls = show_list(&config.urls.advertise_peer);
+    (format!("{VERSION}\n{urls}\n"), boot.unwrap_or_default())
+}
+
+/// The meaning of `--force-new-cluster` at this start.
+pub(super) fn force(config: &Config) -> Force {
+    if !config.force_new_cluster {
+        return Force::Off;
+    }
+    let last = Note::Forced.read(&OsDisk, &crate::member_dir(config));
+    let (start, boot) = forced_now(config);
+    match last
+        .ok()
+        .flatten()
+        .as_deref()
+        .and_then(|last| last.strip_prefix(&start))
+    {
+        Some(last_boot) => Force::Leftover {
+            is_after_reboot: last_boot != boot,
+        },
+        None => Force::New,
+    }
+}
+
+/// Records whether this start has `--force-new-cluster`.
+pub(super) fn record_force(config: &Config) {
+    let (dir, (start, boot)) = (crate::member_dir(config), forced_now(config));
+    let recorded = match config.force_new_cluster {
+        true => Note::Forced.write(&OsDisk, &dir, &(start + &boot)),
+        false => Note::Forced.remove(&OsDisk, &dir),
+    };
+    if let Err(why) = recorded {
+        tracing::warn!(error = %why, "cannot record the use of --force-new-cluster");
+    }
+}

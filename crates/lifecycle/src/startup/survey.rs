@@ -1,0 +1,135 @@
+//! Asks the other members the questions of the decision.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use member::peer::client::{Coverage, PeerClient, RequestError};
+use state::membership::Member;
+use storage::wal::Identity;
+
+use super::decision::{History, Presence};
+
+/// Time limit per peer URL.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
+/// The same for the history, for which the other member calls back and may wait for a quorum.
+const HISTORY_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// The members of this cluster that respond.
+#[derive(Default)]
+pub(super) struct Survey {
+    /// Peer URLs at which a member has responded, also one that is starting.
+    present: BTreeSet<String>,
+    /// The member lists of those that run.
+    pub lists: Vec<Vec<Member>>,
+}
+
+impl Survey {
+    /// Asks at `urls`, and then the further members that are listed there. They may have been added
+    /// while this one was down.
+    pub(super) async fn take(client: &PeerClient, me: Identity, urls: Vec<String>) -> Survey {
+        let (mut survey, mut asked) = (Survey::default(), BTreeSet::new());
+        let mut urls = urls;
+        for _ in 0..2 {
+            urls.retain(|url| asked.insert(url.clone()));
+            let replies = join_all(urls.iter().map(|url| client.members(url, TIMEOUT))).await;
+            for (url, reply) in urls.into_iter().zip(replies) {
+                match reply {
+                    Ok(cluster) if cluster.id == me.cluster_id => {
+                        survey.lists.push(cluster.members)
+                    }
+                    Err(why) if why.is_starting(me.cluster_id) => {}
+                    _ => continue,
+                }
+                survey.present.insert(url);
+            }
+            urls = other_urls(survey.lists.iter().flatten(), me);
+        }
+        survey
+    }
+
+    /// The presence of the voters in `list`.
+    pub(super) fn presence(&self, list: &[Member], me: Identity) -> Presence {
+        let voters = list.iter().filter(|member| !member.is_learner);
+        let is_present = |voter: &&Member| {
+            let mut urls = voter.peer_urls().iter();
+            voter.id != me.member_id && urls.any(|url| self.present.contains(url))
+        };
+        Presence {
+            voters: voters.clone().count(),
+            present: voters.filter(is_present).count(),
+            is_copy: false,
+        }
+    }
+
+    /// The best presence by the lists of the other members and by `own`, which may be outdated.
+    pub(super) fn best_presence(&self, own: &[Member], me: Identity) -> Presence {
+        let lists = self
+            .lists
+            .iter()
+            .map(Vec::as_slice)
+            .filter(|list| !list.is_empty());
+        let margin = |found: &Presence| 2 * found.present as i64 - found.voters as i64;
+        let all = lists.chain([own]).map(|list| self.presence(list, me));
+        all.max_by_key(margin).expect("there is the own list")
+    }
+}
+
+/// The peer URLs of all members but this one.
+pub(super) fn other_urls<'a>(
+    members: impl Iterator<Item = &'a Member>,
+    me: Identity,
+) -> Vec<String> {
+    let others = members.filter(|member| member.id != me.member_id);
+    others
+        .flat_map(|member| member.peer_urls().to_vec())
+        .collect()
+}
+
+/// Asks the other voters whether they have this member's last committed entry.
+///
+/// # Errors
+/// None has responded. The reason for each.
+pub(super) async fn history(
+    client: &PeerClient,
+    me: Identity,
+    members: &[Member],
+    committed: (u64, u64),
+) -> Result<History, Vec<String>> {
+    let voters = members.iter().filter(|member| !member.is_learner);
+    let (all, others) = (
+        voters.clone().count(),
+        voters.filter(|m| m.id != me.member_id),
+    );
+    let ask = |other: &'_ Member| {
+        let urls = other.peer_urls().to_vec();
+        async move {
+            (
+                client.coverage(&urls, me, committed, HISTORY_TIMEOUT).await,
+                urls,
+            )
+        }
+    };
+    let mut replies: FuturesUnordered<_> = others.map(ask).collect();
+    let (asked, mut silent) = (replies.len(), Vec::new());
+    let (mut reached, mut lacking) = (1, 0);
+    while let Some((reply, urls)) = replies.next().await {
+        match reply {
+            Ok(Coverage::Missing) => return Ok(History::Foreign),
+            Ok(Coverage::Reached) => reached += 1,
+            Ok(Coverage::Unconfirmed) => lacking += 1,
+            // etcd, an earlier release, or a member that does not know this one yet.
+            Err(why @ RequestError::Refused { .. }) if !why.is_starting(me.cluster_id) => {}
+            Err(why) => silent.push(format!("{}: {why}", urls.join(","))),
+        }
+        if reached > 1 && 2 * reached > all {
+            return Ok(History::Shared);
+        }
+    }
+    match () {
+        () if asked > 0 && silent.len() == asked => Err(silent),
+        () if 2 * lacking > all => Ok(History::Doubtful),
+        () => Ok(History::Shared),
+    }
+}

@@ -1,0 +1,66 @@
+//! Compares the peer URLs that the cluster lists for this member with the configured ones.
+//!
+//! The list has those of the bootstrap, the restore or the last `member update`. The other members
+//! dial these, so a member that is added while they are wrong can't join, and costs the quorum.
+
+use std::sync::Arc;
+
+use config::Config;
+use state::membership::{Member as ClusterMember, id_to_hex};
+use transport::url::{Url, show_list};
+
+use super::changes;
+use crate::Member;
+
+/// Whether `listed` names the same places as the advertised peer URLs. Looks names up, and blocks.
+pub fn is_advertised(config: &Config, listed: &ClusterMember) -> bool {
+    let urls: Result<Vec<_>, _> = listed
+        .peer_urls()
+        .iter()
+        .map(|url| Url::parse(url))
+        .collect();
+    let advertised = &config.urls.advertise_peer;
+    urls.is_ok_and(|urls| config::same_urls(&urls, advertised, &config::resolve).is_ok())
+}
+
+/// Logs the command that corrects the list, if the member has peers and the list is outdated.
+pub fn warn_if_outdated(config: &Config, me: u64, members: &[ClusterMember]) {
+    let Some(own) = members.iter().find(|member| member.id == me) else {
+        return;
+    };
+    if members.len() > 1 && config.names_peer_urls() && !is_advertised(config, own) {
+        let (id, advertised) = (id_to_hex(me), show_list(&config.urls.advertise_peer));
+        tracing::warn!(
+            "listed-peer-urls" = own.peer_urls().join(","),
+            "initial-advertise-peer-urls" = advertised,
+            "the other members dial this one at other peer URLs than it advertises. If its address \
+             has changed, run `etcdctl member update {id} --peer-urls={advertised}`. If the cluster \
+             has no quorum to do so, start one member once with --force-new-cluster, and run \
+             `quorate rejoin --set-aside` for the others"
+        );
+    }
+}
+
+/// Lists the advertised peer URLs, if this member is alone and the list is outdated.
+pub async fn update_if_alone(member: &Arc<Member>, config: &Config) {
+    let members = member.view.load().members().list();
+    let [own] = &members[..] else { return };
+    // With a port of the system's choice, each start would differ.
+    if !config.names_peer_urls() || config.names_bound_ports || is_advertised(config, own) {
+        return;
+    }
+    let urls = config.urls.advertise_peer.iter().map(Url::to_string);
+    let (id, advertised) = (id_to_hex(own.id), show_list(&config.urls.advertise_peer));
+    match changes::update(member, own.id, urls.collect()).await {
+        Ok(_) => tracing::info!(
+            from = own.peer_urls().join(","),
+            to = advertised,
+            "updated the peer URLs of the only member to the advertised ones"
+        ),
+        Err(why) => tracing::warn!(
+            error = why.text,
+            "cannot update the peer URLs; before you add a member, run \
+             `etcdctl member update {id} --peer-urls={advertised}`"
+        ),
+    }
+}

@@ -1,0 +1,309 @@
+//! Compares all data of all members, and so finds the [`Verdict`](crate::Verdict) on this one. Also
+//! settles the index of the v2 store.
+//!
+//! The member that compares writes a mark into the log, and asks all others for their digest at that
+//! entry ([`state::digest`]). [`replica::digests`] draws the conclusions. Members of etcd have no
+//! digests, so nothing is compared while one belongs to the cluster.
+//!
+//! A member compares after its start, when the last member of etcd has left, before it copies its
+//! data, and periodically while it leads.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use config::{Checks, InitialCheck};
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use proto::etcdserverpb::alarm_request::AlarmAction;
+use proto::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest, V2RenumberRequest};
+use replica::corruption::ANY_MEMBER;
+use replica::digests::{self, Findings, Part, Participant, Standing};
+use replica::{MemberId, Reply};
+use state::digest::{self, Digest};
+use state::membership::id_to_hex;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::corruption::{blame, show};
+use crate::{Member, Verdict, reads};
+
+/// Interval at which the leader looks whether the v2 index can be settled.
+const SETTLE_INTERVAL: Duration = Duration::from_millis(250);
+/// Interval at which a member looks whether a comparison is due, and its first pause after an
+/// inconclusive one. The pause doubles up to [`RETRY_MAX`].
+const POLL: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(60);
+/// Without `--corrupt-check-time`, the leader rests so many times as long as its digest took.
+const REST_FACTOR: u32 = 200;
+/// Longest time for which clients wait for the first comparison, unless members disagree.
+const FIRST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Waits for the first comparison of a member that has restarted, so that it serves no data that
+/// the others could have refuted.
+pub async fn before_serving(member: &Member) {
+    let _ = timeout(FIRST_TIMEOUT, member.verify()).await;
+    // The replica's status, by which clients are refused, follows the view.
+    let is_refusing = || {
+        let view = member.view.load();
+        member.raft.is_quarantined() || view.alarms().is_on(AlarmType::Corrupt)
+    };
+    let is_doubtful = || match member.verdict() {
+        Verdict::Differs => !is_refusing(),
+        _ => member.is_disputed(),
+    };
+    if member.is_disputed() {
+        tracing::error!(
+            "the data of this member differs from that of another one, and no majority shows which \
+             is right; it serves no clients until the members that are down are started. If they \
+             are lost, and this member's data is right, start it with \
+             --feature-gates=InitialCorruptCheck=false"
+        );
+    }
+    while is_doubtful() {
+        sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// Compares whenever it is due or requested, for as long as the member runs.
+pub(crate) async fn run(member: &Arc<Member>, checks: &Checks) {
+    tokio::join!(
+        schedule(member, checks),
+        settle(member),
+        member.marks.hash_for_ever()
+    );
+}
+
+async fn schedule(member: &Arc<Member>, checks: &Checks) {
+    let period = checks.corrupt.into_iter().chain(checks.compact_hash).min();
+    let mut comparer = Comparer {
+        member,
+        has_warned: false,
+        digest_took: Duration::ZERO,
+    };
+    // The time of the next attempt, while this member has no conclusive comparison of its own.
+    let mut owed = (checks.initial_corrupt != InitialCheck::Off).then(|| Instant::now() + POLL);
+    let (mut retry, mut last, mut compared) = (POLL, Instant::now(), None);
+    loop {
+        let poll = period.map_or(POLL, |period| period.min(POLL));
+        let is_requested = timeout(poll, member.verdicts.requested()).await.is_ok();
+        if has_etcd(member) && period.is_some() {
+            owed = Some(Instant::now());
+        }
+        let rest = match checks.corrupt {
+            Some(_) => Duration::ZERO,
+            None => comparer.digest_took * REST_FACTOR,
+        };
+        let is_periodic = period.is_some_and(|period| last.elapsed() >= period.max(rest))
+            && member.raft.get().is_leader
+            // An idle cluster writes nothing.
+            && compared != Some(member.view.load().applied().0);
+        let is_owed = owed.is_some_and(|due| due <= Instant::now());
+        if !(is_requested || is_periodic || is_owed) {
+            continue;
+        }
+        member.verdicts.begin();
+        if !can_compare(member) {
+            member.verdicts.conclude(Standing::Unknown, 0);
+            continue;
+        }
+        let found = comparer.compare().await;
+        last = Instant::now();
+        let is_settled = |found: &Findings| found.is_complete && found.renumbering.is_none();
+        compared = (found.as_ref())
+            .filter(|(found, _)| is_settled(found) && found.standing != Standing::Unknown)
+            .map(|(_, mark)| *mark);
+        match found {
+            Some((found, _)) if found.standing == Standing::Agrees => {
+                (owed, retry) = (found.renumbering.map(|_| last), POLL);
+            }
+            // An alarm says the rest.
+            Some(_) if member.verdicts.last().is_none() && member.verdict() == Verdict::Differs => {
+                owed = None;
+            }
+            _ if owed.is_some() || member.verdicts.last().is_some() => {
+                owed = Some(last + retry);
+                // Clients may be waiting for the end of a dispute.
+                retry = (2 * retry).min(if member.is_disputed() {
+                    2 * POLL
+                } else {
+                    RETRY_MAX
+                });
+            }
+            _ => {}
+        }
+    }
+}
+
+fn has_etcd(member: &Member) -> bool {
+    let mut peers = member.peers().into_iter();
+    peers.any(|id| member.runs_quorate(id) == Some(false))
+}
+
+fn can_compare(member: &Member) -> bool {
+    let view = member.view.load();
+    !has_etcd(member)
+        && member.may_renumber_v2()
+        && view.members().members.len() > 1
+        && member.raft.has_leader()
+        && !view.alarms().is_quarantined(member.member_id)
+        && !view.v2().is_unsettled()
+        && !view.auth().is_unsettled()
+}
+
+/// Settles the v2 index when the last member without a v2 store has left, so that reads agree on it.
+/// A write does not wait for this: it carries the same request.
+async fn settle(member: &Member) {
+    loop {
+        tokio::time::sleep(SETTLE_INTERVAL).await;
+        if member.raft.get().is_leader
+            && let Some(request) = member.v2_settlement()
+        {
+            renumber(member, request).await;
+        }
+    }
+}
+
+struct Comparer<'a> {
+    member: &'a Arc<Member>,
+    /// Different passwords are logged once.
+    has_warned: bool,
+    digest_took: Duration,
+}
+
+impl Comparer<'_> {
+    /// Compares all members, acts on the findings, and concludes the verdict. Also returns the mark.
+    async fn compare(&mut self) -> Option<(Findings, u64)> {
+        let member = self.member;
+        let Some((found, mark)) = self.collect().await else {
+            member.verdicts.conclude(Standing::Unknown, 0);
+            return None;
+        };
+        let mut is_alarmed = true;
+        for (part, members) in &found.different {
+            let (data, ids) = (part.name(), show(members));
+            if *part == Part::Passwords {
+                if !std::mem::replace(&mut self.has_warned, true) {
+                    tracing::warn!(
+                        "peer-ids" = ids,
+                        "members have different hashes of a password. Members of etcd up to 3.4 leave that \
+                         behind; `etcdctl user passwd` for each user ends it"
+                    );
+                }
+                continue;
+            }
+            tracing::error!(
+                data,
+                index = mark,
+                "peer-ids" = ids,
+                "quorum-exist" = members[..] != [ANY_MEMBER],
+                "members have different data"
+            );
+            for different in members {
+                is_alarmed &= blame(member, *different).await;
+            }
+        }
+        // From here on the alarm holds the verdict, so that `alarm disarm` ends it.
+        match found.standing {
+            Standing::Differs if is_alarmed => member.verdicts.forget(),
+            standing => member.verdicts.conclude(standing, mark),
+        }
+        if let Some(request) = found.renumbering {
+            renumber(member, request).await;
+        } else if found.is_complete && found.standing == Standing::Agrees {
+            if found.different.is_empty() {
+                let text = "compared v2 keys, users, leases and members on whole cluster";
+                tracing::info!(index = mark, keys = "same", "{text}");
+            }
+            disarm_removed(member).await;
+        }
+        Some((found, mark))
+    }
+
+    /// Gathers the digests at a new mark. The verdict does not wait for the slowest member.
+    async fn collect(&mut self) -> Option<(Findings, u64)> {
+        let member = self.member;
+        let Ok(Reply::Applied(applied)) = member.propose(digest::mark()).await else {
+            return None;
+        };
+        let (mark, limit) = (applied.index, member.settings().request_timeout);
+        let view = member.view.load_full();
+        let own = view.members().get(member.member_id)?;
+        let others = view.members().members.values();
+        let others = others.filter(|m| m.id != own.id && !view.alarms().is_quarantined(m.id));
+        let participant = |one: &state::membership::Member| Participant {
+            id: MemberId(one.id),
+            is_learner: one.is_learner,
+            digest: None,
+        };
+        let mut all = vec![participant(own)];
+        all.extend(others.clone().map(participant));
+        // The port of a member that is starting would keep the request waiting.
+        let asked = (1..).zip(others);
+        let asked = asked.filter(|(_, other)| member.connected_for(other.id).is_some());
+        let asked = asked.map(async |(at, other)| (at, ask(member, other, mark).await));
+        let mut asked: FuturesUnordered<_> = asked.collect();
+        let begun = Instant::now();
+        let own = timeout(limit, reads::digest_at(member, mark));
+        let own = async { (own.await.ok().flatten(), begun.elapsed()) };
+        let ((own, took), mut next) = tokio::join!(own, asked.next());
+        (all[0].digest, self.digest_took) = (Some(own?), took);
+        while let Some((at, digest)) = next {
+            all[at].digest = digest;
+            if digests::compare(mark, &all).standing != Standing::Agrees {
+                next = asked.next().await;
+                continue;
+            }
+            member.verdicts.conclude(Standing::Agrees, mark);
+            next = tokio::select! {
+                biased;
+                next = asked.next() => next,
+                () = member.verdicts.requested() => {
+                    member.verdicts.request();
+                    None
+                }
+            };
+        }
+        Some((digests::compare(mark, &all), mark))
+    }
+}
+
+async fn ask(member: &Member, other: &state::membership::Member, mark: u64) -> Option<Digest> {
+    let (urls, limit) = (other.peer_urls(), member.settings().request_timeout);
+    let digest = (member.peer_client).digest(urls, member.identity(), mark, limit);
+    let digest = digest.await.inspect_err(|why| {
+        let peer = id_to_hex(other.id);
+        tracing::warn!("remote-peer-id" = peer, error = %why, "failed digest request");
+    });
+    digest.ok()
+}
+
+/// Ends the alarms CORRUPT of members that were removed. The rest was just found equal.
+async fn disarm_removed(member: &Member) {
+    let view = member.view.load_full();
+    for alarm in view.alarms().get(AlarmType::Corrupt as i32) {
+        if view.members().removed.contains(&alarm.member_id) {
+            let request = InternalRaftRequest {
+                alarm: Some(AlarmRequest {
+                    action: AlarmAction::Deactivate as i32,
+                    member_id: alarm.member_id,
+                    alarm: alarm.alarm,
+                }),
+                ..Default::default()
+            };
+            // After a failure, the next comparison tries again.
+            let _ = member.propose(request).await;
+        }
+    }
+}
+
+async fn renumber(member: &Member, request: V2RenumberRequest) {
+    let request = InternalRaftRequest {
+        v2_renumber: Some(request),
+        ..digest::carrier()
+    };
+    match member.propose(request).await {
+        Ok(_) => tracing::info!(
+            index = member.view.load().v2().index(),
+            "all members count the index of the v2 API from the same number"
+        ),
+        Err(why) => tracing::warn!(error = why.text, "the v2 index could not be settled"),
+    }
+}

@@ -1,0 +1,80 @@
+//! Serves the peer port of a member that has no data open yet.
+//!
+//! It confirms the member's own requests, and answers all others with "starting".
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use futures_util::stream::{self, StreamExt as _};
+use http::{Request, StatusCode};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use tokio::runtime::Runtime;
+use transport::listen::{Accepted, Listener};
+
+use super::{Body, CONNECTIONS_MAX, HEADER, PeerClient, Ports, confirm, proof, refuse};
+use crate::peer::client::starting;
+
+impl Ports {
+    /// The runtime on which [`Ports::serve_during`] must run.
+    pub fn runtime(&self) -> &Runtime {
+        &self.runtime
+    }
+
+    /// Serves the listeners until `work` is done, which makes its requests with `client`.
+    pub async fn serve_during<T>(
+        &self,
+        client: &PeerClient,
+        cluster_id: u64,
+        work: impl Future<Output = T>,
+    ) -> T {
+        let serving = self.listeners.iter().map(|(listener, _)| {
+            let accepted = stream::repeat(listener).then(accept);
+            accepted.for_each_concurrent(CONNECTIONS_MAX, |accepted| async move {
+                // An error concerns only the other end.
+                let _ = tokio::time::timeout(HEADER, serve(accepted, client, cluster_id)).await;
+            })
+        });
+        tokio::select! {
+            done = work => done,
+            never = async {
+                join_all(serving).await;
+                std::future::pending().await
+            } => never,
+        }
+    }
+}
+
+async fn accept(listener: &Listener) -> Accepted {
+    loop {
+        match listener.accept().await {
+            Ok(accepted) => return accepted,
+            Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
+        }
+    }
+}
+
+async fn serve(accepted: Accepted, client: &PeerClient, cluster_id: u64) {
+    let Ok(Some((stream, _))) = Box::pin(accepted.open()).await else {
+        return;
+    };
+    let service = service_fn(|request: Request<Incoming>| {
+        let answer = match request.uri().path() {
+            path if path.starts_with(proof::PATH) => confirm(client, path),
+            _ => Err(refuse(
+                StatusCode::SERVICE_UNAVAILABLE,
+                &starting(cluster_id),
+            )),
+        };
+        let answer = answer.unwrap_or_else(|rejection| *rejection);
+        std::future::ready(Ok::<_, Infallible>(answer.map(Body::from)))
+    });
+    let mut builder = http1::Builder::new();
+    let builder = builder.keep_alive(false);
+    let _ = builder
+        .serve_connection(TokioIo::new(stream), service)
+        .await;
+}
