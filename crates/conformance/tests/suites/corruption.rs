@@ -3,6 +3,8 @@
 //! part, as in etcd. Members with equal data must raise no alarm, even in mixed clusters under
 //! writes and compactions.
 
+mod spread;
+
 use conformance::cluster::admin;
 use conformance::ctl::Ctl;
 use conformance::grpc::{self, Failure, Grpc};
@@ -19,6 +21,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 const SUITE: &str = "corruption";
+const NO_CHECK_AT_START: &str = "--feature-gates=InitialCorruptCheck=false";
 /// A server with its tools, and the names of its flags for the checks.
 struct Kind {
     program: Program,
@@ -294,7 +297,7 @@ fn members_that_differ_only_in_the_v2_index_are_brought_together_without_an_alar
     assert_eq!(several.insist(&ctl, 0, &["alarm", "list"]).out, "");
 }
 
-/// The hashes of a compaction show which member differs from the majority, even if it is the
+/// The periodic comparison shows which member differs from the majority, even if it is the
 /// leader. It then gives up the leadership.
 #[test]
 fn a_leader_with_other_data_is_replaced() {
@@ -303,11 +306,21 @@ fn a_leader_with_other_data_is_replaced() {
     let ctl = need!(SUITE, programs::peer("etcd-3.5.1", "etcdctl"));
     let folder = tempfile::tempdir().expect("a scratch folder");
     let histories = two_histories(&etcd, &ctl, folder.path());
-    let kind = Kind::ours(&ours);
-    let mut several = restored(&kind, &histories);
-    start_all(&mut several, kind.compactions());
-    lead(&several, &ctl, 2);
+    let mut several = restored(&Kind::ours(&ours), &histories);
+    // Only the third member compares, and only while it leads.
+    let cluster = format!("--initial-cluster={}", several.initial_cluster());
+    for (member, period) in ["1h", "1h", "1s"].into_iter().enumerate() {
+        let period = format!("--compact-hash-check-time={period}");
+        several.start(member, &[&cluster, &period, NO_CHECK_AT_START]);
+    }
+    (0..2).for_each(|member| several.wait_ready(member));
     several.insist(&ctl, 0, &["compact", "3"]);
+    let id = third(&several, &ctl);
+    wait::until(several::TIMEOUT, "the third member has led", || {
+        let leader = several.members[several.leader(&ctl, 0)].socket();
+        several.log(2).contains("it no longer serves clients")
+            || admin::move_leader(leader, id).is_ok()
+    });
     wait_named(&several, &ctl);
     let until = Instant::now() + several::TIMEOUT;
     while several.leader(&ctl, 0) == 2 {

@@ -1,0 +1,263 @@
+//! Only members get data from the peer port. A client with a valid certificate tries every route.
+
+use std::io::{Read as _, Write as _};
+use std::net::SocketAddr;
+use std::process::Command;
+
+use conformance::certs::Ask;
+use conformance::ctl::Ctl;
+use conformance::programs::{self, Program};
+use conformance::server::{HttpReply, http_with, parse_reply};
+use conformance::several::{Several, TIMEOUT};
+use conformance::tls::{Client, World};
+use conformance::{need, wait};
+
+const SUITE: &str = "peer_access";
+const SHARED: &str = "the peer port accepts the certificates of clients";
+
+/// The routes that only Quorate has. `SELF` is the id of the member that is asked.
+const OURS: [&str; 7] = [
+    "POST /members/copy/1",
+    "POST /members/copy/barrier",
+    "POST /members/records/1.0/9.0",
+    "GET /members/report/SELF",
+    "GET /members/digest/1",
+    "GET /members/history/1/1",
+    "GET /members/later/route",
+];
+/// etcd's routes, and the one that confirms requests. `OTHER` is the id of another member.
+const OPEN: [&str; 13] = [
+    "GET /version",
+    "GET /members",
+    "GET /members/hashkv",
+    "GET /downgrade/enabled",
+    "POST /members/promote/1",
+    "POST /leases",
+    "POST /leases/internal",
+    "POST /raft",
+    "POST /raft/snapshot",
+    "GET /raft/probing",
+    "GET /raft/stream/message/OTHER",
+    "GET /raft/stream/msgapp/OTHER",
+    "GET /members/proof/OTHER/00000000000000000000000000000000",
+];
+
+/// Two members, and the ids that any response header shows to a client.
+struct Scene {
+    several: Several,
+    /// Cluster, first member, second member.
+    ids: [String; 3],
+}
+
+impl Scene {
+    /// `flags` and `ctl_flags` are for TLS; without any, both ports are plain.
+    fn new(ours: &Program, flags: &[String], ctl_flags: &[String]) -> Scene {
+        let mut several = Several::new(ours, 2);
+        let scheme = if flags.is_empty() { "http:" } else { "https:" };
+        let cluster = several.initial_cluster().replace("http:", scheme);
+        let clients = several
+            .members
+            .iter()
+            .map(|one| format!("{scheme}//{}", one.socket()));
+        let clients: Vec<_> = clients.collect();
+        for (member, client) in clients.iter().enumerate() {
+            let peer = several.members[member].peer_url().replace("http:", scheme);
+            let own = [
+                format!("--initial-cluster={cluster}"),
+                format!("--listen-peer-urls={peer}"),
+                format!("--initial-advertise-peer-urls={peer}"),
+                format!("--listen-client-urls={client}"),
+                format!("--advertise-client-urls={client}"),
+            ];
+            let all: Vec<_> = own.iter().chain(flags).map(String::as_str).collect();
+            several.start(member, &all);
+        }
+        let header = |client: &String| {
+            let put = || {
+                Ctl::ours(ours, client)
+                    .run_flagged(ctl_flags, &["put", "k", "secret", "-w", "json"])
+            };
+            let put =
+                wait::for_answer(TIMEOUT, "a put", || Some(put()).filter(|put| put.code == 0));
+            conformance::snapshots::json(&put)["header"].clone()
+        };
+        let [first, second] = [&clients[0], &clients[1]].map(header);
+        let ids = [
+            &first["cluster_id"],
+            &first["member_id"],
+            &second["member_id"],
+        ];
+        let ids = ids.map(|id| format!("{:x}", id.as_u64().expect("an id")));
+        Scene { several, ids }
+    }
+
+    fn peer(&self) -> SocketAddr {
+        self.several.members[0].peer_socket()
+    }
+
+    /// Sends a request to the first member in the name of the second, with a made-up proof or without.
+    fn forge(
+        &self,
+        client: Option<&Client>,
+        route: &str,
+        has_proof: bool,
+    ) -> Result<HttpReply, String> {
+        let [cluster, own, other] = self.ids.each_ref().map(String::as_str);
+        let route = route.replace("SELF", own).replace("OTHER", other);
+        let mut headers = vec![
+            ("X-Etcd-Cluster-ID", cluster),
+            ("X-Server-From", other),
+            ("X-Raft-To", own),
+            ("X-Server-Version", "3.7.0"),
+        ];
+        headers
+            .extend(has_proof.then_some(("X-Quorate-Proof", "0123456789abcdef0123456789abcdef")));
+        let lines = headers
+            .iter()
+            .map(|(name, value)| format!("{name}: {value}\r\n"));
+        let headers: String = lines.collect();
+        let Some(client) = client else {
+            let (method, path) = route.split_once(' ').expect("a method");
+            return http_with(self.peer(), method, path, &headers, "");
+        };
+        let request = format!("{route} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n{headers}\r\n");
+        let (mut stream, mut bytes) = (client.connect(self.peer())?, Vec::new());
+        let sent = stream.write_all(request.as_bytes());
+        match sent.and_then(|()| stream.read_to_end(&mut bytes)) {
+            Err(why) if bytes.is_empty() => Err(why.to_string()),
+            _ => parse_reply(&bytes),
+        }
+    }
+
+    fn refuses_our_routes(&self, client: Option<&Client>) {
+        for (route, has_proof) in OURS
+            .iter()
+            .flat_map(|route| [(route, false), (route, true)])
+        {
+            let reply = self.forge(client, route, has_proof).expect("a response");
+            assert_eq!(reply.status, 403, "{route}: {}", reply.body);
+        }
+    }
+}
+
+/// The flags of the manual. `peer` and `peer_ca` name the files for the peer port.
+fn tls_flags(world: &World, peer: &str, peer_ca: &str) -> Vec<String> {
+    let peers = [
+        format!(
+            "--peer-cert-file={}",
+            world.folder.text(&format!("{peer}.pem"))
+        ),
+        format!(
+            "--peer-key-file={}",
+            world.folder.text(&format!("{peer}-key.pem"))
+        ),
+        format!("--peer-trusted-ca-file={}", world.folder.text(peer_ca)),
+        "--peer-client-cert-auth".to_owned(),
+    ];
+    [&world.closed()[..], &peers].concat()
+}
+
+/// A client's certificate with the address of the members, which passes etcd's check of addresses.
+fn client(world: &World) -> conformance::certs::Issued {
+    let issued = world.authority.issue(&Ask {
+        common_name: "ann",
+        ..Ask::default()
+    });
+    world.folder.put_pair("client", &issued);
+    issued
+}
+
+/// The output of `check-config` for a member with these flags.
+fn checked(ours: &Program, world: &World, flags: &[String]) -> String {
+    let [client, peer] =
+        conformance::server::free_ports().map(|port| format!("https://127.0.0.1:{port}"));
+    let urls = [
+        ("listen-client", &client),
+        ("advertise-client", &client),
+        ("listen-peer", &peer),
+    ];
+    let mut lines: Vec<_> = urls
+        .iter()
+        .map(|(name, url)| format!("--{name}-urls={url}"))
+        .collect();
+    lines.push(format!("--data-dir={}", world.folder.text("data")));
+    for flag in flags {
+        match flag.starts_with("--") {
+            true => lines.push(flag.clone()),
+            false => *lines.last_mut().expect("its flag") += &format!("={flag}"),
+        }
+    }
+    let variable = |line: &String| {
+        let (name, value) = line[2..].split_once('=').unwrap_or((&line[2..], "true"));
+        format!("ETCD_{}={value}\n", name.replace('-', "_").to_uppercase())
+    };
+    let file = world
+        .folder
+        .put("etcd.conf", lines.iter().map(variable).collect::<String>());
+    let output = Command::new(&ours.path)
+        .args(["check-config", &file])
+        .output()
+        .expect("it starts");
+    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+}
+
+#[test]
+fn without_tls_our_routes_refuse_a_caller_that_only_names_a_member() {
+    Scene::new(&need!(SUITE, programs::quorate()), &[], &[]).refuses_our_routes(None);
+}
+
+#[test]
+fn with_a_shared_ca_our_routes_refuse_a_client_and_the_member_warns() {
+    let (ours, world) = (need!(SUITE, programs::quorate()), World::default());
+    let (client, flags) = (
+        world.with(&client(&world)),
+        tls_flags(&world, "server", "ca.pem"),
+    );
+    let scene = Scene::new(&ours, &flags, &world.ctl_flags(Some("client")));
+    scene.refuses_our_routes(Some(&client));
+    scene.several.wait_log(0, SHARED);
+    assert!(checked(&ours, &world, &flags).contains(SHARED));
+    // The clients' CA is below that of the members.
+    let below = world.stranger.intermediate("clients");
+    world.folder.put("peer-ca.pem", world.stranger.pem());
+    world.folder.put("ca.pem", below.pem());
+    assert!(checked(&ours, &world, &tls_flags(&world, "server", "peer-ca.pem")).contains(SHARED));
+}
+
+#[test]
+fn the_configurations_of_the_manual_close_every_route() {
+    let (ours, world) = (need!(SUITE, programs::quorate()), World::default());
+    let issued = client(&world);
+    world.folder.put("peer-ca.pem", world.stranger.pem());
+    world
+        .folder
+        .put_pair("peer", &world.stranger.issue(&Ask::default()));
+    let by_name = [
+        tls_flags(&world, "server", "ca.pem"),
+        vec!["--peer-cert-allowed-cn=quorate".to_owned()],
+    ];
+    for (flags, peer_ca) in [
+        (tls_flags(&world, "peer", "peer-ca.pem"), &world.stranger),
+        (by_name.concat(), &world.authority),
+    ] {
+        let scene = Scene::new(&ours, &flags, &world.ctl_flags(Some("client")));
+        let member = Client::trusting(peer_ca).showing(&peer_ca.issue(&Ask::default()));
+        assert_eq!(
+            scene
+                .forge(Some(&member), OPEN[0], false)
+                .map(|reply| reply.status),
+            Ok(200)
+        );
+        let client = Client::trusting(peer_ca).showing(&issued);
+        for route in OURS.iter().chain(&OPEN) {
+            let reply = scene.forge(Some(&client), route, true);
+            assert!(
+                reply.is_err(),
+                "{route}: {:?}",
+                reply.map(|reply| reply.status)
+            );
+        }
+        let said = scene.several.log(0) + &checked(&ours, &world, &flags);
+        assert!(!said.contains("the peer port"), "{said}");
+    }
+}

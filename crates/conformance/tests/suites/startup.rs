@@ -1,0 +1,435 @@
+//! A member that may have the wrong history never serves: lost and outdated directories, a leftover
+//! `--force-new-cluster`, a missed restore, and changed addresses.
+
+use std::net::SocketAddr;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use conformance::cluster::admin;
+use conformance::ctl::{Answer, Ctl};
+use conformance::programs::{self, Program};
+use conformance::server::{free_ports, http_get};
+use conformance::several::{Several, TIMEOUT, joining};
+use conformance::snapshots::{Tool, save, text};
+use conformance::{need, wait};
+use rustix::process::Signal;
+
+const SUITE: &str = "startup";
+const FORCE: &str = "--force-new-cluster";
+/// Membership changes need no five seconds of connection.
+const QUICK: &str = "--strict-reconfig-check=false";
+
+struct Scene {
+    ours: Program,
+    several: Several,
+}
+
+impl Scene {
+    /// Member 0 bootstraps alone, as kubeadm's first node does, and has the key `k`.
+    fn founder(ours: Program) -> Scene {
+        let several = Several::new(&ours, 1);
+        let mut scene = Scene { ours, several };
+        scene.start(0, &[]);
+        scene.ctl(0, "put k old");
+        scene
+    }
+
+    /// The same after it has grown to `count` members.
+    fn grown(ours: Program, count: usize) -> Scene {
+        let mut scene = Scene::founder(ours);
+        (1..count).for_each(|_| scene.grow());
+        scene
+    }
+
+    fn grow(&mut self) {
+        let new = self.several.add();
+        let url = self.several.members[new].peer_url();
+        self.ctl(0, &format!("member add m{new} --peer-urls={url}"));
+        let cluster = self.several.initial_cluster();
+        self.several
+            .start(new, &[&joining(&cluster)[..], &[QUICK]].concat());
+        self.several.wait_ready(new);
+    }
+
+    /// Starts a member with only itself in `--initial-cluster`.
+    fn spawn(&mut self, member: usize, flags: &[&str]) {
+        let own = format!(
+            "--initial-cluster=m{member}={}",
+            self.several.members[member].peer_url()
+        );
+        self.several
+            .start(member, &[&[own.as_str(), QUICK], flags].concat());
+    }
+
+    fn start(&mut self, member: usize, flags: &[&str]) {
+        self.spawn(member, flags);
+        self.several.wait_ready(member);
+    }
+
+    fn stop(&mut self, member: usize) {
+        self.several.signal(member, Signal::TERM);
+        self.several.wait_end(member);
+    }
+
+    fn socket(&self, member: usize) -> SocketAddr {
+        self.several.members[member].socket()
+    }
+
+    /// Repeats a command of `etcdctl` until it succeeds.
+    fn ctl(&self, member: usize, line: &str) -> String {
+        let ctl = Ctl::ours(&self.ours, self.socket(member).to_string());
+        let words: Vec<_> = line.split(' ').collect();
+        let succeeds = || Some(ctl.run(&words)).filter(|answer| answer.code == 0);
+        wait::for_answer(TIMEOUT, line, succeeds).out
+    }
+
+    fn members(&self, asked: usize) -> usize {
+        self.ctl(asked, "member list").lines().count()
+    }
+
+    /// Starts a member that must refuse with `reason`, while a client keeps trying to read from it.
+    fn never_serves(&mut self, member: usize, flags: &[&str], reason: &str) {
+        let (socket, has_ended) = (self.socket(member), AtomicBool::new(false));
+        let before = self.several.log(member).len();
+        let read = proto::etcdserverpb::RangeRequest {
+            key: "k".into(),
+            serializable: true,
+            ..Default::default()
+        };
+        std::thread::scope(|scope| {
+            let client = scope.spawn(|| {
+                let mut is_served = false;
+                while !(is_served || has_ended.load(Ordering::Relaxed)) {
+                    type Response = proto::etcdserverpb::RangeResponse;
+                    is_served =
+                        admin::call::<_, Response>(socket, conformance::grpc::RANGE, &read).is_ok();
+                    std::thread::sleep(Duration::from_millis(2));
+                }
+                is_served
+            });
+            self.several.start(member, flags);
+            let (one, begun) = (&mut self.several.members[member], Instant::now());
+            while one.is_running() && !client.is_finished() && begun.elapsed() < TIMEOUT {
+                std::thread::sleep(Duration::from_millis(10));
+            }
+            has_ended.store(true, Ordering::Relaxed);
+            assert!(!client.join().expect("no panic"), "m{member} has served");
+        });
+        assert_eq!(self.several.wait_end(member), 1);
+        let log = self.several.log(member);
+        assert!(
+            log[before..].contains(reason),
+            "{}",
+            self.several.tail(member)
+        );
+    }
+
+    /// Runs the `quorate rejoin` that the member's log recommends, and starts the member.
+    fn follow_advice(&mut self, member: usize, more: &[&str]) {
+        let log = self.several.log(member);
+        let (_, advice) = log.rsplit_once("`quorate rejoin").expect("a command");
+        let (flags, _) = advice.split_once('`').expect("its end");
+        let done = self.rejoin(
+            member,
+            &[&flags.split_whitespace().collect::<Vec<_>>()[..], more].concat(),
+        );
+        assert_eq!(done.code, 0, "{done:?}");
+        self.start(member, &[]);
+    }
+
+    fn rejoin(&self, member: usize, flags: &[&str]) -> Answer {
+        let one = &self.several.members[member];
+        let (client, peer) = (format!("http://{}", one.socket()), one.peer_url());
+        let mut command = Command::new(&self.ours.path);
+        command
+            .env_clear()
+            .env("QUORATE_ETCDCTL_CONF", "")
+            .arg("rejoin");
+        command.args([
+            format!("--name={}", one.name),
+            format!("--data-dir={}", one.data_dir().display()),
+            format!("--listen-client-urls={client}"),
+            format!("--advertise-client-urls={client}"),
+            format!("--listen-peer-urls={peer}"),
+            format!("--initial-advertise-peer-urls={peer}"),
+        ]);
+        command.args(flags).output().expect("it starts").into()
+    }
+
+    fn copy_data(&self, from: usize, to: &std::path::Path) {
+        let from = self.several.members[from].data_dir();
+        let copied = Command::new("cp").arg("-a").args([&from, to]).status();
+        assert!(copied.is_ok_and(|status| status.success()));
+    }
+
+    /// Restores a member as one of `cluster`.
+    fn restore(&mut self, member: usize, file: &std::path::Path, cluster: &str) {
+        self.several.wipe(member);
+        let one = &self.several.members[member];
+        let (url, folder) = (one.peer_url(), one.data_dir());
+        let mut args = vec!["snapshot", "restore", text(file), "--name", &one.name];
+        args.extend(["--data-dir", text(&folder), "--initial-cluster", cluster]);
+        args.extend(["--initial-advertise-peer-urls", &url]);
+        let done = Tool::ours(&self.ours).run(&args);
+        assert_eq!(done.code, 0, "{done:?}");
+    }
+
+    fn snapshot(&self, folder: &tempfile::TempDir) -> std::path::PathBuf {
+        let file = folder.path().join("snapshot");
+        save(&Ctl::ours(&self.ours, self.socket(0).to_string()), &file);
+        file
+    }
+}
+
+#[test]
+fn a_founder_that_lost_its_directory_stays_down_until_it_rejoins() {
+    for count in [2, 3] {
+        let mut scene = Scene::grown(need!(SUITE, programs::quorate()), count);
+        scene.several.kill(0);
+        scene.several.wipe(0);
+        scene.spawn(0, &[]);
+        assert_eq!(scene.several.wait_end(0), 1);
+        scene
+            .several
+            .wait_log(0, "has started alone, but it belongs to a cluster");
+        // The finding needs no witness any more.
+        (1..count).for_each(|member| scene.several.kill(member));
+        for _ in 0..3 {
+            scene.never_serves(0, &[], "an earlier start has fenced this member");
+        }
+        if count == 3 {
+            (1..count).for_each(|member| scene.spawn(member, &[]));
+            (1..count).for_each(|member| scene.several.wait_ready(member));
+            scene.follow_advice(0, &[]);
+            assert_eq!(scene.ctl(0, "get k"), "k\nold\n");
+        }
+    }
+}
+
+#[test]
+fn a_founder_that_expects_peers_listens_before_its_first_client() {
+    let mut scene = Scene::grown(need!(SUITE, programs::quorate()), 1);
+    // A second URL that is not on loopback, and that is never dialed before the first one.
+    let own = scene.several.members[0].peer_url();
+    let urls = format!("{own},http://0.0.0.0:{}", scene.several.members[0].peer);
+    let flags = [
+        format!("--initial-advertise-peer-urls={urls}"),
+        format!("--initial-cluster=m0={}", urls.replace(',', ",m0=")),
+        QUICK.to_owned(),
+    ];
+    let flags = flags.each_ref().map(String::as_str);
+    scene.several.kill(0);
+    scene.several.wipe(0);
+    scene.several.start(0, &flags);
+    scene.several.wait_ready(0);
+    let new = scene.several.add();
+    let url = scene.several.members[new].peer_url();
+    scene.ctl(0, &format!("member add m1 --peer-urls={url}"));
+    let cluster = format!("{},m1={url}", &flags[1]["--initial-cluster=".len()..]);
+    scene.several.start(new, &joining(&cluster));
+    scene.ctl(new, "put k v");
+    scene.several.kill(0);
+    scene.several.wipe(0);
+    scene.never_serves(0, &flags, "has started alone, but it belongs to a cluster");
+}
+
+#[test]
+fn founders_that_lost_their_directories_do_not_bootstrap_again_while_the_rest_is_down() {
+    let ours = need!(SUITE, programs::quorate());
+    let mut scene = Scene {
+        several: Several::new(&ours, 3),
+        ours,
+    };
+    scene.several.found(&[]);
+    scene.ctl(0, "put k old");
+    let cluster = format!("--initial-cluster={}", scene.several.initial_cluster());
+    for member in [1, 2] {
+        scene.several.kill(member);
+        scene.several.wipe(member);
+        scene.never_serves(member, &[&cluster], "has already been bootstrapped");
+    }
+    scene.several.kill(0);
+    for member in [1, 2] {
+        scene.never_serves(
+            member,
+            &[&cluster],
+            "an earlier start has fenced this member",
+        );
+    }
+}
+
+#[test]
+fn a_founder_with_a_copy_from_before_its_cluster_grew_stops() {
+    let mut scene = Scene::founder(need!(SUITE, programs::quorate()));
+    let folder = tempfile::tempdir().expect("a folder");
+    let copy = folder.path().join("copy");
+    scene.stop(0);
+    scene.copy_data(0, &copy);
+    scene.start(0, &[]);
+    (0..2).for_each(|_| scene.grow());
+    scene.several.kill(0);
+    scene.several.wipe(0);
+    std::fs::rename(&copy, scene.several.members[0].data_dir()).expect("moved");
+    scene.spawn(0, &[]);
+    assert_eq!(scene.several.wait_end(0), 1);
+    scene.never_serves(0, &[], "an earlier start has fenced this member");
+    scene.ctl(1, "put k new");
+}
+
+#[test]
+fn a_leftover_force_flag_does_no_harm() {
+    let mut scene = Scene::founder(need!(SUITE, programs::quorate()));
+    scene.stop(0);
+    scene.start(0, &[FORCE]);
+    // Together with the member, the other one is a quorum.
+    scene.grow();
+    scene.several.kill(0);
+    scene.start(0, &[FORCE]);
+    assert_eq!(scene.members(0), 2);
+    // The others have a quorum.
+    scene.grow();
+    scene.several.kill(0);
+    scene.ctl(1, "put k new");
+    scene.start(0, &[FORCE]);
+    assert_eq!(
+        (scene.members(0), scene.ctl(0, "get k")),
+        (3, "k\nnew\n".to_owned())
+    );
+    scene.several.wait_log(0, "ignoring --force-new-cluster");
+    // All restart, and this one is first.
+    (0..3).for_each(|member| scene.several.kill(member));
+    scene.spawn(0, &[FORCE]);
+    scene.several.wait_log(0, "was set at the last start too");
+    (1..3).for_each(|member| scene.spawn(member, &[]));
+    assert_eq!(scene.members(0), 3);
+    // The flag is new to this member.
+    scene.several.kill(2);
+    scene.start(2, &[FORCE]);
+    assert_eq!(scene.members(2), 3);
+}
+
+#[test]
+fn the_force_flag_clones_a_running_cluster_and_works_a_second_time() {
+    let mut scene = Scene::grown(need!(SUITE, programs::quorate()), 3);
+    scene.stop(2);
+    let clone = scene.several.add();
+    scene.copy_data(2, &scene.several.members[clone].data_dir());
+    // First while the original is down, then beside it.
+    for original_runs in [false, true] {
+        scene.start(clone, &[FORCE]);
+        assert_eq!(scene.members(clone), 1);
+        scene.ctl(clone, "put k clone");
+        assert_eq!(
+            (scene.members(0), scene.ctl(0, "get k")),
+            (3, "k\nold\n".to_owned())
+        );
+        if !original_runs {
+            scene.several.kill(clone);
+            scene.several.wipe(clone);
+            scene.copy_data(2, &scene.several.members[clone].data_dir());
+            scene.start(2, &[]);
+        }
+    }
+    // The clone has taken its own address, so it can grow. Then it loses its quorum.
+    let new = scene.several.add();
+    let [own, url] = [clone, new].map(|member| scene.several.members[member].peer_url());
+    scene.ctl(clone, &format!("member add m{new} --peer-urls={url}"));
+    scene
+        .several
+        .start(new, &joining(&format!("m{clone}={own},m{new}={url}")));
+    assert_eq!(scene.ctl(new, "get k"), "k\nclone\n");
+    [new, clone]
+        .into_iter()
+        .for_each(|member| scene.several.kill(member));
+    scene.start(clone, &[FORCE]);
+    assert_eq!(scene.members(clone), 1);
+}
+
+#[test]
+fn a_member_that_missed_a_restore_never_serves() {
+    let ours = need!(SUITE, programs::quorate());
+    let folder = tempfile::tempdir().expect("a folder");
+    for starts_together in [false, true] {
+        let mut scene = Scene {
+            several: Several::new(&ours, 3),
+            ours: ours.clone(),
+        };
+        scene.several.found(&[]);
+        scene.ctl(0, "put k old");
+        let file = scene.snapshot(&folder);
+        (0..30).for_each(|n| admin::put(scene.socket(2), "k", vec![n]).expect("a put"));
+        (0..3).rev().for_each(|member| scene.stop(member));
+        let cluster = scene.several.initial_cluster();
+        (0..2).for_each(|member| scene.restore(member, &file, &cluster));
+        (0..2).for_each(|member| scene.spawn(member, &[]));
+        if starts_together {
+            // They run, and have not elected a leader yet.
+            for one in &scene.several.members[..2] {
+                wait::until(TIMEOUT, "the peer port", || {
+                    http_get(one.peer_socket(), "/version").is_ok()
+                });
+            }
+        } else {
+            (0..2).for_each(|member| scene.several.wait_ready(member));
+        }
+        scene.never_serves(2, &[], "has another history than its cluster");
+        scene.never_serves(2, &[], "an earlier start has fenced this member");
+        assert_eq!(scene.ctl(0, "get k"), "k\nold\n");
+        if !starts_together {
+            scene.follow_advice(2, &[&format!("--initial-cluster={cluster}")]);
+            assert_eq!(scene.ctl(2, "get k"), "k\nold\n");
+        }
+    }
+}
+
+#[test]
+fn a_restored_member_takes_its_configured_peer_url_and_can_grow() {
+    let mut scene = Scene::founder(need!(SUITE, programs::quorate()));
+    let folder = tempfile::tempdir().expect("a folder");
+    let file = scene.snapshot(&folder);
+    scene.several.kill(0);
+    scene.several.wipe(0);
+    let dir = scene.several.members[0].data_dir();
+    let done = Tool::ours(&scene.ours).run(&[
+        "snapshot",
+        "restore",
+        text(&file),
+        "--data-dir",
+        text(&dir),
+    ]);
+    assert_eq!(done.code, 0, "{done:?}");
+    scene.start(0, &[]);
+    let own = scene.several.members[0].peer_url();
+    assert!(scene.ctl(0, "member list").contains(&own));
+    scene.grow();
+    assert_eq!(scene.ctl(1, "get k"), "k\nold\n");
+}
+
+#[test]
+fn the_log_of_members_with_new_addresses_leads_to_a_cluster() {
+    let mut scene = Scene::grown(need!(SUITE, programs::quorate()), 2);
+    for member in 0..2 {
+        scene.stop(member);
+        let one = &mut scene.several.members[member];
+        [one.client, one.peer] = free_ports();
+    }
+    scene.spawn(1, &[]);
+    let advice = scene.several.wait_log(1, "etcdctl member update");
+    assert!(
+        advice.contains(&scene.several.members[1].peer_url()) && advice.contains(FORCE),
+        "{advice}"
+    );
+    scene.several.kill(1);
+    // It advertises an address that names no machine.
+    let any = format!(
+        "--advertise-client-urls=http://0.0.0.0:{}",
+        scene.several.members[0].client
+    );
+    scene.start(0, &[FORCE, &any]);
+    let cluster = format!("--initial-cluster={}", scene.several.initial_cluster());
+    let done = scene.rejoin(1, &["--set-aside", &cluster]);
+    assert_eq!(done.code, 3, "{done:?}");
+    scene.spawn(1, &[]);
+    assert_eq!(scene.ctl(1, "get k --consistency=s"), "k\nold\n");
+}
