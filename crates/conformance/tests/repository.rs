@@ -16,18 +16,22 @@ use std::path::{Path, PathBuf};
 const ARROWS: &[(&str, &[&str])] = &[
     ("go", &[]),
     ("machine", &[]),
+    ("contain", &[]),
     ("proto", &[]),
     ("storage", &["proto"]),
     ("state", &["go", "proto", "storage"]),
     ("replica", &["proto", "storage", "state"]),
     ("migrate", &["proto", "storage", "state"]),
     ("backup", &["proto", "storage", "state"]),
-    ("archive", &["backup", "machine", "transport"]),
+    ("archive", &["backup", "contain", "machine", "transport"]),
     ("http2", &[]),
     ("logging", &["go"]),
     ("transport", &["go", "proto", "logging", "http2"]),
     ("client", &["go", "proto", "transport"]),
-    ("services", &["go", "client", "proto", "transport"]),
+    (
+        "services",
+        &["go", "client", "contain", "machine", "proto", "transport"],
+    ),
     (
         "console",
         &["go", "client", "proto", "services", "transport"],
@@ -73,6 +77,7 @@ const ARROWS: &[(&str, &[&str])] = &[
 ];
 
 const MEMBER: &[&str] = &[
+    "contain",
     "go",
     "machine",
     "archive",
@@ -88,6 +93,7 @@ const MEMBER: &[&str] = &[
     "transport",
 ];
 const API: &[&str] = &[
+    "contain",
     "go",
     "member",
     "config",
@@ -118,6 +124,7 @@ const LIFECYCLE: &[&str] = &[
     "transport",
 ];
 const QUORATE: &[&str] = &[
+    "contain",
     "lifecycle",
     "api",
     "member",

@@ -29,6 +29,7 @@ static ALLOCATOR: api::heap::Allocator<allocator::Mimalloc> =
 
 fn main() -> ExitCode {
     return_memory_soon();
+    contain::abort_on_other_panics();
     transport::open_files::raise_limit();
     signals::ignore_unused();
     #[cfg(bundled_aws_lc)]
