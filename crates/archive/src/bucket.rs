@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use backup::Listed;
 use bytes::Bytes;
+use contain::Boundary;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as S3};
 use object_store::azure::{AzureConfigKey as Azure, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey as Google};
@@ -41,6 +42,7 @@ pub(crate) struct Bucket {
     name: String,
     prefix: Path,
     access: Access,
+    boundary: Boundary,
     client: Mutex<Arc<Client>>,
     runtime: Option<Runtime>,
 }
@@ -134,14 +136,29 @@ fn build(
 }
 
 impl Client {
-    fn new(cloud: Cloud, name: &str, access: &Access) -> Result<Client, String> {
+    fn new(
+        cloud: Cloud,
+        name: &str,
+        access: &Access,
+        boundary: &Boundary,
+    ) -> Result<Client, String> {
         let settings = Settings::read(cloud, access)?;
-        validate::settings(&settings)?;
+        let made = boundary.run(|| Client::of(cloud, name, access, &settings));
+        made.map_err(|why| panicked(&why, &settings.secrets()))?
+    }
+
+    fn of(
+        cloud: Cloud,
+        name: &str,
+        access: &Access,
+        settings: &Settings,
+    ) -> Result<Client, String> {
+        validate::settings(settings)?;
         let endpoint = ENDPOINTS.iter().find_map(|name| settings.get(name));
-        let wire = Wire::new(endpoint, &settings, access.uses_metadata)?;
+        let wire = Wire::new(endpoint, settings, access.uses_metadata)?;
         let secrets = settings.secrets();
         let [store, reader] =
-            [haste(), patience()].map(|retry| build(cloud, name, &settings, wire.clone(), retry));
+            [haste(), patience()].map(|retry| build(cloud, name, settings, wire.clone(), retry));
         let (store, reader) = store.zip(reader).ok_or_else(|| {
             if let Some(file) = &access.file {
                 let (file, wanted) = (file.display(), cloud.usual_variables());
@@ -174,6 +191,14 @@ impl Client {
     }
 }
 
+/// The library panics on some values from which it can't make a URL or a header.
+fn panicked(why: &contain::Panicked, secrets: &[String]) -> String {
+    let why = hidden(why.to_string(), secrets);
+    format!(
+        "{why}; check the endpoint and the credentials, also those that a token service returns"
+    )
+}
+
 fn hidden(text: String, secrets: &[String]) -> String {
     // A short one would hide parts of words, and so show itself.
     let secrets = secrets.iter().filter(|secret| secret.len() >= 6);
@@ -187,12 +212,16 @@ impl Bucket {
         name: &str,
         prefix: &str,
         access: &Access,
+        boundary: &Boundary,
     ) -> Result<Bucket, String> {
+        let owner = boundary.clone();
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
+            .on_thread_start(move || owner.adopt_thread())
             .build();
         Ok(Bucket {
-            client: Mutex::new(Arc::new(Client::new(cloud, name, access)?)),
+            client: Mutex::new(Arc::new(Client::new(cloud, name, access, boundary)?)),
+            boundary: boundary.clone(),
             cloud,
             name: name.to_owned(),
             prefix: Path::parse(prefix).map_err(|why| why.to_string())?,
@@ -208,9 +237,12 @@ impl Bucket {
     ) -> Result<T, String> {
         let client = lock(&self.client).clone();
         let runtime = self.runtime.as_ref().expect("until the drop");
-        runtime.block_on(request(&client)).map_err(|failure| {
-            let why = client.explain(&failure);
-            match Client::new(self.cloud, &self.name, &self.access) {
+        let outcome = match self.boundary.run(|| runtime.block_on(request(&client))) {
+            Ok(outcome) => outcome.map_err(|failure| client.explain(&failure)),
+            Err(why) => Err(panicked(&why, &client.secrets)),
+        };
+        outcome.map_err(|why| {
+            match Client::new(self.cloud, &self.name, &self.access, &self.boundary) {
                 Ok(renewed) => *lock(&self.client) = Arc::new(renewed),
                 Err(unusable) => {
                     let why = why.trim_end_matches('.');

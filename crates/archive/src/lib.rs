@@ -19,7 +19,7 @@ mod wire;
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use backup::Listed;
+use backup::Visit;
 use bytes::Bytes;
 use machine::text_file;
 
@@ -27,9 +27,6 @@ pub use credentials::Access;
 pub use keys::{Identity, Recipient};
 pub use location::Location;
 pub use store::{Archive, Listing};
-
-/// Takes a row of a listing. An error ends the listing.
-type Visit<'a> = &'a mut dyn FnMut(&str, Listed) -> Result<(), String>;
 
 /// A folder or a bucket. Names are below its URL; errors are for the operator.
 trait Place: Send + Sync {

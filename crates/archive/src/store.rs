@@ -1,11 +1,13 @@
 //! Joins places and keys into the store of a repository.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::sync::{Arc, Mutex};
 
-use backup::{Contents, Inventory, Kind, Line, Object, Store, Unreadable};
+use backup::{Contents, Inventory, Kind, Line, OBJECT_BYTES, Object, Store, Unreadable};
 use bytes::Bytes;
+use contain::Boundary;
 
 use crate::bucket::Bucket;
 use crate::folder::Folder;
@@ -13,6 +15,9 @@ use crate::{Access, Identity, Location, Place, Recipient, age, lock};
 
 /// Objects that are read at once. Each waits in memory for its turn.
 const LANES: usize = 4;
+/// An inventory gets one of this many parts of the memory. Its users hold up to three copies.
+const LISTING_PARTS: u64 = 32;
+const LISTING_OBJECTS: (u64, u64) = (4_096, 1 << 20);
 
 /// A repository. Cheap to clone.
 #[derive(Clone)]
@@ -30,6 +35,9 @@ struct Shared {
     places: Vec<(Location, Arc<dyn Place>)>,
     recipients: Vec<Recipient>,
     identities: Arc<[Identity]>,
+    boundary: Boundary,
+    /// See [`Inventory::collect`].
+    objects_max: AtomicUsize,
     /// See [`Archive::keep_readable`].
     passing: Mutex<Option<Arc<Identity>>>,
     /// Numbers of the places that the last listing has left out.
@@ -69,6 +77,7 @@ impl Archive {
         recipients: Option<Vec<Recipient>>,
         identities: Vec<Identity>,
     ) -> Result<Archive, String> {
+        let boundary = Boundary::new("backups");
         let open = |location: Location| {
             let place: Arc<dyn Place> = match &location {
                 Location::Folder(root) => Arc::new(Folder::new(root.clone(), recipients.is_some())),
@@ -77,7 +86,7 @@ impl Archive {
                     name,
                     prefix,
                 } => {
-                    let bucket = Bucket::open(*cloud, name, prefix, access);
+                    let bucket = Bucket::open(*cloud, name, prefix, access, &boundary);
                     Arc::new(bucket.map_err(|why| format!("{location}: {why}"))?)
                 }
             };
@@ -87,26 +96,37 @@ impl Archive {
             .into_iter()
             .map(open)
             .collect::<Result<_, String>>()?;
-        Ok(Archive::of(
-            places,
-            recipients.unwrap_or_default(),
-            identities.into(),
-        ))
+        let recipients = recipients.unwrap_or_default();
+        Ok(Archive::of(places, recipients, identities.into(), boundary))
     }
 
     fn of(
         places: Vec<(Location, Arc<dyn Place>)>,
         recipients: Vec<Recipient>,
         identities: Arc<[Identity]>,
+        boundary: Boundary,
     ) -> Archive {
         Archive(Arc::new(Shared {
             places,
             recipients,
             identities,
+            boundary,
+            objects_max: objects_max(machine::memory::limit()).into(),
             passing: Mutex::default(),
             unreachable: Mutex::default(),
             bypassed: Mutex::default(),
         }))
+    }
+
+    /// Sizes listings for this memory limit, instead of the machine's.
+    pub fn set_memory_limit(&self, bytes: u64) {
+        (self.0.objects_max).store(objects_max(bytes), Ordering::Relaxed);
+    }
+
+    /// Contains the panics of backups. Those of a request become its error.
+    #[must_use]
+    pub fn boundary(&self) -> &Boundary {
+        &self.0.boundary
     }
 
     /// The place that is written.
@@ -148,8 +168,8 @@ impl Archive {
     pub fn listing(&self) -> Result<Listing, String> {
         let (mut all, mut copies) = (Inventory::default(), Vec::new());
         let (mut unreachable, mut reasons) = (Vec::new(), Vec::new());
-        for (number, copy @ (location, place)) in self.0.places.iter().enumerate() {
-            let listed = list(&**place).map_err(|why| format!("{location} can't be listed: {why}"));
+        for (number, copy) in self.0.places.iter().enumerate() {
+            let listed = self.0.list(copy);
             match &listed {
                 Ok(inventory) => all.merge(inventory),
                 Err(why) => {
@@ -157,7 +177,8 @@ impl Archive {
                     reasons.push(why.clone());
                 }
             }
-            let alone = Archive::of(vec![copy.clone()], Vec::new(), self.0.identities.clone());
+            let (identities, boundary) = (self.0.identities.clone(), self.0.boundary.clone());
+            let alone = Archive::of(vec![copy.clone()], Vec::new(), identities, boundary);
             copies.push((alone, listed));
         }
         if reasons.len() == copies.len() {
@@ -168,20 +189,23 @@ impl Archive {
     }
 }
 
-/// A listing that shows damage is repeated, because it may have run beside a clean-up.
-fn list(place: &dyn Place) -> Result<Inventory, String> {
-    let once = || {
-        let mut inventory = Inventory::default();
-        place.list(&mut |name, listed| inventory.add(name, listed))?;
-        Ok(inventory)
-    };
-    match once() {
-        Ok(inventory) if !inventory.is_sound() => once(),
-        listed => listed,
-    }
+fn objects_max(memory_limit: u64) -> usize {
+    let objects = memory_limit / LISTING_PARTS / OBJECT_BYTES;
+    objects.clamp(LISTING_OBJECTS.0, LISTING_OBJECTS.1) as usize
 }
 
 impl Shared {
+    /// A listing that shows damage is repeated, because it may have run beside a clean-up.
+    fn list(&self, (location, place): &(Location, Arc<dyn Place>)) -> Result<Inventory, String> {
+        let objects_max = self.objects_max.load(Ordering::Relaxed);
+        let once = || {
+            let listed = Inventory::collect(objects_max, |visit| place.list(visit));
+            listed.map_err(|why| format!("{location} can't be listed: {why}"))
+        };
+        let sound = Some(once()?).filter(Inventory::is_sound);
+        sound.map_or_else(once, Ok)
+    }
+
     fn stored(&self, object: &Object) -> Result<Bytes, Unreadable> {
         let mut numbers: Vec<usize> = (0..self.places.len()).collect();
         numbers.retain(|number| !lock(&self.unreachable).contains(number));
@@ -226,14 +250,20 @@ impl Shared {
 
 impl Store for Archive {
     fn list(&self) -> Result<Inventory, String> {
-        self.listing().map(|listing| listing.all)
+        match &self.0.places[..] {
+            [only] => self.0.list(only),
+            _ => self.listing().map(|listing| listing.all),
+        }
     }
 
     fn read(&self, objects: Vec<Object>) -> Contents<'_> {
         let lane = |first| -> Option<Receiver<_>> {
             let own: Vec<Object> = objects.iter().skip(first).step_by(LANES).copied().collect();
             let (shared, (sender, receiver)) = (self.0.clone(), sync_channel(0));
-            let body = move || own.iter().try_for_each(|o| sender.send(shared.content(o)));
+            let body = move || {
+                shared.boundary.adopt_thread();
+                own.iter().try_for_each(|o| sender.send(shared.content(o)))
+            };
             let thread = std::thread::Builder::new().name("backup-read".into());
             thread.spawn(body).ok().map(|_| receiver)
         };
@@ -242,11 +272,15 @@ impl Store for Archive {
             let read = lanes[number % LANES]
                 .as_ref()
                 .and_then(|lane| lane.recv().ok());
-            read.unwrap_or_else(|| Err(Unreadable::Store("no thread can be started".to_owned())))
+            read.unwrap_or_else(|| {
+                Err(Unreadable::Store(
+                    "the thread that reads has failed".to_owned(),
+                ))
+            })
         }))
     }
 
-    fn put(&self, line: Line, kind: Kind, mut content: Bytes) -> Result<(), String> {
+    fn put(&self, line: Line, kind: Kind, mut content: Bytes) -> Result<Object, String> {
         if self.encrypts() {
             let is_base = matches!(kind, Kind::Base { .. } | Kind::Part { .. });
             let passing = lock(&self.0.passing).as_ref().map(|key| key.recipient);
@@ -254,9 +288,9 @@ impl Store for Archive {
             recipients.extend(passing.filter(|_| is_base));
             content = age::encrypt(&content, &recipients).into();
         }
-        let name = Object::of(line, kind, &content, self.encrypts()).to_string();
+        let object = Object::of(line, kind, &content, self.encrypts());
         let (location, place) = &self.0.places[0];
-        let put = place.put(&name, content);
+        let put = place.put(&object.to_string(), content).map(|()| object);
         put.map_err(|why| format!("{location} can't be written: {why}"))
     }
 

@@ -1,5 +1,5 @@
-//! Refuses the values from which `object_store` can't make a URL or a header. The library panics on them,
-//! and that would end each member as soon as it leads.
+//! Refuses the values from which `object_store` can't make a URL or a header. The library panics on them.
+//! `bucket` contains that, but only a check beforehand can name the variable.
 
 use std::path::Path;
 

@@ -159,12 +159,27 @@ impl Hashes {
         let differs = parts.into_iter().find(|(_, is_equal)| !is_equal);
         differs.map(|(part, _)| part)
     }
+}
 
+/// The content of the head of a base, and of an object of hashes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Record {
+    #[serde(flatten)]
+    pub(crate) hashes: Hashes,
+    /// The member whose data it describes. Older releases did not record it.
+    #[serde(default)]
+    pub(crate) member: Option<u64>,
+    /// A majority of the voters had the same data.
+    #[serde(default, rename = "agreed")]
+    pub(crate) is_agreed: bool,
+}
+
+impl Record {
     pub(crate) fn to_content(self) -> Bytes {
         compress(&[serde_json::to_vec(&self).expect("only numbers")])
     }
 
-    pub(crate) fn from_content(content: &[u8]) -> io::Result<Hashes> {
+    pub(crate) fn from_content(content: &[u8]) -> io::Result<Record> {
         let text = open(content)?.0.take(HASHES_BYTES_MAX);
         Ok(serde_json::from_reader(text)?)
     }

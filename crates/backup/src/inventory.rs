@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeBounds;
 
 use crate::name::{VERSION, version_of};
-use crate::{JUMP_MS, Kind, Line, Object, Piece, Point, Problem};
+use crate::{Finding, JUMP_MS, Kind, Line, Object, Omitted, Piece, Point, Problem};
 
 /// The objects of a repository.
 #[derive(Clone, Debug, Default)]
@@ -14,6 +14,7 @@ pub struct Inventory {
     pub lines: BTreeMap<Line, History>,
     /// A folder below this repository that is a repository, too.
     pub nested: Option<String>,
+    pub omitted: Omitted,
 }
 
 /// Size and time of an object in a listing.
@@ -92,6 +93,15 @@ impl Inventory {
             }
         }
         self.nested = self.nested.take().or_else(|| copy.nested.clone());
+        self.omitted.count = self.omitted.count.max(copy.omitted.count);
+        self.omitted.horizon = self.omitted.horizon.max(copy.omitted.horizon);
+    }
+
+    /// Number of objects in the store, with those that were omitted.
+    #[must_use]
+    pub fn count(&self) -> u64 {
+        let kept = self.lines.values().map(|h| h.objects.len() as u64);
+        kept.sum::<u64>() + self.omitted.count
     }
 
     /// Only the lines of a cluster, and of those that it was restored from.
@@ -259,7 +269,7 @@ impl History {
             Kind::Base { at, .. } | Kind::Hashes(at) => Some(at.time_ms),
             Kind::Log(piece) => Some(piece.first_ms),
             Kind::Proof { time_ms, .. } => Some(time_ms),
-            Kind::Part { .. } => None,
+            Kind::Part { .. } | Kind::Finding(_) => None,
         });
         let written = self.objects.values().map(|listed| listed.written_ms);
         named.min().or(written.min())
@@ -270,6 +280,15 @@ impl History {
     pub fn proof(&self) -> Option<(u64, u64)> {
         self.whole().rev().find_map(|object| match object.kind {
             Kind::Proof { index, time_ms } => Some((index, time_ms)),
+            _ => None,
+        })
+    }
+
+    /// Newest first. The name is enough, so a cut object counts too.
+    pub fn findings(&self) -> impl Iterator<Item = Finding> {
+        let last = self.objects.keys().rev();
+        last.map_while(|object| match object.kind {
+            Kind::Finding(finding) => Some(finding),
             _ => None,
         })
     }

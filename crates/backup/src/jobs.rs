@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use state::ReadView;
+use storage::fault::Fault;
 
-use crate::content::{self, compress};
+use crate::content::{self, Record, compress};
 use crate::tail::Cut;
 use crate::{
-    Hashes, History, Inventory, Kind, Line, Object, Piece, Point, Problem, Report, Sizes, Store,
-    Unreadable,
+    Finding, Hashes, History, Inventory, Kind, Line, Object, Piece, Point, Problem, Report, Sizes,
+    Store, Unreadable,
 };
 
 /// The last small pieces. They go into the store again as one, so that a restore needs few requests. A
@@ -29,6 +30,8 @@ pub struct Upload {
     pub(crate) cut: Cut,
     pub(crate) run: Run,
     pub(crate) sizes: Sizes,
+    /// Those that the store lacks.
+    pub(crate) findings: Vec<Finding>,
 }
 
 /// The result of an [`Upload`].
@@ -36,12 +39,14 @@ pub struct Uploaded {
     pub(crate) epoch: u64,
     pub(crate) piece: Piece,
     pub(crate) run: Run,
+    /// Index of the last finding that went with it; 0 without one.
+    pub(crate) finding: u64,
     /// Whether smaller pieces are now surplus.
     pub(crate) outcome: Result<bool, String>,
 }
 
 impl Upload {
-    /// Makes one request.
+    /// Makes one request, and before it one for each finding.
     pub fn run(self, store: &dyn Store) -> Uploaded {
         let Upload {
             mut run,
@@ -67,7 +72,11 @@ impl Upload {
             }
             None => (piece, frame.clone()),
         };
-        let outcome = store.put(self.line, Kind::Log(named), content);
+        let put = |kind, content| store.put(self.line, kind, content).map(drop);
+        let mut findings = self.findings.iter();
+        let outcome = findings
+            .try_for_each(|finding| put(Kind::Finding(*finding), compress(&[b""])))
+            .and_then(|()| put(Kind::Log(named), content));
         match outcome {
             Ok(()) if is_full => run = Run::default(),
             Ok(()) => {
@@ -80,13 +89,30 @@ impl Upload {
             epoch: self.epoch,
             piece,
             run,
+            finding: self.findings.last().map_or(0, |finding| finding.index),
             outcome: outcome.map(|()| joined.is_some()),
         }
     }
 }
 
+/// The result of comparing the member's data with that of the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    Agrees,
+    Unknown,
+    Differs,
+}
+
 /// The member's services for a [`Task`].
 pub trait Host {
+    fn member_id(&self) -> u64;
+
+    /// Whether the member's data is known to differ. Does not block.
+    fn differs(&self) -> bool;
+
+    /// Compares all that the member has applied with the other members, now.
+    fn compare(&self) -> Verdict;
+
     /// Waits until the member has applied all that is committed.
     ///
     /// # Errors
@@ -115,15 +141,7 @@ pub struct Task {
 
 pub(crate) enum Work {
     Survey,
-    Base {
-        line: Line,
-        at: Point,
-        view: Arc<ReadView>,
-        id: u32,
-        recipients: u32,
-        part_bytes: usize,
-        is_to_prove: bool,
-    },
+    Base(BaseJob),
     Hashes(Line, Point, Arc<ReadView>),
     Prove {
         line: Line,
@@ -135,6 +153,36 @@ pub(crate) enum Work {
     Remove(Vec<Object>),
 }
 
+pub(crate) struct BaseJob {
+    pub(crate) line: Line,
+    pub(crate) at: Point,
+    pub(crate) view: Arc<ReadView>,
+    pub(crate) id: u32,
+    pub(crate) recipients: u32,
+    pub(crate) part_bytes: usize,
+    pub(crate) is_to_prove: bool,
+}
+
+/// Reasons why a base was not stored.
+pub(crate) enum NoBase {
+    /// The member can't read its own data. An early retry would fail in the same way.
+    Unreadable(Fault),
+    Other(String),
+}
+
+impl NoBase {
+    pub(crate) fn text(&self) -> String {
+        match self {
+            NoBase::Unreadable(fault) => format!(
+                "no base can be made, because this member's data is corrupt: {}. The log is still uploaded. Delete or overwrite \
+                 the key and compact, or rebuild the data from an earlier base and the log with `quorate backup restore`",
+                fault.finding()
+            ),
+            NoBase::Other(why) => why.clone(),
+        }
+    }
+}
+
 /// The result of a [`Task`].
 pub struct Done {
     pub(crate) epoch: u64,
@@ -143,12 +191,15 @@ pub struct Done {
 
 pub(crate) enum Outcome {
     Surveyed(Result<Inventory, String>),
-    Based(Point, Result<(), String>),
+    Based(Point, Result<(), NoBase>),
     Proven(Result<Vec<Problem>, String>),
+    Hashed(Result<(), String>),
     Tidied(Result<(), String>),
 }
 
 const UNWANTED: &str = "this member uploads no more";
+const DIFFERS: &str = "no base is made, because this member's data may differ from that of the others. See `etcdctl alarm \
+    list`; replace a member that it names with `quorate rejoin --set-aside`";
 
 impl Task {
     /// Makes any number of requests.
@@ -159,25 +210,14 @@ impl Task {
                 let listed = store.list();
                 Outcome::Surveyed(listed.and_then(|listed| host.catch_up().map(|()| listed)))
             }
-            Work::Base {
-                line,
-                at,
-                view,
-                id,
-                recipients,
-                part_bytes,
-                is_to_prove,
-            } => {
-                host.keep_readable(is_to_prove);
-                let put = |kind, content| match host.goes_on() {
-                    true => store.put(line, kind, content),
-                    false => Err(UNWANTED.to_owned()),
-                };
-                Outcome::Based(at, base(&view, at, (id, recipients), part_bytes, put))
+            Work::Base(job) => Outcome::Based(job.at, job.run(store, host)),
+            Work::Hashes(..) if host.differs() => Outcome::Hashed(Ok(())),
+            Work::Hashes(line, at, view) => {
+                let content = record(&view.detached(), host, false);
+                let content = content.map_err(|fault| fault.finding().to_owned());
+                let stored = content.and_then(|content| store.put(line, Kind::Hashes(at), content));
+                Outcome::Hashed(stored.map(drop))
             }
-            Work::Hashes(line, at, view) => Outcome::Tidied(
-                hashes(&view).and_then(|hashes| store.put(line, Kind::Hashes(at), hashes)),
-            ),
             Work::Prove {
                 line,
                 first,
@@ -195,48 +235,85 @@ impl Task {
     }
 }
 
-fn hashes(view: &ReadView) -> Result<Bytes, String> {
-    let hashes = Hashes::of(view).map_err(|fault| fault.to_string())?;
-    Ok(hashes.to_content())
+fn record(view: &ReadView, host: &dyn Host, is_agreed: bool) -> Result<Bytes, Fault> {
+    let record = Record {
+        hashes: Hashes::of(view)?,
+        member: Some(host.member_id()),
+        is_agreed,
+    };
+    Ok(record.to_content())
 }
 
-fn base(
-    view: &ReadView,
-    at: Point,
-    (id, recipients): (u32, u32),
-    part_bytes: usize,
-    put: impl Fn(Kind, Bytes) -> Result<(), String>,
-) -> Result<(), String> {
-    assert_eq!(view.applied().0, at.index, "the name is that of the rows");
-    let (mut rows, mut parts, mut sent) = (Vec::new(), 0, Ok(()));
-    let mut send = |rows: &mut Vec<u8>| {
-        let (index, number) = (at.index, parts);
-        let content = compress(&[&rows]);
-        rows.clear();
-        parts += 1;
-        put(Kind::Part { index, id, number }, content)
-    };
-    let read = view.all_rows(|bucket, key, value| {
-        if rows.len() >= part_bytes {
-            sent = send(&mut rows);
-        }
-        content::put_row(&mut rows, bucket, key, value);
-        match sent {
-            Ok(()) => ControlFlow::Continue(()),
-            Err(_) => ControlFlow::Break(()),
-        }
-    });
-    read.map_err(|fault| fault.to_string()).and(sent)?;
-    send(&mut rows)?;
-    let keys = view.readable_key_count();
-    let head = Kind::Base {
-        at,
-        id,
-        parts,
-        keys,
-        recipients,
-    };
-    put(head, hashes(view)?)
+impl BaseJob {
+    fn run(&self, store: &dyn Store, host: &dyn Host) -> Result<(), NoBase> {
+        let (at, view) = (self.at, self.view.detached());
+        assert_eq!(view.applied().0, at.index, "the name is that of the rows");
+        // At once, because a wrong value of the view may soon be overwritten and compacted.
+        let verdict = match host.differs() {
+            true => Verdict::Differs,
+            false => host.compare(),
+        };
+        let check = || match (
+            host.goes_on(),
+            verdict == Verdict::Differs || host.differs(),
+        ) {
+            (false, _) => Err(NoBase::Other(UNWANTED.to_owned())),
+            (_, true) => Err(NoBase::Other(DIFFERS.to_owned())),
+            _ => Ok(()),
+        };
+        check()?;
+        host.keep_readable(self.is_to_prove);
+        let mut parts = Vec::new();
+        let content = self.parts(store, &view, check, &mut parts).and_then(|()| {
+            let content = record(&view, host, verdict == Verdict::Agrees);
+            check().and(content.map_err(NoBase::Unreadable))
+        });
+        // Without a head they only take room. If the store fails, retention removes the rest.
+        let content =
+            content.inspect_err(|_| _ = parts.iter().try_for_each(|p| store.remove(p)))?;
+        let head = Kind::Base {
+            at,
+            id: self.id,
+            parts: parts.len() as u32,
+            keys: view.readable_key_count(),
+            recipients: self.recipients,
+        };
+        // A put that fails may still take effect, so from here on the parts stay.
+        let stored = store.put(self.line, head, content);
+        stored.map(drop).map_err(NoBase::Other)
+    }
+
+    /// Uploads all rows, as long as `check` allows. Adds each stored part to `parts`.
+    fn parts(
+        &self,
+        store: &dyn Store,
+        view: &ReadView,
+        check: impl Fn() -> Result<(), NoBase>,
+        parts: &mut Vec<Object>,
+    ) -> Result<(), NoBase> {
+        let (mut rows, mut sent) = (Vec::new(), Ok(()));
+        let mut send = |rows: &mut Vec<u8>| {
+            check()?;
+            let (index, id, number) = (self.at.index, self.id, parts.len() as u32);
+            let content = compress(&[&rows]);
+            rows.clear();
+            let stored = store.put(self.line, Kind::Part { index, id, number }, content);
+            parts.push(stored.map_err(NoBase::Other)?);
+            Ok(())
+        };
+        let read = view.all_rows(|bucket, key, value| {
+            if rows.len() >= self.part_bytes {
+                sent = send(&mut rows);
+            }
+            content::put_row(&mut rows, bucket, key, value);
+            match sent {
+                Ok(()) => ControlFlow::Continue(()),
+                Err(_) => ControlFlow::Break(()),
+            }
+        });
+        read.map_err(NoBase::Unreadable).and(sent)?;
+        send(&mut rows)
+    }
 }
 
 /// Removes damaged bases whose index a whole one has too. An idle cluster replaces one in this way.
@@ -279,7 +356,10 @@ fn prove(
     remove_replaced(store, &mut history)?;
     let bases = history.bases();
     let older = bases.get(bases.len().saturating_sub(2));
-    let first = first.max(older.map_or(0, |base| base.at.index));
+    // Bases from before a finding have been replaced.
+    let found = history.findings().next().map_or(0, |finding| finding.index);
+    let newest = bases.last().map_or(0, |base| base.at.index);
+    let first = (first.max(found.min(newest))).max(older.map_or(0, |base| base.at.index));
     let mut report = host.verify(&history, first)?;
     host.keep_readable(false);
     if report.bases.is_empty() && report.problems.is_empty() {

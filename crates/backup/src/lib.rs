@@ -12,8 +12,10 @@
 #![warn(unreachable_pub)]
 
 mod content;
+mod evidence;
 mod inventory;
 mod jobs;
+mod listing;
 mod name;
 mod plan;
 mod replay;
@@ -27,8 +29,9 @@ mod verify;
 
 pub use content::Hashes;
 pub use inventory::{Base, History, Inventory, Jump, Listed, Span};
-pub use jobs::{Done, Host, Task, Upload, Uploaded};
-pub use name::{Kind, Line, Object, Piece, Point};
+pub use jobs::{Done, Host, Task, Upload, Uploaded, Verdict};
+pub use listing::{OBJECT_BYTES, Omitted, Visit};
+pub use name::{Finding, Kind, Line, Object, Piece, Point};
 pub use plan::{Occurrence, Plan, Refusal, ShowTime, Target, Wish, plan};
 pub use replay::{Failure, Problem, Progress, Restored, Site, restore, try_key};
 pub use retention::Retention;

@@ -93,6 +93,25 @@ pub struct Piece {
     pub begins: bool,
 }
 
+/// A CORRUPT alarm or a quarantine: the cluster has found that a member's data differs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Finding {
+    /// The alarm was raised at or before this index.
+    pub index: u64,
+    /// 0: it is unknown whose data is wrong.
+    pub member: u64,
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.member {
+            0 => write!(f, "the members were found to have different data"),
+            member => write!(f, "member {member:x} was found to have corrupt data"),
+        }?;
+        write!(f, " at index {}", self.index)
+    }
+}
+
 /// The content of an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
@@ -119,6 +138,8 @@ pub enum Kind {
         index: u64,
         time_ms: u64,
     },
+    /// Written before the log that has its alarm. [`crate::History::findings`] needs it to be the last kind.
+    Finding(Finding),
 }
 
 /// An object of a repository. Its name is its [`Display`](fmt::Display).
@@ -139,6 +160,7 @@ impl Kind {
             Kind::Base { at, .. } | Kind::Hashes(at) => at.index,
             Kind::Part { index, .. } | Kind::Proof { index, .. } => index,
             Kind::Log(piece) => piece.first,
+            Kind::Finding(finding) => finding.index,
         }
     }
 }
@@ -215,6 +237,10 @@ impl Object {
             }
             ("hashes", _, Some((at, []))) => Kind::Hashes(point(at)),
             ("proof", &[index, time_ms], _) => Kind::Proof { index, time_ms },
+            ("finding", &[index, high, low], _) => Kind::Finding(Finding {
+                index,
+                member: high << 32 | low,
+            }),
             _ => return None,
         };
         let object = Object {
@@ -252,6 +278,9 @@ impl fmt::Display for Object {
             }
             Kind::Hashes(at) => write!(f, "hashes-{}", point(at)),
             Kind::Proof { index, time_ms } => write!(f, "proof-{index:012}-{time_ms}"),
+            Kind::Finding(Finding { index, member }) => {
+                write!(f, "finding-{index:012}-{}-{}", member >> 32, *member as u32)
+            }
         }?;
         let age = if self.is_encrypted { ".age" } else { "" };
         write!(f, "-{}-{}.zst{age}", self.size, self.sum)

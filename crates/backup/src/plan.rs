@@ -42,6 +42,8 @@ pub struct Plan {
     pub(crate) floor: u64,
     /// The end of the last piece. The target is at or before it.
     pub until: Point,
+    /// Whether a base that may have wrong data is refused. On, unless the operator turns it off.
+    pub is_checked: bool,
     pub(crate) history: History,
 }
 
@@ -276,6 +278,7 @@ fn within(line: Line, history: &History, wish: Wish) -> Result<Plan, Refusal> {
         target,
         floor,
         until,
+        is_checked: true,
         history: history.clone(),
     })
 }

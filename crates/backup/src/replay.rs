@@ -13,6 +13,7 @@ use storage::disk::Disk;
 use storage::fault::{Fault, FaultKind};
 use storage::segments::SegmentsOptions;
 
+use crate::evidence::{self, Witness, first_witness};
 use crate::name::{differ, mark_of};
 use crate::{
     Base, Hashes, History, Line, Object, Piece, Plan, Point, ShowTime, Store, Target, Unreadable,
@@ -50,6 +51,8 @@ impl Problem {
 #[derive(Clone, Debug)]
 pub enum Failure {
     Broken(Problem),
+    /// Each base for the point has wrong data, or is suspect and unconfirmed.
+    Wrong(Problem),
     /// No key opens an object.
     Locked,
     Store(String),
@@ -113,42 +116,161 @@ pub struct Restored {
     is_wrong: bool,
 }
 
-/// Carries out a plan. If an object is bad, tries others that lead to the same point.
+/// Carries out a plan, and checks the result against the hashes in the store. If an object is damaged or
+/// a base has wrong data, tries others that lead to the same point.
 ///
 /// # Errors
 /// The directory of `site` may have files then.
 pub fn restore(store: &dyn Store, plan: &Plan, site: &mut Site<'_>) -> Result<Restored, Failure> {
-    let (mut history, mut bypassed) = (plan.history.clone(), Vec::new());
-    let mut bases = history.bases();
+    let (mut bases, mut bypassed) = (plan.history.bases(), Vec::new());
     bases.retain(|base| base.head <= plan.base.head);
-    let mut restored = loop {
-        let Some(base) = bases.pop() else {
-            let what = bypassed.swap_remove(0);
-            return Err(Failure::Broken(Problem { what, good: None }));
+    let mut failure: fn(Problem) -> Failure = Failure::Broken;
+    while let Some(base) = bases.pop() {
+        let mut attempt = Attempt {
+            store,
+            plan,
+            history: plan.history.clone(),
+            base: &base,
         };
-        match Restored::from_base(store, &base, site) {
-            Err(Failure::Broken(problem)) => bypassed.push(problem.what),
-            restored => break restored?,
+        match attempt.run(site) {
+            Ok((mut restored, is_complete)) => {
+                bypassed.append(&mut restored.bypassed);
+                if is_complete {
+                    restored.bypassed = bypassed;
+                    return Ok(restored);
+                }
+                let (what, good) = (bypassed.join(", and "), Some(restored.at));
+                return Err(failure(Problem { what, good }));
+            }
+            Err(Failure::Wrong(problem)) => {
+                failure = Failure::Wrong;
+                bypassed.push(problem.what);
+            }
+            Err(Failure::Broken(Problem { what, good: None })) => bypassed.push(what),
+            Err(why) => return Err(why),
         }
-    };
-    restored.bypassed = bypassed;
-    let floor = plan.floor.max(plan.base.at.index);
-    let wants = |at: &Point, time_ms| match plan.target {
-        _ if at.index < floor => true,
-        Target::Newest => true,
-        Target::Time(last_ms) => time_ms <= last_ms,
-        Target::Revision(revision) => at.revision < revision,
-        Target::Index(index) => at.index < index,
-    };
-    let until = plan.until.index;
-    let is_stopped = restored.follow(store, &mut history, until, &wants, site)?;
-    if is_stopped || restored.at.index >= until {
-        return Ok(restored);
     }
-    Err(Failure::Broken(Problem {
-        what: restored.bypassed.join(", and "),
-        good: Some(restored.at),
-    }))
+    let what = bypassed.swap_remove(0);
+    Err(failure(Problem { what, good: None }))
+}
+
+/// A restore from one base.
+struct Attempt<'a> {
+    store: &'a dyn Store,
+    plan: &'a Plan,
+    history: History,
+    base: &'a Base,
+}
+
+impl Plan {
+    /// Whether the entry with this time, which follows `at`, is part of the target.
+    fn wants(&self, at: &Point, time_ms: u64) -> bool {
+        match self.target {
+            _ if at.index < self.floor.max(self.base.at.index) => true,
+            Target::Newest => true,
+            Target::Time(last_ms) => time_ms <= last_ms,
+            Target::Revision(revision) => at.revision < revision,
+            Target::Index(index) => at.index < index,
+        }
+    }
+}
+
+impl Attempt<'_> {
+    /// Returns the state, and whether the log has led to the target.
+    fn run(&mut self, site: &mut Site<'_>) -> Result<(Restored, bool), Failure> {
+        let (store, plan) = (self.store, self.plan);
+        let head = Witness::read(store, &self.base.head)?;
+        let mut later = evidence::reachable(&self.history, &head);
+        later.retain(|_| plan.is_checked);
+        let is_passed = |at: &Point| at.index <= plan.until.index && plan.wants(at, at.time_ms);
+        let passed = later.iter().take_while(|(at, _)| is_passed(at)).count();
+        let objects = |some: &[(Point, Object)]| some.iter().map(|(_, object)| *object).collect();
+        let (mut passed, ahead): (Vec<_>, _) =
+            (objects(&later[..passed]), objects(&later[passed..]));
+        passed.reverse();
+
+        // The last hashes on the way are enough: a difference that is gone by then does no harm.
+        let find = |objects, is_wanted: &dyn Fn(&Witness) -> bool| {
+            first_witness(store, &self.history, objects, is_wanted)
+        };
+        let mut on_the_way = Vec::from_iter(find(passed.clone(), &|_| true)?);
+        let is_independent = |witness: &Witness| witness.is_independent_of(&head);
+        let mut beyond = None;
+        if !head.record.is_agreed && !on_the_way.iter().any(is_independent) {
+            match find(passed, &is_independent)? {
+                Some(earlier) => on_the_way.insert(0, earlier),
+                None => beyond = find(ahead, &is_independent)?,
+            }
+        }
+        let mut is_confirmed = false;
+        if let Some(witness) = beyond {
+            // A state can't go back, so this takes a replay of its own.
+            let mut trial = Restored::from_base(store, self.base, &head, site)?;
+            is_confirmed = self.pass(&mut trial, &head, &witness, &|_, _| true, site)?;
+            self.history.clone_from(&plan.history);
+        }
+
+        let mut restored = Restored::from_base(store, self.base, &head, site)?;
+        let wants = |at: &Point, time_ms| plan.wants(at, time_ms);
+        for witness in &on_the_way {
+            let is_equal = self.pass(&mut restored, &head, witness, &wants, site)?;
+            is_confirmed |= is_equal && is_independent(witness);
+        }
+        let is_stopped = self.follow(&mut restored, &head, plan.until.index, &wants, site)?;
+        later.retain(|(at, _)| at.index == restored.at.index);
+        if let Some(witness) = first_witness(store, &self.history, objects(&later), |_| true)? {
+            self.pass(&mut restored, &head, &witness, &wants, site)?;
+        }
+        let suspicion = head.suspicion(&self.history);
+        if let Some(finding) = suspicion.filter(|_| plan.is_checked && !is_confirmed) {
+            let what = evidence::unconfirmed(&head.object, finding);
+            return Err(Failure::Wrong(Problem { what, good: None }));
+        }
+        let is_complete = is_stopped || restored.at.index >= plan.until.index;
+        restored.bypassed.dedup();
+        Ok((restored, is_complete))
+    }
+
+    /// Follows the log to a witness, and compares. Returns false if it ends before.
+    fn pass(
+        &mut self,
+        restored: &mut Restored,
+        head: &Witness,
+        witness: &Witness,
+        wants: &dyn Fn(&Point, u64) -> bool,
+        site: &mut Site<'_>,
+    ) -> Result<bool, Failure> {
+        self.follow(restored, head, witness.at.index, wants, site)?;
+        if restored.at.index != witness.at.index {
+            return Ok(false);
+        }
+        let compared = restored.compare(witness);
+        compared.map(|()| true).map_err(|why| refuted(head, why))
+    }
+
+    fn follow(
+        &mut self,
+        restored: &mut Restored,
+        head: &Witness,
+        until: u64,
+        wants: &dyn Fn(&Point, u64) -> bool,
+        site: &mut Site<'_>,
+    ) -> Result<bool, Failure> {
+        let followed = restored.follow(self.store, &mut self.history, until, wants, site);
+        followed.map_err(|why| match restored.contradicts(head) {
+            true => refuted(head, why),
+            false => why,
+        })
+    }
+}
+
+/// Blames a difference on the base with this head.
+pub(crate) fn refuted(head: &Witness, difference: Failure) -> Failure {
+    let Failure::Broken(Problem { what, .. }) = difference else {
+        return difference;
+    };
+    let what = format!("{} can't be trusted: {what}", head.object);
+    Failure::Wrong(Problem { what, good: None })
 }
 
 /// Checks that the store answers, and has keys for the first and the last object of a plan.
@@ -169,7 +291,7 @@ fn broken(what: String) -> Failure {
     Failure::Broken(Problem { what, good: None })
 }
 
-fn damaged(object: &Object, why: impl std::fmt::Display) -> Failure {
+pub(crate) fn damaged(object: &Object, why: impl std::fmt::Display) -> Failure {
     broken(format!("{object} is damaged: {why}"))
 }
 
@@ -195,11 +317,6 @@ fn blame(object: &Object) -> impl Fn(Fault) -> Failure {
     }
 }
 
-pub(crate) fn recorded_hashes(store: &dyn Store, object: &Object) -> Result<Hashes, Failure> {
-    let read = store.read(vec![*object]).next().expect("one for each");
-    Hashes::from_content(&content_of(object, read)?).map_err(|why| damaged(object, why))
-}
-
 impl Restored {
     /// The data.
     #[must_use]
@@ -220,9 +337,9 @@ impl Restored {
     pub(crate) fn from_base(
         store: &dyn Store,
         base: &Base,
+        head: &Witness,
         site: &mut Site<'_>,
     ) -> Result<Restored, Failure> {
-        let recorded = recorded_hashes(store, &base.head)?;
         site.clear()?;
         // Segments without a catalog count as damage, so it comes first.
         let (mut catalog, _) = Catalog::open(site.disk.clone(), site.dir)?;
@@ -251,13 +368,18 @@ impl Restored {
             unsaved_bytes: 0,
             is_wrong: false,
         };
-        restored.compare(&base.head, &recorded)?;
+        restored.compare(head)?;
         Ok(restored)
     }
 
-    /// Compares the data with the hashes that `object` has recorded.
-    pub(crate) fn compare(&self, object: &Object, recorded: &Hashes) -> Result<(), Failure> {
-        match Hashes::of(&self.view())?.difference(recorded) {
+    /// Whether the log of a later leader does not fit a base that no majority has agreed with.
+    pub(crate) fn contradicts(&self, head: &Witness) -> bool {
+        self.is_wrong && !head.record.is_agreed && self.at.term != head.at.term
+    }
+
+    /// Compares the data with the hashes of the same index.
+    pub(crate) fn compare(&self, Witness { object, record, .. }: &Witness) -> Result<(), Failure> {
+        match Hashes::of(&self.view())?.difference(&record.hashes) {
             None => Ok(()),
             Some(part) => Err(broken(format!(
                 "the restored {part} differ from the live ones that {object} describes"

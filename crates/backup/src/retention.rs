@@ -30,7 +30,8 @@ impl Retention {
         // The store's clock limits the harm of ours. A full store still gets room.
         let now_ms = now_ms.min(written_ms.unwrap_or_default().saturating_add(DAY_MS));
         let histories = inventory.lines.values();
-        histories.flat_map(|h| self.of(h, now_ms)).collect()
+        let surplus = histories.flat_map(|h| self.of(h, now_ms));
+        surplus.chain(inventory.omitted.covered.clone()).collect()
     }
 
     fn of(&self, history: &History, now_ms: u64) -> Vec<Object> {
@@ -77,6 +78,10 @@ impl Retention {
                 }
                 Kind::Hashes(at) => at.index < floor,
                 Kind::Proof { index, time_ms } => (index, time_ms) < proof,
+                // It stays as long as a base that it may concern.
+                Kind::Finding(finding) => {
+                    (bases.first()).is_some_and(|oldest| oldest.at.index >= finding.index)
+                }
             };
             surplus.extend(goes.then_some(*object));
         }
@@ -94,7 +99,7 @@ impl Retention {
 
 /// Pieces whose entries are all in one other piece. The order is total, so two members that clean up at
 /// once keep the same one.
-fn covered(history: &History) -> BTreeSet<Object> {
+pub(crate) fn covered(history: &History) -> BTreeSet<Object> {
     let mut pieces: Vec<_> = history.pieces().collect();
     pieces.sort_by_key(|(_, p)| (p.first, std::cmp::Reverse(p.last.index), !p.begins));
     let mut end = 0;

@@ -7,7 +7,7 @@ use crate::{Inventory, Kind, Line, Object};
 /// A store of objects. Calls block, and a failed call may still have its effect. No conditional put is
 /// needed: different bytes never get the same name.
 pub trait Store {
-    /// Lists all objects.
+    /// Lists the objects; see [`Inventory::collect`].
     ///
     /// # Errors
     /// The reason, for the operator.
@@ -16,11 +16,11 @@ pub trait Store {
     /// Reads, checks and decrypts objects, in their order.
     fn read(&self, objects: Vec<Object>) -> Contents<'_>;
 
-    /// Encrypts `content` if that is configured, and stores it durably.
+    /// Encrypts `content` if that is configured, and stores it durably. Returns the new object.
     ///
     /// # Errors
     /// As [`Store::list`].
-    fn put(&self, line: Line, kind: Kind, content: Bytes) -> Result<(), String>;
+    fn put(&self, line: Line, kind: Kind, content: Bytes) -> Result<Object, String>;
 
     /// Removes an object, if it is there.
     ///

@@ -72,6 +72,8 @@ impl Tail {
     ) -> Option<u64> {
         let (first, last) = (entries.first()?, entries.last()?);
         assert_eq!(first.index(), self.last.index + 1, "the log has no gap");
+        let count = last.index() - self.last.index;
+        assert_eq!(count, entries.len() as u64, "a batch has no gap");
         let back_ms = self.last.time_ms.saturating_sub(now.wall_ms);
         let jump = (back_ms > JUMP_MS).then_some(back_ms);
         let time_ms = now.wall_ms + jump.map_or(back_ms, |_| 0);
@@ -126,6 +128,7 @@ impl Tail {
             && !chunk.bytes.is_empty()
             && goes(self.bytes, &chunk.last)
         {
+            assert_eq!(chunk.first, self.start.index + 1, "chunks leave no gap");
             self.bytes -= chunk.bytes.len() + CHUNK_OVERHEAD;
             self.start = chunk.last;
             self.chunks.pop_front();

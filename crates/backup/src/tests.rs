@@ -2,8 +2,9 @@
 
 use proto::raftpb::Entry;
 
+use crate::content::Record;
 use crate::content::{self, Reader};
-use crate::{DAY_MS, Hashes, Inventory, Listed, Object, Retention, Target, Wish};
+use crate::{DAY_MS, Inventory, Listed, Object, Retention, Target, Wish};
 
 const NAMES: [&str; 6] = [
     "v1-line0001-00000000000000aa/base-000000000005-2-3-1800000000000-77-9-1-2-0-80-123.zst",
@@ -127,13 +128,70 @@ fn changed_contents_never_panic() {
     );
     let hashes =
         content::compress(&[r#"{"revision":1,"keys":2,"v2":3,"users":4,"leases":5,"members":6}"#]);
-    Hashes::from_content(&hashes).unwrap();
+    Record::from_content(&hashes).unwrap();
     fuzz::target("backup-content", &[&entries, &rows, &hashes], |bytes| {
         let (mut entries, mut rows) = (Reader(bytes), Reader(bytes));
         while let Ok(Some(_)) = entries.entry() {}
         while let Ok(Some(value)) = rows.row(&mut Vec::new(), &mut Vec::new()) {
             assert!(value.len() < bytes.len());
         }
-        let _ = Hashes::from_content(bytes);
+        let _ = Record::from_content(bytes);
     });
+}
+
+#[test]
+fn an_inventory_keeps_its_bound_in_any_order_and_loses_only_the_oldest_points() {
+    use crate::{Kind, Line, Piece, Point};
+    const LINE: Line = Line {
+        number: 1,
+        cluster_id: 7,
+    };
+    let at = |index| Point {
+        index,
+        ..Point::default()
+    };
+    let piece = |first, last| {
+        Kind::Log(Piece {
+            first,
+            first_ms: 0,
+            last: at(last),
+            follows: 0,
+            begins: false,
+        })
+    };
+    let base = |index| Kind::Base {
+        at: at(index),
+        id: 0,
+        parts: 0,
+        keys: 0,
+        recipients: 0,
+    };
+    let small = (1..=20_000).map(|index| piece(index, index));
+    let joined = (0..200).map(|number| piece(100 * number + 1, 100 * number + 100));
+    let kinds = small.chain(joined).chain([base(0), base(15_000)]);
+    let mut names: Vec<String> = kinds
+        .map(|kind| Object::of(LINE, kind, b"", false).to_string())
+        .collect();
+    names.sort();
+    let sorted = names.clone();
+    names.sort_by_key(|name| crc32c::crc32c(name.as_bytes()));
+    for names in [sorted, names] {
+        for (objects_max, oldest) in [(1_000, 0), (200, 15_000)] {
+            let listed = Listed {
+                size: 0,
+                written_ms: 0,
+            };
+            let inventory = Inventory::collect(objects_max, |visit| {
+                names.iter().try_for_each(|name| visit(name, listed))
+            });
+            let inventory = inventory.unwrap();
+            let history = &inventory.lines[&LINE];
+            assert!(history.objects.len() <= objects_max);
+            assert_eq!(inventory.count(), names.len() as u64);
+            let spans = history.spans();
+            let ends: Vec<_> = spans.iter().map(|s| (s.from.index, s.to.index)).collect();
+            assert_eq!(ends, [(oldest, 20_000)]);
+            assert!(inventory.is_sound());
+        }
+    }
 }

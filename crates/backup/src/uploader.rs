@@ -8,6 +8,7 @@
 //! comparing the newest entry there with its own.
 
 mod course;
+mod findings;
 mod tasks;
 
 use std::sync::Arc;
@@ -16,8 +17,9 @@ use proto::raftpb::Entry;
 use state::ReadView;
 
 use crate::tail::Tail;
-use crate::{Line, Piece, Point, Problem, Retention, Upload, Uploaded};
+use crate::{Finding, Line, Piece, Point, Problem, Retention, Upload, Uploaded};
 use course::Course;
+use findings::Findings;
 
 /// Time between two uploads of the log. With the request itself, a change waits at most a second.
 const UPLOAD_EVERY_MS: u64 = 800;
@@ -86,6 +88,8 @@ pub enum Note {
     Continued(Line),
     /// The log can't lead on from this point, so a base follows.
     Gap(Option<Point>),
+    /// The newest base is older than this, so another one follows.
+    Suspect(Finding),
     Based(Point),
     Proven,
     Damaged(Problem),
@@ -112,6 +116,10 @@ pub struct Status {
     pub trouble: Option<String>,
     /// Damage found by the last proof.
     pub damage: Option<Problem>,
+    /// Time since a base that is still due first failed. 0 without one.
+    pub base_overdue_ms: u64,
+    /// Number of objects at the last listing.
+    pub objects: u64,
     pub failures: u64,
     pub damages: u64,
     pub bases: u64,
@@ -132,6 +140,7 @@ pub struct Uploader {
     tail: Tail,
     /// The data at the end of the tail.
     view: Arc<ReadView>,
+    findings: Findings,
     /// The term that this member leads, and since when.
     leads: Option<(u64, u64)>,
     /// Counts the changes that make running jobs pointless.
@@ -164,8 +173,11 @@ impl Uploader {
     /// For a member that starts with this view.
     #[must_use]
     pub fn new(options: Options, view: Arc<ReadView>, now: Now) -> Uploader {
+        let mut findings = Findings::default();
+        findings.of_view(&view);
         Uploader {
             options,
+            findings,
             tail: Tail::new(point_of(&view, now), 0),
             view,
             leads: None,
@@ -182,11 +194,22 @@ impl Uploader {
         }
     }
 
+    /// Starts over, as after a restart of the member, but keeps the counters and the findings. `view` is
+    /// the newest one, unless [`Uploader::published`] has taken that. Results of earlier jobs are ignored.
+    pub fn reset(&mut self, view: Option<Arc<ReadView>>, now: Now) {
+        let view = view.unwrap_or_else(|| self.view.clone());
+        let old = std::mem::replace(self, Uploader::new(self.options, view, now));
+        (self.epoch, self.counts, self.findings) = (old.epoch + 1, old.counts, old.findings);
+        self.findings.of_view(&self.view);
+        self.counts.failures += 1;
+    }
+
     /// Takes the next view, and the entries that lead to it. Without them, it is from a snapshot or has the
     /// same data.
     pub fn published(&mut self, entries: &[Entry], view: Arc<ReadView>, now: Now) {
         if !entries.is_empty() {
             let is_change = view.differs_from(&self.view);
+            self.findings.of_entries(&self.view, entries);
             let jump = self.tail.push(entries, view.revision(), is_change, now);
             if self.leads.is_some() {
                 self.notes.truncate(64);
@@ -199,10 +222,18 @@ impl Uploader {
             self.tail.trim(|bytes, _| bytes > most);
         } else if view.applied().0 != self.tail.last.index {
             self.tail = Tail::new(point_of(&view, now), self.tail.total_bytes);
+            self.findings.of_view(&view);
             self.behind_since = self.behind_since.or(self.leads.map(|_| now.mono_ms));
         }
         assert_eq!(view.applied().0, self.tail.last.index);
         self.view = view;
+        if let (Some(course), Some(finding)) = (&mut self.course, self.findings.last())
+            && course.suspect(finding)
+        {
+            self.behind_since.get_or_insert(now.mono_ms);
+            self.flush_to = self.tail.last.index;
+            self.notes.push(Note::Suspect(finding));
+        }
     }
 
     /// Says which term this member leads, if any.
@@ -257,6 +288,7 @@ impl Uploader {
     pub fn next_upload(&mut self, now: Now) -> Option<Upload> {
         let (lane, sizes) = (&mut self.uploads, self.options.sizes);
         let course = self.course.as_mut().filter(|_| !lane.is_busy)?;
+        assert!(self.leads.is_some(), "only a leader uploads");
         if course.sent.index < self.tail.start.index {
             let was_whole = course.is_whole();
             course.skip(&self.tail);
@@ -274,6 +306,7 @@ impl Uploader {
         }
         (lane.is_busy, lane.not_before) = (true, now.mono_ms + UPLOAD_EVERY_MS);
         let cut = self.tail.cut(sent, sizes.piece_bytes);
+        assert!(cut.last.index > sent, "a piece has entries");
         if cut.last.index < self.tail.last.index {
             lane.not_before = 0;
         }
@@ -290,6 +323,7 @@ impl Uploader {
             cut,
             run: std::mem::take(&mut course.run),
             sizes,
+            findings: self.findings.after(course.stored_finding),
         })
     }
 
@@ -300,9 +334,12 @@ impl Uploader {
         let Some(course) = self.course.as_mut().filter(|_| is_current) else {
             return;
         };
+        let next = course.sent.index + 1;
+        assert_eq!(uploaded.piece.first, next, "pieces leave no gap");
         course.run = uploaded.run;
         if let Ok(is_joined) = uploaded.outcome {
             course.logged(uploaded.piece.last);
+            course.stored_finding = course.stored_finding.max(uploaded.finding);
             self.schedule.uploaded(now);
             if is_joined {
                 self.schedule.tidy_soon(now);
@@ -316,7 +353,8 @@ impl Uploader {
 
     /// Follows the point that can be restored.
     fn advanced(&mut self) {
-        let Some(restorable) = self.course.as_ref().and_then(|course| course.restorable) else {
+        let course = self.course.as_ref().filter(|course| !course.is_suspect());
+        let Some(restorable) = course.and_then(|course| course.restorable) else {
             return;
         };
         if restorable.index >= self.tail.changed {
@@ -344,10 +382,13 @@ impl Uploader {
     }
 
     fn trouble(&self) -> Option<&String> {
-        self.uploads
+        let overdue = self.schedule.overdue.as_ref().map(|(_, why)| why);
+        let lanes = self
+            .uploads
             .trouble
             .as_ref()
-            .or(self.tasks.trouble.as_ref())
+            .or(self.tasks.trouble.as_ref());
+        lanes.or(overdue)
     }
 
     fn behind_ms(&self, now: Now) -> u64 {
@@ -394,6 +435,9 @@ impl Uploader {
             is_proven: proven.is_some(),
             trouble: (self.trouble().or(self.schedule.unprovable.as_ref())).cloned(),
             damage: course.and_then(|course| course.damage.clone()),
+            base_overdue_ms: (self.schedule.overdue.as_ref())
+                .map_or(0, |(since, _)| now.mono_ms.saturating_sub(*since).max(1)),
+            objects: self.schedule.objects,
             ..self.counts.clone()
         }
     }

@@ -1,6 +1,7 @@
 //! Restores each base, follows the log to the next one, and compares with the hashes of the live data.
 
-use crate::replay::{content_of, recorded_hashes};
+use crate::evidence::{self, Witness};
+use crate::replay::{content_of, refuted};
 use crate::{
     Base, Failure, History, Kind, Object, Point, Problem, Restored, Site, Store, Unreadable,
 };
@@ -46,13 +47,15 @@ pub fn verify(
             next: bases.get(counts.len() + 1),
             good: report.bases.last().and_then(|before| before.to),
             problems: &mut report.problems,
+            is_confirmed: false,
         };
         match check.base(base, site) {
             Ok(verified) => {
                 report.bases.push(verified);
                 counts.push(count);
             }
-            Err(Failure::Broken(problem)) => {
+            Err(Failure::Broken(problem) | Failure::Wrong(problem)) => {
+                report.problems.truncate(count);
                 bad.push((index, problem.what));
                 bases.remove(counts.len());
                 // Like a restore, go on from the base before.
@@ -129,6 +132,8 @@ struct Check<'a> {
     next: Option<&'a Base>,
     good: Option<Point>,
     problems: &'a mut Vec<Problem>,
+    /// A majority or another member had the same data, or the next base has, and that is checked next.
+    is_confirmed: bool,
 }
 
 impl Check<'_> {
@@ -143,14 +148,29 @@ impl Check<'_> {
         let mut unread = Vec::new();
         let until = self.next.map_or(u64::MAX, |next| next.at.index);
         let mut reached = base.at.index;
-        match Restored::from_base(self.store, base, site) {
-            Ok(mut restored) => {
+        let restored = Witness::read(self.store, &base.head)
+            .and_then(|head| Ok((Restored::from_base(self.store, base, &head, site)?, head)));
+        match restored {
+            Ok((mut restored, head)) => {
                 (verified.compared, self.good) = (1, Some(base.at));
-                let followed = self.log(&mut restored, until, &mut verified, site);
+                self.is_confirmed = head.record.is_agreed;
+                let followed = match self.log(&mut restored, &head, until, &mut verified, site) {
+                    Err(why) if restored.contradicts(&head) && !self.is_confirmed => {
+                        Err(refuted(&head, why))
+                    }
+                    followed => followed,
+                };
                 verified.to = self.good;
                 reached = restored.at.index;
                 if !matches!(followed, Err(Failure::Locked)) {
-                    return followed.or_else(|why| self.note(why)).map(|()| verified);
+                    followed.or_else(|why| self.note(why))?;
+                    return match head.suspicion(&self.history) {
+                        Some(finding) if !self.is_confirmed => Err(Failure::Wrong(Problem {
+                            what: evidence::unconfirmed(&base.head, finding),
+                            good: None,
+                        })),
+                        _ => Ok(verified),
+                    };
                 }
             }
             Err(Failure::Locked) => unread.clone_from(&base.parts),
@@ -166,6 +186,7 @@ impl Check<'_> {
     fn log(
         &mut self,
         restored: &mut Restored,
+        head: &Witness,
         until: u64,
         verified: &mut Verified,
         site: &mut Site<'_>,
@@ -192,11 +213,8 @@ impl Check<'_> {
                 break;
             }
             if let Some(object) = recorded {
-                match recorded_hashes(self.store, &object) {
-                    Ok(hashes) => {
-                        restored.compare(&object, &hashes)?;
-                        verified.compared += 1;
-                    }
+                match Witness::read(self.store, &object) {
+                    Ok(witness) => verified.compared += self.compare(restored, head, &witness)?,
                     // The next base has its own check.
                     Err(_) if recorded == next => {}
                     Err(why) => self.note(why)?,
@@ -205,6 +223,26 @@ impl Check<'_> {
             self.good = good;
         }
         Ok(())
+    }
+
+    /// Returns the number of hashes that count as compared.
+    fn compare(
+        &mut self,
+        restored: &Restored,
+        head: &Witness,
+        witness: &Witness,
+    ) -> Result<u64, Failure> {
+        let is_next = self.next.is_some_and(|next| next.head == witness.object);
+        let is_independent = witness.is_independent_of(head);
+        match (restored.compare(witness), witness.suspicion(&self.history)) {
+            (Ok(()), suspicion) => {
+                self.is_confirmed |= is_next || is_independent && suspicion.is_none();
+                Ok(1)
+            }
+            (Err(Failure::Broken(_)), Some(_)) => Ok(0),
+            (Err(why), _) if is_independent && !self.is_confirmed => Err(refuted(head, why)),
+            (Err(why), _) => Err(why),
+        }
     }
 
     fn checksums(&mut self, objects: &[Object], site: &mut Site<'_>) -> Result<(), Failure> {

@@ -326,7 +326,7 @@ impl Threads {
         body: impl FnOnce() + Send + 'static,
     ) -> std::io::Result<()> {
         let alarm = self.alarm.clone();
-        // Our program aborts at a panic. One that embeds a member may unwind.
+        // Our program aborts at such a panic. One that embeds a member may unwind.
         let watched = move || {
             if catch_unwind(AssertUnwindSafe(body)).is_err() {
                 let text = format!("the thread {name:?} of the member has panicked");
@@ -521,6 +521,7 @@ impl LogThread {
                     LogInput::Stop => return Ok(()),
                 }
             }
+            contain::failpoint("log");
             let began = Instant::now();
             metered::take_spent();
             let outcome = self.log.run(jobs)?;
@@ -650,7 +651,7 @@ fn run_store(
                 .for_each(|damage| log_repair(member, damage)),
             StoreDone::RewriteAbandoned(fault) if fault.is_damage() => tracing::error!(
                 damage = fault.finding(),
-                "no other member has given a sound copy; asking again soon. A read of this record stops the member: if none has a copy, restore from a snapshot"
+                "no other member has given a sound copy; asking again soon. A read of this record stops the member: if none has a copy, restore from a snapshot or with `quorate backup restore`"
             ),
             StoreDone::RewriteAbandoned(fault) => {
                 tracing::warn!(error = %fault, "no room to rewrite a segment; it stays as it is");

@@ -9,6 +9,7 @@ mod collector;
 use std::time::Duration;
 
 use config::Tracing;
+use contain::Boundary;
 use http::HeaderMap;
 use opentelemetry::propagation::{Extractor, TextMapPropagator as _};
 use opentelemetry::trace::{
@@ -16,9 +17,10 @@ use opentelemetry::trace::{
 };
 use opentelemetry::{Context, KeyValue};
 use opentelemetry_sdk::Resource;
+use opentelemetry_sdk::error::{OTelSdkError, OTelSdkResult};
 use opentelemetry_sdk::propagation::TraceContextPropagator;
 use opentelemetry_sdk::trace::{
-    BatchSpanProcessor, Sampler, SdkTracer, SdkTracerProvider, SpanExporter,
+    BatchSpanProcessor, Sampler, SdkTracer, SdkTracerProvider, SpanData, SpanExporter,
 };
 
 use collector::Collector;
@@ -40,6 +42,24 @@ pub struct Traces {
     tracer: SdkTracer,
     /// Whether calls are sampled whose clients send no trace.
     samples_others: bool,
+    boundary: Boundary,
+}
+
+/// Keeps the library's thread alive when an exporter panics.
+#[derive(Debug)]
+struct Contained<E>(E, Boundary);
+
+impl<E: SpanExporter> SpanExporter for Contained<E> {
+    async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
+        // The library calls this on a thread that does nothing else.
+        self.1.adopt_thread();
+        let exported = self.1.run_async(self.0.export(batch)).await;
+        exported.map_err(|why| OTelSdkError::InternalFailure(why.to_string()))?
+    }
+
+    fn set_resource(&mut self, resource: &Resource) {
+        self.0.set_resource(resource);
+    }
 }
 
 impl Traces {
@@ -70,6 +90,8 @@ impl Traces {
             resource = resource.with_attribute(id);
         }
         let share = options.sampling_per_million as f64 / 1e6;
+        let boundary = Boundary::new("tracing");
+        let exporter = Contained(exporter, boundary.clone());
         let provider = SdkTracerProvider::builder()
             .with_resource(resource.build())
             .with_sampler(Sampler::ParentBased(Box::new(Sampler::TraceIdRatioBased(
@@ -81,15 +103,25 @@ impl Traces {
             tracer: provider.tracer("quorate"),
             provider,
             samples_others: share > 0.0,
+            boundary,
         }
+    }
+
+    /// All work on spans must run inside it: most of that is on the threads of the core.
+    pub fn boundary(&self) -> &Boundary {
+        &self.boundary
     }
 
     /// Begins the span of a call with these headers. `None`: its trace is not sampled.
     pub fn begin(&self, name: &'static str, headers: &HeaderMap) -> Option<Context> {
         let has_parent = HEADERS[0].iter().any(|name| headers.contains_key(*name));
-        if !has_parent && !self.samples_others {
+        if !has_parent && !self.samples_others || !self.boundary.backoff().is_zero() {
             return None;
         }
+        self.boundary.run(|| self.sample(name, headers)).ok()?
+    }
+
+    fn sample(&self, name: &'static str, headers: &HeaderMap) -> Option<Context> {
         let propagator = TraceContextPropagator::new();
         let parent = propagator.extract_with_context(&Context::new(), &Headers(headers));
         let builder = SpanBuilder::from_name(name).with_kind(SpanKind::Server);
@@ -111,7 +143,8 @@ impl Traces {
     /// Sends what waits. Takes at most a second.
     pub fn close(&self) {
         // The collector's failures are logged already.
-        let _ = self.provider.shutdown_with_timeout(CLOSE_TIMEOUT);
+        let shut_down = || self.provider.shutdown_with_timeout(CLOSE_TIMEOUT);
+        let _ = self.boundary.run(shut_down);
     }
 }
 
@@ -135,8 +168,6 @@ pub mod tests {
     use std::sync::{Arc, Mutex};
 
     use http::HeaderValue;
-    use opentelemetry_sdk::error::OTelSdkResult;
-    use opentelemetry_sdk::trace::SpanData;
 
     use super::*;
 

@@ -130,6 +130,15 @@ impl ReadView {
         self.segments.fault()
     }
 
+    /// The same data for an optional reader, such as a backup. A read that fails does not stop the member.
+    #[must_use]
+    pub fn detached(&self) -> ReadView {
+        ReadView {
+            segments: self.segments.detached(),
+            ..self.clone()
+        }
+    }
+
     /// The newest revision.
     #[must_use]
     pub fn revision(&self) -> i64 {

@@ -5,6 +5,7 @@
 
 mod absent;
 mod backups;
+mod features;
 mod peers;
 mod tls;
 mod v2;
@@ -49,6 +50,7 @@ fn rows() -> impl Iterator<Item = &'static Row> {
     let tables = [
         TABLE,
         backups::TABLE,
+        features::TABLE,
         peers::TABLE,
         tls::TABLE,
         v2::TABLE,

@@ -10,6 +10,7 @@ use std::cell::OnceCell;
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
+use contain::Boundary;
 use http::HeaderMap;
 use member::Error;
 use member::Member;
@@ -31,6 +32,7 @@ const TEXT_MAX: usize = 1 << 10;
 /// The span of a call that is under way.
 pub(crate) struct Trace {
     context: Context,
+    boundary: Boundary,
     /// The request, which the attributes are made of.
     request: OnceCell<Bytes>,
 }
@@ -39,9 +41,10 @@ impl Trace {
     /// Begins the span of a call. `None` if none is wanted.
     pub(crate) fn begin(member: &Member, method: Method, headers: &HeaderMap) -> Option<Box<Self>> {
         let name = &method.info().path[1..];
-        let context = member.traces.as_ref()?.begin(name, headers)?;
+        let traces = member.traces.as_ref()?;
         Some(Box::new(Trace {
-            context,
+            context: traces.begin(name, headers)?,
+            boundary: traces.boundary().clone(),
             request: OnceCell::new(),
         }))
     }
@@ -58,17 +61,35 @@ impl Trace {
             status.code(),
             Unknown | DeadlineExceeded | Unimplemented | Internal | Unavailable | DataLoss
         ) {
-            let text = status.message();
-            self.context.span().set_status(Outcome::error(text));
+            let outcome = Outcome::error(status.message());
+            let _ = (self.boundary).run(|| self.context.span().set_status(outcome));
         }
+    }
+}
+
+impl Drop for Trace {
+    /// The library ends a span that is still open.
+    fn drop(&mut self) {
+        let context = std::mem::take(&mut self.context);
+        let _ = self.boundary.run(|| drop(context));
+    }
+}
+
+/// Runs `work` if the call is traced. A panic costs only spans.
+fn if_traced(call: &Call, work: impl FnOnce(&Trace, &Traces)) {
+    if let (Some(trace), Some(traces)) = (&call.trace, &call.member().traces) {
+        let _ = trace.boundary.run(|| work(trace, traces));
     }
 }
 
 /// Ends the span of a call, and adds those of its work, which began at `begun`.
 pub(crate) fn end(call: &Call, code: Code, begun: Instant) {
-    let (Some(trace), Some(traces)) = (&call.trace, &call.member().traces) else {
-        return;
-    };
+    if_traced(call, |trace, traces| {
+        finish(trace, traces, call, code, begun)
+    });
+}
+
+fn finish(trace: &Trace, traces: &Traces, call: &Call, code: Code, begun: Instant) {
     let span = trace.context.span();
     span.set_attribute(KeyValue::new("rpc.system.name", "grpc"));
     span.set_attribute(KeyValue::new("rpc.method", &call.method.info().path[1..]));
@@ -106,7 +127,7 @@ fn add_stages(
             waited,
         );
     }
-    if let Some(split) = recorder::split(call, begun) {
+    if let Some(split) = contain::core(|| recorder::split(call, begun)) {
         add("queue", split.queue);
         add("own-disk", split.disk);
         add("other-members", split.others);
@@ -117,9 +138,10 @@ fn add_stages(
 
 /// Adds the span of a new watcher to that of its stream.
 pub(crate) fn watcher(call: &Call, request: &pb::WatchCreateRequest) {
-    let (Some(trace), Some(traces)) = (&call.trace, &call.member().traces) else {
-        return;
-    };
+    if_traced(call, |trace, traces| add_watcher(trace, traces, request));
+}
+
+fn add_watcher(trace: &Trace, traces: &Traces, request: &pb::WatchCreateRequest) {
     let attributes = [
         text("key", &request.key),
         text("range_end", &request.range_end),

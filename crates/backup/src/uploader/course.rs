@@ -2,7 +2,7 @@
 
 use crate::jobs::Run;
 use crate::tail::Tail;
-use crate::{History, Inventory, Line, Now, Point, Problem};
+use crate::{Finding, History, Inventory, Line, Now, Point, Problem};
 
 /// The line that a leader writes.
 pub(super) struct Course {
@@ -21,6 +21,9 @@ pub(super) struct Course {
     pub(super) proven: u64,
     pub(super) proven_ms: Option<u64>,
     pub(super) damage: Option<Problem>,
+    /// Index of the last finding, and of the last one in the store. Older bases don't count.
+    finding: u64,
+    pub(super) stored_finding: u64,
 }
 
 /// The line that has the history of `tail`, or a new one. `own` is the line that the member writes already.
@@ -74,6 +77,7 @@ impl Course {
     pub(super) fn new(line: Line, history: &History, tail: &Tail, now: Now) -> Course {
         let base = history.bases().pop();
         let (restorable, proof) = (history.restorable(), history.proof());
+        let finding = history.findings().next().map_or(0, |found| found.index);
         let mut course = Course {
             line,
             sent: tail.last,
@@ -86,6 +90,8 @@ impl Course {
             proven: proof.map_or(0, |(index, _)| index),
             proven_ms: proof.map(|(_, time_ms)| now.at(time_ms)),
             damage: None,
+            finding,
+            stored_finding: finding,
         };
         match history
             .log_end()
@@ -101,9 +107,21 @@ impl Course {
         course
     }
 
-    /// Whether the log leads on from the newest base.
+    /// Whether the log leads on from the newest base, and that can be trusted.
     pub(super) fn is_whole(&self) -> bool {
-        self.base.is_some_and(|base| base.index >= self.floor)
+        self.base.is_some_and(|base| base.index >= self.floor) && !self.is_suspect()
+    }
+
+    /// Whether the newest base is older than a finding.
+    pub(super) fn is_suspect(&self) -> bool {
+        self.base.is_some_and(|base| base.index < self.finding)
+    }
+
+    /// Takes the last finding. Returns whether it is new, and calls for a base.
+    pub(super) fn suspect(&mut self, finding: Finding) -> bool {
+        let is_new = finding.index > self.finding;
+        self.finding = self.finding.max(finding.index);
+        is_new && self.is_suspect()
     }
 
     /// Gives up the entries that the tail has lost.
@@ -115,6 +133,7 @@ impl Course {
 
     /// The store has the log up to `last`.
     pub(super) fn logged(&mut self, last: Point) {
+        assert!(last.index > self.sent.index, "the stored log only grows");
         (self.sent, self.begins) = (last, false);
         if self.is_whole() {
             self.restorable = self.restorable.max(Some(last));

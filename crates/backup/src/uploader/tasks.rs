@@ -6,13 +6,17 @@ use state::ReadView;
 
 use super::course::{Course, line_of};
 use super::{Note, Now, Uploader};
-use crate::jobs::{Outcome, Work};
+use crate::jobs::{BaseJob, NoBase, Outcome, Work};
 use crate::{
     DAY_MS, Done, HOUR_MS, History, Inventory, Kind, Object, Point, Problem, Retention, Task,
 };
 
 /// Time between a change that leaves surplus objects and their removal.
 const TIDY_AFTER_MS: u64 = 20_000;
+/// Each object beyond this number delays the next listing by this time, up to an hour.
+const SURVEY_COST: (u64, u64) = (2_000, 5);
+/// The pause after a base that met corrupt data doubles from the first to the second.
+const UNREADABLE_PAUSE_MS: (u64, u64) = (5_000, 600_000);
 /// Time between two listings, with uploads and without any.
 const SURVEY_EVERY_MS: (u64, u64) = (HOUR_MS, 6 * HOUR_MS);
 /// Hashes are recorded soon after a base, then less and less often.
@@ -28,7 +32,17 @@ pub(super) struct Schedule {
     pub(super) survey_at: u64,
     /// The newest restorable point when the running listing began.
     expected: Option<Point>,
+    /// A large listing is not repeated soon, whatever calls for it.
+    survey_not_before: u64,
+    /// Number of objects in the last listing, and whether its inventory had to omit some.
+    pub(super) objects: u64,
+    has_omitted: bool,
     surplus: Vec<Object>,
+    /// Clean-ups that have failed in a row.
+    tidy_failures: u32,
+    /// Time of the first failure of a base that is still due, and the last reason.
+    pub(super) overdue: Option<(u64, String)>,
+    unreadable_pause_ms: u64,
     began: u64,
     base_not_before: u64,
     /// Time of the newest base, and [`crate::tail::Tail::total_bytes`] then.
@@ -52,11 +66,32 @@ pub(super) struct Schedule {
 
 impl Schedule {
     pub(super) fn tidy_soon(&mut self, now: Now) {
-        self.survey_at = self.survey_at.min(now.mono_ms + TIDY_AFTER_MS);
+        let pause_ms = HOUR_MS.min(TIDY_AFTER_MS << self.tidy_failures.min(16));
+        self.survey_at = self.survey_at.min(now.mono_ms + pause_ms);
     }
 
     pub(super) fn uploaded(&mut self, now: Now) {
         self.survey_at = self.survey_at.min(now.mono_ms + SURVEY_EVERY_MS.0);
+    }
+
+    fn tidied(&mut self, is_done: bool, now: Now) {
+        self.tidy_failures = if is_done { 0 } else { self.tidy_failures + 1 };
+        if is_done && self.has_omitted {
+            // There is more to remove than one inventory holds.
+            self.survey_not_before = 0;
+            self.tidy_soon(now);
+        }
+    }
+
+    /// Returns the text of the failure.
+    fn no_base(&mut self, why: &NoBase, now: Now) -> String {
+        if let NoBase::Unreadable(_) = why {
+            let (least, most) = UNREADABLE_PAUSE_MS;
+            self.unreadable_pause_ms = (2 * self.unreadable_pause_ms).clamp(least, most);
+            self.base_not_before += self.unreadable_pause_ms;
+        }
+        let since = self.overdue.take().map_or(now.mono_ms, |(since, _)| since);
+        self.overdue.insert((since, why.text())).1.clone()
     }
 
     /// After a leap of the wall clock, everything would look old. Nothing goes by age for a day.
@@ -88,7 +123,8 @@ impl Uploader {
     fn next_work(&mut self, now: Now) -> Option<Work> {
         let (schedule, options) = (&mut self.schedule, &self.options);
         let course = self.course.as_ref();
-        let Some(course) = course.filter(|_| now.mono_ms < schedule.survey_at) else {
+        let survey_at = schedule.survey_at.max(schedule.survey_not_before);
+        let Some(course) = course.filter(|_| now.mono_ms < survey_at) else {
             schedule.expected = course.and_then(|course| course.restorable);
             return Some(Work::Survey);
         };
@@ -109,6 +145,7 @@ impl Uploader {
             || course.base_recipients != options.recipients
             || is_changed && (is_long || is_older(schedule.based.0, options.interval_ms))
             || wants_proof && !schedule.is_fresh && (is_changed || course.proven < base);
+        schedule.overdue.take_if(|_| !wants_base);
         let is_provable = schedule.is_fresh && now.mono_ms >= schedule.proof_not_before;
         if course.is_whole() && (is_provable || wants_proof && !wants_base) {
             let (index, time_ms) = (base, now.wall_ms);
@@ -123,7 +160,7 @@ impl Uploader {
             (schedule.basing, schedule.is_fresh) = ((self.tail.total_bytes, is_to_prove), false);
             self.tail.close();
             self.options.salt = self.options.salt.wrapping_add(1);
-            return Some(Work::Base {
+            return Some(Work::Base(BaseJob {
                 line,
                 at,
                 view,
@@ -131,7 +168,7 @@ impl Uploader {
                 recipients: self.options.recipients,
                 part_bytes: self.options.sizes.part_bytes,
                 is_to_prove,
-            });
+            }));
         }
         let pause = schedule.hashed.1.saturating_sub(schedule.based.0);
         let pause = pause.clamp(HASHES_AFTER_MS.0, HASHES_AFTER_MS.1);
@@ -161,13 +198,17 @@ impl Uploader {
             Outcome::Surveyed(Err(why)) => Some(why),
             Outcome::Based(at, outcome) => {
                 self.based(at, outcome.is_ok(), now);
-                outcome.err()
+                outcome.err().map(|why| self.schedule.no_base(&why, now))
             }
             Outcome::Proven(outcome) => {
                 self.proven(outcome, now);
                 return;
             }
-            Outcome::Tidied(outcome) => outcome.err(),
+            Outcome::Hashed(outcome) => outcome.err(),
+            Outcome::Tidied(outcome) => {
+                self.schedule.tidied(outcome.is_ok(), now);
+                outcome.err()
+            }
         };
         // Nothing may follow that would show the end of the trouble.
         if failure.is_some() {
@@ -188,12 +229,19 @@ impl Uploader {
         let (is_new, history) = (history.is_none(), history.unwrap_or(&none));
         let restorable = history.restorable();
         if own != Some(line) {
-            let course = Course::new(line, history, &self.tail, now);
+            let mut course = Course::new(line, history, &self.tail, now);
+            let finding = self.findings.last().max(history.findings().next());
+            if let Some(finding) = finding {
+                course.suspect(finding);
+            }
             self.notes.push(match is_new {
                 true => Note::Began(line),
                 false => Note::Continued(line),
             });
-            let (is_gap, base) = (!is_new && !course.is_whole(), course.base);
+            let finding = finding.filter(|_| course.is_suspect());
+            self.notes.extend(finding.map(Note::Suspect));
+            let is_gap = !is_new && !course.is_whole() && !course.is_suspect();
+            let base = course.base;
             self.change_course(Some(course));
             let based = base.map_or(now.mono_ms, |base| now.at(base.time_ms));
             self.schedule.based = (based, self.tail.total_bytes);
@@ -206,6 +254,10 @@ impl Uploader {
             } else {
                 self.advanced();
             }
+        } else if restorable.is_none() && inventory.omitted.horizon.is_some() {
+            // The log since the last base has more objects than an inventory holds.
+            let course = self.course.as_mut().expect("it has its own line");
+            course.lost(None, self.tail.last.index);
         } else if restorable.map(|p| p.index) < self.schedule.expected.map(|p| p.index) {
             let what = "objects have vanished from the store".to_owned();
             let problem = (history.problems().into_iter()).find(|p| p.good == restorable);
@@ -218,6 +270,10 @@ impl Uploader {
         };
         self.schedule.surplus = retention.surplus(inventory, now.wall_ms);
         self.schedule.survey_at = now.mono_ms + SURVEY_EVERY_MS.1;
+        self.schedule.objects = inventory.count();
+        self.schedule.has_omitted = inventory.omitted.count > 0;
+        let cost_ms = self.schedule.objects.saturating_sub(SURVEY_COST.0) * SURVEY_COST.1;
+        self.schedule.survey_not_before = now.mono_ms + cost_ms.min(HOUR_MS);
         Ok(())
     }
 
@@ -248,6 +304,7 @@ impl Uploader {
             return;
         };
         course.based(at);
+        (schedule.overdue, schedule.unreadable_pause_ms) = (None, 0);
         course.base_recipients = self.options.recipients;
         course.damage.take_if(|_| !self.options.proves);
         (schedule.based, schedule.is_fresh) =

@@ -2,6 +2,8 @@
 
 mod bad_input;
 mod bucket;
+mod containment;
+mod corruption;
 mod restore;
 mod undo;
 
@@ -16,6 +18,8 @@ use conformance::server::{Launch, Server, http_get, metric, metric_as};
 use conformance::snapshots::text;
 use conformance::wait;
 use tempfile::TempDir;
+
+pub(crate) use corruption::diverged;
 
 const LIMIT: Duration = Duration::from_secs(60);
 

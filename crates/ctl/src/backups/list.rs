@@ -40,6 +40,13 @@ pub(super) fn run(given: &ArgMatches) -> Result<(), CommandError> {
     } else {
         say!("{}", lines.map(to_text).collect::<Vec<_>>().join("\n\n"));
     }
+    if source.inventory.omitted.count > 0 {
+        eprintln!(
+            "warning: the place has {} objects, of which {} are not shown; check that the members may delete there",
+            source.inventory.count(),
+            source.inventory.omitted.count
+        );
+    }
     match is_sound && !source.has_damaged_copy {
         true => Ok(()),
         false => Err(
@@ -97,6 +104,11 @@ fn to_text((line, history): (&Line, &History)) -> String {
         let (after, to) = (jump.after.text(&show), show(jump.to_ms));
         format!("  clock       went back to {to} after {after}")
     }));
+    rows.extend(
+        history
+            .findings()
+            .map(|found| format!("  alarm       {found}")),
+    );
     let problems = history.problems().into_iter();
     rows.extend(problems.map(|problem| format!("  DAMAGE      {}", problem.text(&show))));
     rows.join("\n")
@@ -118,6 +130,7 @@ fn to_json((line, history): (&Line, &History)) -> Value {
         "spans": spans.collect::<Vec<_>>(),
         "bases": history.bases().iter().map(|base| point(base.at)).collect::<Vec<_>>(),
         "proof": history.proof().map(|(_, time_ms)| time(time_ms)),
+        "alarms": history.findings().map(|found| json!({ "index": found.index, "member": format!("{:x}", found.member) })).collect::<Vec<_>>(),
         "damage": problems.map(|problem| problem.text(&show)).collect::<Vec<_>>(),
     })
 }

@@ -44,7 +44,7 @@ fn source_flags() -> [Arg; 5] {
     ]
 }
 
-fn point_flags() -> [Arg; 4] {
+fn point_flags() -> [Arg; 5] {
     [
         text(
             "at",
@@ -55,6 +55,10 @@ fn point_flags() -> [Arg; 4] {
         text(
             "occurrence",
             "earlier or later, for a time that a member's clock has shown twice",
+        ),
+        switch(
+            "allow-unverified",
+            "if no base can be trusted after a corruption alarm, take the newest anyway",
         ),
     ]
 }

@@ -28,6 +28,8 @@ pub(super) struct Source {
     /// See [`archive::Listing`].
     pub(super) copies: Vec<(Archive, Result<Inventory, String>)>,
     has_identity: bool,
+    /// See the flag `--allow-unverified`.
+    pub(super) allows_unverified: bool,
 }
 
 pub(super) fn is_given(given: &ArgMatches, flag: &str) -> bool {
@@ -157,12 +159,21 @@ impl Source {
             let (one, other) = (pair[0].cluster_id, pair[1].cluster_id);
             return Err(format!("--from names the backups of two clusters, {one:x} and {other:x}; repeat it only for copies").into());
         }
+        if let Some((line, index)) = listing.all.omitted.horizon {
+            eprintln!(
+                "warning: the {} objects don't fit into this program's memory; all up to index {index} of line {} are ignored. Give it \
+                 more memory to reach them",
+                listing.all.count(),
+                line.number
+            );
+        }
         let source = Source {
             has_damaged_copy: super::copies::compare(&listing),
             archive,
             inventory: listing.all,
             copies: listing.copies,
             has_identity,
+            allows_unverified: false,
         };
         source.with_line(line(given))
     }
@@ -175,6 +186,7 @@ impl Source {
             has_damaged_copy: false,
             copies: Vec::new(),
             has_identity: self.has_identity,
+            allows_unverified: self.allows_unverified,
         }
     }
 
@@ -263,7 +275,13 @@ impl Source {
             salt,
             progress: &mut progress("restoring", bytes_of(plan)),
         };
-        let restored = backup::restore(&self.archive, plan, &mut site);
+        let mut restored = backup::restore(&self.archive, plan, &mut site);
+        if let (Err(Failure::Wrong(problem)), true) = (&restored, self.allows_unverified) {
+            eprintln!("warning: the restored data may be wrong: {}", problem.what);
+            let mut plan = plan.clone();
+            plan.is_checked = false;
+            restored = backup::restore(&self.archive, &plan, &mut site);
+        }
         for why in self.archive.bypassed() {
             eprintln!("warning: {why}; another copy has made up for it");
         }
@@ -279,6 +297,17 @@ impl Source {
     pub(super) fn explain(&self, failure: &Failure) -> String {
         match failure {
             Failure::Broken(problem) => problem.text(&show),
+            Failure::Wrong(problem) => {
+                let older = problem.good.map(|good| {
+                    format!(" An older base leads up to {}, which --index {} restores.", good.text(&show), good.index)
+                });
+                format!(
+                    "{}.{} Choose a point that `quorate backup verify` shows as right, or take a snapshot of a healthy member. \
+                     --allow-unverified restores this data anyway",
+                    problem.what,
+                    older.unwrap_or_default()
+                )
+            }
             Failure::Locked if self.has_identity => {
                 "the backups are encrypted to another key than that of --identity. Compare `age-keygen -y FILE` with the members' \
                  --backup-recipients; if that was changed, give the old key and the new one"

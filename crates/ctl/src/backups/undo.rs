@@ -185,6 +185,7 @@ fn restore(
     scratch: &Scratch,
 ) -> Result<Restored, CommandError> {
     let (mut source, begun) = (Source::open(given)?, Instant::now());
+    source.allows_unverified = given.is_on("allow-unverified");
     while !given.is_on("other-cluster") {
         let past = source.inventory.past_of(live.cluster_id);
         let mut lines = source.inventory.lines.keys().rev();

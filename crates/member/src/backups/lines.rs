@@ -13,6 +13,10 @@ pub(super) fn log(note: &Note) {
     match note {
         Note::Began(line) => tracing::info!(folder = %line, "began a new line of backups"),
         Note::Continued(line) => tracing::info!(folder = %line, "continues the backups"),
+        Note::Suspect(finding) => tracing::warn!(
+            %finding,
+            "the newest base of the backups is older than a corruption alarm; a new base follows"
+        ),
         Note::Based(at) => {
             tracing::info!(
                 index = at.index,

@@ -2,13 +2,14 @@
 
 mod lines;
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
 use archive::Archive;
 use backup::{Now, Options, Retention, Sizes, Uploader};
+use contain::Boundary;
 use proto::raftpb::Entry;
 use serde_json::{Value, json};
 use state::ReadView;
@@ -31,10 +32,13 @@ pub struct Settings {
 /// The backups of a member.
 pub struct Backups {
     pub(crate) archive: Archive,
-    /// `None` after the end. Never locked during a request or a compression.
+    /// `None` after the end. Never locked during a request or a compression, and never poisoned: see
+    /// [`Backups::with`].
     uploader: Mutex<Option<Uploader>>,
     /// [`Uploader::epoch`], for tasks: their threads may be starved, so they take no lock.
     pub(crate) epoch: AtomicU64,
+    /// The uploader was reset, and leads again only after the backoff.
+    is_resting: AtomicBool,
     /// The start, by both clocks.
     began: (Instant, u64),
 }
@@ -69,10 +73,12 @@ impl Backups {
                 ..usual
             },
         };
+        settings.archive.set_memory_limit(memory.limit());
         let backups = Backups {
             archive: settings.archive,
             uploader: Mutex::new(None),
             epoch: AtomicU64::new(0),
+            is_resting: AtomicBool::new(false),
             began: (Instant::now(), wall_ms()),
         };
         *backups.lock() = Some(Uploader::new(options, Arc::new(view), backups.now()));
@@ -91,32 +97,70 @@ impl Backups {
         }
     }
 
-    /// `None` after the end.
+    /// Counts the panics of backups.
+    pub fn boundary(&self) -> &Boundary {
+        self.archive.boundary()
+    }
+
+    /// The only way to the uploader, also for the threads of the core. `None` after the end, or if `call`
+    /// has panicked. The uploader is then reset.
     pub(crate) fn with<T>(&self, call: impl FnOnce(&mut Uploader, Now) -> T) -> Option<T> {
+        self.with_view(None, call)
+    }
+
+    /// `view` is the one that `call` passes to the uploader.
+    fn with_view<T>(
+        &self,
+        view: Option<&Arc<ReadView>>,
+        call: impl FnOnce(&mut Uploader, Now) -> T,
+    ) -> Option<T> {
         let mut uploader = self.lock();
-        let uploader = uploader.as_mut()?;
-        let result = call(uploader, self.now());
+        let (uploader, now) = (uploader.as_mut()?, self.now());
+        let result = self.boundary().run(|| call(uploader, now));
+        if result.is_err() {
+            self.reset_locked(uploader, view.cloned());
+        }
         self.epoch.store(uploader.epoch(), Ordering::Relaxed);
-        Some(result)
+        result.ok()
+    }
+
+    /// Starts over after a job has panicked, and so never returned its result.
+    pub(crate) fn reset(&self) {
+        if let Some(uploader) = self.lock().as_mut() {
+            self.reset_locked(uploader, None);
+            self.epoch.store(uploader.epoch(), Ordering::Relaxed);
+        }
+    }
+
+    fn reset_locked(&self, uploader: &mut Uploader, view: Option<Arc<ReadView>>) {
+        uploader.reset(view, self.now());
+        self.is_resting.store(true, Ordering::Relaxed);
     }
 
     /// Takes a view before any reader sees it, and `entries` if they lead to it.
     pub(crate) fn published(&self, entries: &mut Vec<Entry>, view: &Arc<ReadView>) {
         let is_theirs = entries.last().map(Entry::index) == Some(view.applied().0);
         let count = if is_theirs { entries.len() } else { 0 };
-        self.with(|uploader, now| uploader.published(&entries[..count], view.clone(), now));
+        self.with_view(Some(view), |uploader, now| {
+            uploader.published(&entries[..count], view.clone(), now);
+        });
         entries.drain(..count);
     }
 
     /// Follows the leadership, and logs what has happened. Returns false after the end.
     pub(crate) fn look(&self, raft: replica::Status) -> bool {
-        let term = (raft.is_leader && !raft.is_quarantined).then_some(raft.term);
+        if self.boundary().backoff().is_zero() {
+            self.is_resting.store(false, Ordering::Relaxed);
+        }
+        // The log is the same on all members, so it is uploaded whatever the verdict on this one's data.
+        let is_resting = self.is_resting.load(Ordering::Relaxed);
+        let term = (raft.is_leader && !is_resting).then_some(raft.term);
         let notes = self.with(|uploader, now| {
             uploader.lead(term, now);
             uploader.notes(now)
         });
         notes.iter().flatten().for_each(lines::log);
-        notes.is_some()
+        notes.is_some() || self.lock().is_some()
     }
 
     /// Waits, for a short time, until the store has all entries.

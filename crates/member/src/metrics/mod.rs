@@ -45,6 +45,9 @@ pub struct Metrics {
     threads: Mutex<Vec<Arc<CallMetrics>>>,
     /// Requests of the member itself.
     pub own_calls: CallMetrics,
+    /// Contain and count the panics of these features. Backups and traces have their own.
+    pub console: contain::Boundary,
+    pub services: contain::Boundary,
 
     /// Operations of applied entries, as etcd's `mvcc` counts them.
     pub ranges: Counter,
@@ -120,6 +123,8 @@ impl Default for Metrics {
         Metrics {
             threads: Mutex::default(),
             own_calls: CallMetrics::default(),
+            console: contain::Boundary::new("console"),
+            services: contain::Boundary::new("services"),
             ranges: Counter::default(),
             puts: Counter::default(),
             put_bytes: Counter::default(),

@@ -1,7 +1,7 @@
 //! Sends spans to an OpenTelemetry collector: OTLP over gRPC, without TLS, as etcd does.
 
 use std::io;
-use std::sync::Mutex;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use client::{Channel, Endpoint, Options};
@@ -59,7 +59,7 @@ impl Collector {
 
     /// Logs the first failure, and the end of an outage.
     fn report(&self, spans: usize, outcome: &Result<(), String>) {
-        let mut lost = self.lost.lock().expect("no thread panics while it counts");
+        let mut lost = self.lost.lock().unwrap_or_else(PoisonError::into_inner);
         let address = &self.address;
         match outcome {
             Err(error) => {

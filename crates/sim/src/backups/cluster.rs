@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use backup::{
     Done, Failure, History, Host, Note, Now, Options, Report, Site, Status, Task, Upload, Uploaded,
-    Uploader,
+    Uploader, Verdict,
 };
 use prost::Message as _;
 use proto::etcdserverpb::InternalRaftRequest;
@@ -46,6 +46,10 @@ pub(super) struct Node {
     pub(super) is_cut_off: bool,
     /// Its wall clock is this far ahead.
     pub(super) skew_ms: i64,
+    /// The result of a comparison with the others.
+    pub(super) verdict: Verdict,
+    /// Its own data, if that is not the cluster's. It has applied the whole log.
+    pub(super) wrong: Option<State>,
     uploads: Lane<Upload, Uploaded>,
     tasks: Lane<Task, Done>,
 }
@@ -81,11 +85,28 @@ pub(super) fn with_site<T>(disk: Arc<MemDisk>, work: impl FnOnce(&mut Site<'_>) 
 
 struct Surroundings<'a> {
     store: &'a FaultyStore,
+    member_id: u64,
+    verdict: Verdict,
     has_quorum: bool,
     must_catch_up: Cell<bool>,
 }
 
 impl Host for Surroundings<'_> {
+    fn member_id(&self) -> u64 {
+        self.member_id
+    }
+
+    fn differs(&self) -> bool {
+        self.verdict == Verdict::Differs
+    }
+
+    fn compare(&self) -> Verdict {
+        match self.verdict {
+            Verdict::Agrees if !self.has_quorum => Verdict::Unknown,
+            verdict => verdict,
+        }
+    }
+
     fn catch_up(&self) -> Result<(), String> {
         self.must_catch_up.set(self.has_quorum);
         self.has_quorum.then_some(()).ok_or("no quorum".to_owned())
@@ -106,12 +127,27 @@ impl Host for Surroundings<'_> {
     }
 }
 
+fn empty_state() -> State {
+    let (disk, segments) = (Arc::new(MemDisk::new()), SegmentsOptions::default());
+    State::create(Params::default(), disk, "data", segments).expect("an empty disk")
+}
+
 impl Cluster {
+    /// Gives a member the data that it would have if the last entry had been `request`. Nobody notices.
+    #[cfg(test)]
+    pub(super) fn diverge(&mut self, node: usize, request: &InternalRaftRequest) {
+        let mut entries: Vec<Entry> = self.log[1..].iter().map(|c| c.entry.clone()).collect();
+        entries.last_mut().expect("an entry").data = Some(request.encode_to_vec().into());
+        let mut state = empty_state();
+        for entry in &entries {
+            state.apply(entry).expect("no fault");
+        }
+        (self.nodes[node].wrong, self.nodes[node].verdict) = (Some(state), Verdict::Unknown);
+    }
+
     /// Three members, of which the first leads.
     pub(super) fn new(options: Options, store: FaultyStore, dice: Dice) -> Cluster {
-        let (disk, segments) = (Arc::new(MemDisk::new()), SegmentsOptions::default());
-        let state =
-            State::create(Params::default(), disk, "data", segments).expect("an empty disk");
+        let state = empty_state();
         let now_ms = store.now_ms.get().max(EPOCH_MS);
         let mut cluster = Cluster {
             log: vec![Committed {
@@ -154,6 +190,8 @@ impl Cluster {
             leads: None,
             is_cut_off: false,
             skew_ms,
+            verdict: Verdict::Agrees,
+            wrong: None,
             uploads: Lane::Idle,
             tasks: Lane::Idle,
         }
@@ -184,7 +222,10 @@ impl Cluster {
             data: data.map(Into::into),
             ..Entry::default()
         };
-        self.state.apply(&entry).expect("no fault");
+        let wrong = self.nodes.iter_mut().filter_map(|node| node.wrong.as_mut());
+        for state in wrong.chain([&mut self.state]) {
+            state.apply(&entry).expect("no fault");
+        }
         let (view, time_ms) = (Arc::new(self.state.view()), self.now_ms);
         self.log.push(Committed {
             entry,
@@ -199,8 +240,11 @@ impl Cluster {
         let node = &mut self.nodes[node];
         let missed = self.log[node.applied + 1..].iter().filter(|_| !by_snapshot);
         let entries: Vec<Entry> = missed.map(|committed| committed.entry.clone()).collect();
-        node.uploader
-            .published(&entries, self.log[last].view.clone(), now);
+        let view = match &node.wrong {
+            Some(state) => Arc::new(state.view()),
+            None => self.log[last].view.clone(),
+        };
+        node.uploader.published(&entries, view, now);
         if node.applied < last {
             (node.applied, node.applied_ms) = (last, self.now_ms);
         }
@@ -233,6 +277,8 @@ impl Cluster {
         node.uploader.lead(node.leads, now);
         let host = Surroundings {
             store,
+            member_id: number as u64 + 1,
+            verdict: node.verdict,
             has_quorum: !node.is_cut_off,
             must_catch_up: Cell::new(false),
         };

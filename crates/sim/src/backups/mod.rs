@@ -211,7 +211,9 @@ fn restore(cluster: &Cluster, wish: Wish, disk: Arc<MemDisk>) -> Result<Restored
         .store
         .aside(restore)
         .map_err(|failure| match failure {
-            backup::Failure::Broken(problem) => problem.text(&time),
+            backup::Failure::Broken(problem) | backup::Failure::Wrong(problem) => {
+                problem.text(&time)
+            }
             other => format!("{other:?}"),
         })
 }

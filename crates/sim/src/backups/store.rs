@@ -20,7 +20,11 @@ pub(super) struct FaultyStore {
     /// Share of the requests that go wrong.
     pub(super) faults_per_mille: Cell<u64>,
     pub(super) is_gone: Cell<bool>,
+    pub(super) refuses_removals: Cell<bool>,
     pub(super) requests: Cell<u64>,
+    pub(super) listings: Cell<u64>,
+    /// See [`Inventory::collect`].
+    pub(super) objects_max: Cell<usize>,
     /// Writes that take effect at a later time.
     lingering: RefCell<Vec<(u64, Write)>>,
     dice: RefCell<Dice>,
@@ -33,7 +37,10 @@ impl FaultyStore {
             now_ms: Cell::default(),
             faults_per_mille: Cell::default(),
             is_gone: Cell::default(),
+            refuses_removals: Cell::default(),
             requests: Cell::default(),
+            listings: Cell::default(),
+            objects_max: Cell::new(usize::MAX),
             lingering: RefCell::default(),
             dice: dice.into(),
         }
@@ -102,12 +109,14 @@ impl FaultyStore {
 impl Store for FaultyStore {
     fn list(&self) -> Result<Inventory, String> {
         self.request()?;
-        let mut inventory = Inventory::default();
-        for (object, (bytes, written_ms)) in &*self.objects.borrow() {
-            let (size, written_ms) = (bytes.len() as u64, *written_ms);
-            inventory.add(&object.to_string(), Listed { size, written_ms })?;
-        }
-        Ok(inventory)
+        self.listings.set(self.listings.get() + 1);
+        Inventory::collect(self.objects_max.get(), |visit| {
+            for (object, (bytes, written_ms)) in &*self.objects.borrow() {
+                let (size, written_ms) = (bytes.len() as u64, *written_ms);
+                visit(&object.to_string(), Listed { size, written_ms })?;
+            }
+            Ok(())
+        })
     }
 
     fn read(&self, objects: Vec<Object>) -> Contents<'_> {
@@ -120,11 +129,15 @@ impl Store for FaultyStore {
         }))
     }
 
-    fn put(&self, line: Line, kind: Kind, content: Bytes) -> Result<(), String> {
-        self.write((Object::of(line, kind, &content, false), Some(content)))
+    fn put(&self, line: Line, kind: Kind, content: Bytes) -> Result<Object, String> {
+        let object = Object::of(line, kind, &content, false);
+        self.write((object, Some(content))).map(|()| object)
     }
 
     fn remove(&self, object: &Object) -> Result<(), String> {
+        if self.refuses_removals.get() {
+            return Err("403 Forbidden".to_owned());
+        }
         self.write((*object, None))
     }
 }

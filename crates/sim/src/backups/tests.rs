@@ -7,6 +7,8 @@ use storage::catalog::Catalog;
 
 use super::*;
 
+mod corruption;
+
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
 const FOUND_BUGS: [u64; 1] = [579];

@@ -254,7 +254,7 @@ impl Segment {
             format!(
                 "segment {}: {what} at byte {offset} (revision {revision}); nothing of it was served and the member stops. If other members \
                  are down, start them and then this one: it repairs itself. Otherwise replace it with `quorate rejoin --set-aside`, or \
-                 restore from a snapshot.",
+                 restore from a snapshot or with `quorate backup restore`.",
                 self.path().display()
             ),
         )

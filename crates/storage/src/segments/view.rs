@@ -114,6 +114,16 @@ impl SegmentsView {
         self.poison.get()
     }
 
+    /// The same records, for a reader that can do without them: its faults don't reach [`Self::fault`] of
+    /// other views. A damaged file is still marked for repair.
+    #[must_use]
+    pub fn detached(&self) -> SegmentsView {
+        SegmentsView {
+            poison: Arc::default(),
+            ..self.clone()
+        }
+    }
+
     fn noted<T>(&self, outcome: Result<T, Fault>) -> Result<T, Fault> {
         outcome.inspect_err(|fault| {
             // Only the first one counts.

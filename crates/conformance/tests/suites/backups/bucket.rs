@@ -31,7 +31,7 @@ impl Drop for Weed {
     }
 }
 
-fn bucket_at(scheme: &str, address: SocketAddr) -> Place {
+pub(super) fn bucket_at(scheme: &str, address: SocketAddr) -> Place {
     let mut place = Place::folder();
     place.url = "s3://backups/a folder/prod".to_owned();
     place.variables.extend([

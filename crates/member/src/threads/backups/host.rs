@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
-use backup::{Failure, History, Host, Report, Site};
+use backup::{Failure, History, Host, Report, Site, Verdict};
 use replica::Request;
 use storage::disk::{Disk as _, OsDiskUnsynced};
 use storage::fault::{Fault, FaultKind};
@@ -27,6 +27,7 @@ const STOPPED: &str = "this member uploads no more";
 pub(super) struct Surroundings<'a> {
     pub(super) backups: &'a Backups,
     pub(super) member: &'a Weak<Member>,
+    pub(super) member_id: u64,
     /// That of the task.
     pub(super) epoch: u64,
 }
@@ -58,20 +59,52 @@ fn check_room(member: &Member, memory_bytes: u64, disk_bytes: u64) -> Result<(),
     Ok(())
 }
 
-impl Host for Surroundings<'_> {
-    fn catch_up(&self) -> Result<(), String> {
+impl Surroundings<'_> {
+    /// Calls the member, until it stops. That may run the replica's step on this thread.
+    fn in_core<T>(&self, call: impl AsyncFnOnce(&Arc<Member>) -> T) -> Result<T, String> {
         let member = self.member.upgrade().ok_or(STOPPED)?;
         let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_time()
+            .enable_all()
             .build();
-        let answer = runtime.map_err(|why| why.to_string())?.block_on(async {
+        let runtime = runtime.map_err(|why| why.to_string())?;
+        contain::core(|| {
+            runtime.block_on(async {
+                tokio::select! {
+                    biased;
+                    result = call(&member) => Ok(result),
+                    () = member.is_closing() => Err(STOPPED.to_owned()),
+                }
+            })
+        })
+    }
+}
+
+impl Host for Surroundings<'_> {
+    fn member_id(&self) -> u64 {
+        self.member_id
+    }
+
+    fn differs(&self) -> bool {
+        let member = self.member.upgrade();
+        member.is_some_and(|member| member.verdict() == crate::Verdict::Differs)
+    }
+
+    fn compare(&self) -> Verdict {
+        match self.in_core(async |member| member.verify().await) {
+            Ok(crate::Verdict::Agrees { .. }) => Verdict::Agrees,
+            Ok(crate::Verdict::Differs) => Verdict::Differs,
+            Ok(crate::Verdict::Unknown) | Err(_) => Verdict::Unknown,
+        }
+    }
+
+    fn catch_up(&self) -> Result<(), String> {
+        let answer = self.in_core(async |member| {
             tokio::select! {
                 answer = member.ask(Request::ReadBarrier) => answer.map(drop).map_err(|why| why.text),
-                () = member.is_closing() => Err(STOPPED),
                 () = tokio::time::sleep(member.settings().request_timeout) => Err("there is no quorum"),
             }
         });
-        answer.map_err(str::to_owned)
+        answer?.map_err(str::to_owned)
     }
 
     fn goes_on(&self) -> bool {
@@ -109,7 +142,9 @@ impl Host for Surroundings<'_> {
         report.map_err(|failure| match failure {
             Failure::Store(why) => why,
             Failure::Site(fault) => fault.finding().to_owned(),
-            Failure::Broken(_) | Failure::Locked => unreachable!("they are part of the report"),
+            Failure::Broken(_) | Failure::Wrong(_) | Failure::Locked => {
+                unreachable!("they are part of the report")
+            }
         })
     }
 }

@@ -1,5 +1,5 @@
 //! Runs the jobs of backups: one thread sends the log, another one does all else. Neither is ever waited
-//! for, because a store may hang.
+//! for, because a store may hang. A job that panics resets the uploader.
 
 mod host;
 
@@ -53,27 +53,29 @@ pub fn start(member: &Arc<Member>) -> io::Result<()> {
 
 fn upload(backups: &Backups, _: &Weak<Member>) -> Option<()> {
     let upload = backups.with(Uploader::next_upload)??;
-    let uploaded = nicely(|| upload.run(&backups.archive));
+    let uploaded = nicely(backups, || upload.run(&backups.archive))?;
     backups.with(|uploader, now| uploader.uploaded(uploaded, now))
 }
 
 fn work(backups: &Backups, member: &Weak<Member>) -> Option<()> {
+    let member_id = member.upgrade()?.member_id;
     let next = |uploader: &mut Uploader, now| Some((uploader.next_task(now)?, uploader.epoch()));
     let (task, epoch) = backups.with(next)??;
     let host = host::Surroundings {
         backups,
         member,
+        member_id,
         epoch,
     };
-    let done = nicely(|| task.run(&backups.archive, &host));
+    let done = nicely(backups, || task.run(&backups.archive, &host))?;
     backups.with(|uploader, now| uploader.done(done, now))
 }
 
 /// Runs a job on a thread of its own, because none can regain its priority, and the caller takes a lock
-/// that the apply worker needs.
-fn nicely<T: Send>(job: impl FnOnce() -> T + Send) -> T {
+/// that the apply worker needs. `None`: it has panicked.
+fn nicely<T: Send>(backups: &Backups, job: impl FnOnce() -> T + Send) -> Option<T> {
     let mut job = Some(job);
-    let mut run = || job.take().expect("it runs once")();
+    let mut run = || backups.boundary().run(job.take().expect("it runs once"));
     let result = thread::scope(|scope| {
         let builder = thread::Builder::new().name("backup-job".into());
         let thread = builder.spawn_scoped(scope, || {
@@ -81,7 +83,8 @@ fn nicely<T: Send>(job: impl FnOnce() -> T + Send) -> T {
             let _ = rustix::process::setpriority_process(own, NICENESS);
             run()
         });
-        thread.map(|thread| thread.join().expect("no job panics"))
+        thread.map(|thread| thread.join().expect("no panic in the core"))
     });
-    result.unwrap_or_else(|_| run())
+    let result = result.unwrap_or_else(|_| run());
+    result.inspect_err(|_| backups.reset()).ok()
 }

@@ -1,0 +1,24 @@
+//! The metrics that all optional features have.
+
+use transport::exposition::Lines;
+
+use super::{Now, Row, row};
+
+fn panics(lines: &mut Lines, now: &Now) {
+    let (member, metrics) = (now.member, now.metrics);
+    let boundaries = [
+        member.backups.as_ref().map(|backups| backups.boundary()),
+        Some(&metrics.console),
+        Some(&metrics.services),
+        member.traces.as_ref().map(|traces| traces.boundary()),
+    ];
+    for boundary in boundaries.into_iter().flatten() {
+        lines.put(&[("feature", boundary.feature())], boundary.panics());
+    }
+}
+
+#[rustfmt::skip]
+pub(super) const TABLE: &[Row] = &[
+    row("quorate_feature_panics_total", "counter", "Panics in backups, the console, services (DNS and the catalog) or tracing. The member has kept running.",
+        panics),
+];

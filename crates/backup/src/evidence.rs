@@ -1,0 +1,94 @@
+//! Decides which hashes can confirm or refute a base.
+//!
+//! Every member has the same log, but a base and a set of hashes are the data of the one member that
+//! uploaded them. So a base counts as right if a majority agreed with that member at the time, or if the
+//! log leads from it to the hashes of another member. After a [`Finding`] against a member, what it
+//! uploaded earlier is suspect: it proves nothing, and needs such a confirmation itself.
+
+use crate::content::Record;
+use crate::replay::content_of;
+use crate::{Failure, Finding, History, Kind, Object, Point, Store};
+
+/// The head of a base or an object of hashes, with its content.
+#[derive(Clone, Copy)]
+pub(crate) struct Witness {
+    pub(crate) object: Object,
+    pub(crate) at: Point,
+    pub(crate) record: Record,
+}
+
+fn point_of(object: &Object) -> Option<Point> {
+    match object.kind {
+        Kind::Base { at, .. } | Kind::Hashes(at) => Some(at),
+        _ => None,
+    }
+}
+
+impl Witness {
+    fn parse(object: Object, content: &[u8]) -> Result<Witness, Failure> {
+        let record = Record::from_content(content);
+        Ok(Witness {
+            object,
+            at: point_of(&object).expect("it has hashes"),
+            record: record.map_err(|why| crate::replay::damaged(&object, why))?,
+        })
+    }
+
+    pub(crate) fn read(store: &dyn Store, object: &Object) -> Result<Witness, Failure> {
+        let read = store.read(vec![*object]).next().expect("one for each");
+        Witness::parse(*object, &content_of(object, read)?)
+    }
+
+    /// The finding that makes it suspect.
+    pub(crate) fn suspicion(&self, history: &History) -> Option<Finding> {
+        let may_be = |member| member == 0 || self.record.member.is_none_or(|own| own == member);
+        let mut findings = history.findings();
+        findings.find(|f| !self.record.is_agreed && f.index > self.at.index && may_be(f.member))
+    }
+
+    /// Whether it says more about `base` than that one member was consistent with itself. Older releases
+    /// did not record the member, but another term may have had another leader.
+    pub(crate) fn is_independent_of(&self, base: &Witness) -> bool {
+        match (self.record.member, base.record.member) {
+            _ if self.record.is_agreed => true,
+            (Some(own), Some(other)) => own != other,
+            _ => self.at.term != base.at.term,
+        }
+    }
+}
+
+/// The first of `objects` that can be read, is not suspect, and is wanted.
+pub(crate) fn first_witness(
+    store: &dyn Store,
+    history: &History,
+    objects: Vec<Object>,
+    is_wanted: impl Fn(&Witness) -> bool,
+) -> Result<Option<Witness>, Failure> {
+    for (object, read) in objects.iter().zip(store.read(objects.clone())) {
+        match content_of(object, read).and_then(|content| Witness::parse(*object, &content)) {
+            Ok(found) if found.suspicion(history).is_none() && is_wanted(&found) => {
+                return Ok(Some(found));
+            }
+            Err(why @ Failure::Store(_)) => return Err(why),
+            // A restore needs no key for later points, and `verify` reports damaged hashes.
+            _ => {}
+        }
+    }
+    Ok(None)
+}
+
+/// The objects with hashes that the log reaches from `base`, by index.
+pub(crate) fn reachable(history: &History, base: &Witness) -> Vec<(Point, Object)> {
+    let (first, chain) = (base.at.index, history.chain(base.at.index));
+    let last = chain.last().map_or(first, |(_, piece)| piece.last.index);
+    let others = history.whole().filter(|object| **object != base.object);
+    let mut found: Vec<_> = others.filter_map(|o| Some((point_of(o)?, *o))).collect();
+    found.retain(|(at, _)| (first..=last).contains(&at.index));
+    found.sort_unstable();
+    found
+}
+
+/// The reason why a suspect base is not used.
+pub(crate) fn unconfirmed(base: &Object, finding: Finding) -> String {
+    format!("{base} may have wrong data: {finding}, and no later hashes confirm this base")
+}

@@ -1,0 +1,165 @@
+//! Builds an [`Inventory`] in bounded memory, however many objects a store has.
+//!
+//! A store that refuses deletions gains 100,000 small pieces a day, all covered by joined ones. Those are
+//! left out first, which changes no decision. If that is not enough, the oldest objects are.
+
+use std::collections::BTreeMap;
+
+use crate::retention::covered;
+use crate::{Inventory, Kind, Line, Listed, Object};
+
+/// Memory for one object of an inventory, with its share of the tree.
+pub const OBJECT_BYTES: u64 = 256;
+
+/// Takes a row of a listing. An error ends the listing.
+pub type Visit<'a> = &'a mut dyn FnMut(&str, Listed) -> Result<(), String>;
+
+/// The part of a listing that an inventory lacks.
+#[derive(Clone, Debug, Default)]
+pub struct Omitted {
+    pub count: u64,
+    /// Some of the covered pieces, so that they can still be removed.
+    pub(crate) covered: Vec<Object>,
+    /// All objects up to this line and index are left out.
+    pub horizon: Option<(Line, u64)>,
+}
+
+/// The last index of pieces, by their line and first index. None covers another.
+type Cover = BTreeMap<(Line, u64), u64>;
+
+struct Collector {
+    inventory: Inventory,
+    objects_max: usize,
+    count: usize,
+    /// From the first pass. `None` during that.
+    cover: Option<Cover>,
+    /// The first pass has dropped pieces in the hope that they are covered.
+    has_guessed: bool,
+}
+
+impl Inventory {
+    /// Collects the rows that `list` visits, and keeps at most `objects_max`. Lists a second time if many
+    /// pieces come before those that cover them, as they may in a folder.
+    ///
+    /// # Errors
+    /// Those of `list` and of [`Inventory::add`].
+    pub fn collect(
+        objects_max: usize,
+        list: impl Fn(Visit<'_>) -> Result<(), String>,
+    ) -> Result<Inventory, String> {
+        let pass = |cover| {
+            let mut collector = Collector {
+                inventory: Inventory::default(),
+                objects_max,
+                count: 0,
+                cover,
+                has_guessed: false,
+            };
+            list(&mut |name, listed| collector.add(name, listed)).map(|()| collector)
+        };
+        let first = pass(None)?;
+        if !first.has_guessed {
+            return Ok(first.inventory);
+        }
+        Ok(pass(Some(first.into_cover()))?.inventory)
+    }
+}
+
+/// The place of an object in the order in which retention removes them.
+fn age_of(object: &Object) -> (Line, u64) {
+    match object.kind {
+        Kind::Log(piece) => (object.line, piece.last.index),
+        kind => (object.line, kind.index()),
+    }
+}
+
+impl Collector {
+    fn add(&mut self, name: &str, listed: Listed) -> Result<(), String> {
+        let Some(object) = Object::parse(name) else {
+            return self.inventory.add(name, listed);
+        };
+        let is_covered = self.is_covered(&object);
+        let history = self.inventory.lines.entry(object.line).or_default();
+        if is_covered {
+            self.omit_covered(object);
+        } else if Some(age_of(&object)) <= self.inventory.omitted.horizon {
+            self.inventory.omitted.count += 1;
+        } else {
+            self.count += usize::from(history.objects.insert(object, listed).is_none());
+        }
+        if self.inventory.lines.len() > self.objects_max {
+            return Err("it has too many lines; remove the folders of old ones".to_owned());
+        }
+        if self.count > self.objects_max {
+            self.shrink();
+        }
+        Ok(())
+    }
+
+    fn is_covered(&self, object: &Object) -> bool {
+        let (Some(cover), Kind::Log(piece)) = (&self.cover, object.kind) else {
+            return false;
+        };
+        let before = cover.range(..=(object.line, piece.first)).next_back();
+        before.is_some_and(|(&(line, first), &last)| {
+            let own = (piece.first, piece.last.index);
+            line == object.line && last >= own.1 && (first, last) != own
+        })
+    }
+
+    fn omit_covered(&mut self, object: Object) {
+        let omitted = &mut self.inventory.omitted;
+        omitted.count += 1;
+        if omitted.covered.len() < self.objects_max / 4 {
+            omitted.covered.push(object);
+        }
+    }
+
+    fn drop_covered(&mut self) {
+        let all: Vec<_> = self.inventory.lines.values().map(covered).collect();
+        for object in all.into_iter().flatten() {
+            let history = self.inventory.lines.get_mut(&object.line);
+            history.expect("it is listed").objects.remove(&object);
+            self.count -= 1;
+            self.omit_covered(object);
+        }
+    }
+
+    /// Frees at least an eighth of the room, so that the cost for each object stays constant.
+    fn shrink(&mut self) {
+        self.drop_covered();
+        let wanted = self.objects_max - self.objects_max / 8;
+        if self.cover.is_none() && self.count > wanted {
+            let width = |object: &Object| match object.kind {
+                Kind::Log(piece) => (0, piece.last.index - piece.first, piece.first),
+                kind => (1, 0, kind.index()),
+            };
+            self.has_guessed = true;
+            self.keep_highest(wanted, width);
+        } else if self.count > wanted {
+            self.inventory.omitted.horizon = Some(self.keep_highest(wanted, age_of));
+        }
+    }
+
+    /// Keeps at most `wanted` objects. Returns the highest rank that it has dropped.
+    fn keep_highest<R: Ord + Copy>(&mut self, wanted: usize, rank: impl Fn(&Object) -> R) -> R {
+        let histories = &mut self.inventory.lines;
+        let objects = histories.values().flat_map(|h| h.objects.keys());
+        let mut ranks: Vec<R> = objects.map(&rank).collect();
+        let (_, &mut dropped, _) = ranks.select_nth_unstable(self.count - wanted - 1);
+        for history in histories.values_mut() {
+            history.objects.retain(|object, _| rank(object) > dropped);
+        }
+        let left = histories.values().map(|h| h.objects.len()).sum();
+        self.inventory.omitted.count += (self.count - left) as u64;
+        self.count = left;
+        dropped
+    }
+
+    fn into_cover(mut self) -> Cover {
+        self.drop_covered();
+        let pieces = self.inventory.lines.values().flat_map(|h| h.pieces());
+        let ranges = pieces.map(|(object, piece)| ((object.line, piece.first), piece.last.index));
+        ranges.collect()
+    }
+}

@@ -1,0 +1,133 @@
+//! A member whose data is wrong or unreadable.
+
+use std::fs;
+use std::os::unix::fs::FileExt as _;
+
+use conformance::cluster::admin;
+use conformance::several::Several;
+use conformance::snapshots::{Tool, json, save};
+use conformance::values::noise;
+
+use super::*;
+
+/// Three members that are not started yet. The last one has the second value for `key`, the others the first.
+pub(crate) fn diverged(quorate: &Program, key: &str, values: [&str; 2]) -> Several {
+    let folder = tempfile::tempdir().expect("a scratch folder");
+    let files = values.map(|value| {
+        let (server, file) = (Server::start(quorate), folder.path().join(value));
+        let ctl = Ctl::ours(quorate, server.address());
+        ok(ctl.run(&["put", key, value]));
+        save(&ctl, &file);
+        file
+    });
+    let several = Several::new(quorate, 3);
+    let cluster = several.initial_cluster();
+    for (one, file) in several.members.iter().zip([0, 0, 1]) {
+        let (url, dir) = (one.peer_url(), one.data_dir());
+        let mut args = vec!["snapshot", "restore", text(&files[file])];
+        args.extend(["--name", &one.name, "--data-dir", text(&dir)]);
+        args.extend(["--initial-cluster", &cluster]);
+        args.extend(["--initial-advertise-peer-urls", &url]);
+        ok(Tool::ours(quorate).run(&args));
+    }
+    several
+}
+
+#[test]
+fn no_restore_has_the_data_of_a_leader_that_differs() {
+    let place = Place::folder();
+    let mut several = diverged(&place.quorate, "k", ["right", "wrong"]);
+    let cluster = format!("--initial-cluster={}", several.initial_cluster());
+    // The wrong member most likely leads first.
+    for (member, timeout) in [(2, "500"), (0, "5000"), (1, "5000")] {
+        let flags = [
+            &cluster,
+            "--backup-url",
+            &place.url,
+            "--election-timeout",
+            timeout,
+        ];
+        several.start(member, &flags);
+    }
+    several.wait_log(2, "it no longer serves clients");
+    let later = || admin::put(several.members[0].socket(), "later", b"1".into());
+    admin::persist(LIMIT, later).expect("a put");
+    let is_complete = |member: usize| {
+        let socket = several.members[member].socket();
+        metric(socket, "quorate_backup_restorable_revision") >= 3 && age(socket) == 0.0
+    };
+    wait::until(LIMIT, "complete backups", || (0..2).any(is_complete));
+    drop(several);
+    assert_eq!(place.restored_keys(&[]), "k right later 1");
+
+    let listed = json(&place.run(&["list", "-w", "json"]));
+    let line = &listed["lines"][0];
+    assert_eq!(line["alarms"].as_array().map(Vec::len), Some(1), "{line}");
+    let oldest = line["bases"][0]["index"].to_string();
+    let file = place.path("oldest");
+    let restored = place.run(&["restore", "--index", &oldest, "--snapshot", &file]);
+    match fs::read(&file) {
+        Ok(bytes) => assert!(!bytes.windows(5).any(|found| found == b"wrong")),
+        Err(_) => assert!(restored.err.contains("--allow-unverified"), "{restored:?}"),
+    }
+}
+
+#[test]
+fn a_corrupt_record_fails_the_base_but_neither_the_member_nor_the_log() {
+    let place = Place::folder();
+    let flags = ["--backup-interval=1s", "--backup-verify=false"];
+    let mut server = place
+        .launch()
+        .flags(flags)
+        .flags(["--memory-limit=134217728"])
+        .start();
+    for number in 0..4 {
+        admin::put(
+            server.socket(),
+            &format!("large/{number}"),
+            noise(number, 900_000),
+        )
+        .expect("a put");
+    }
+    wait::until(LIMIT, "a base with all values", || {
+        let listed = place.run(&["list"]).out;
+        listed.contains("(revision 5, ") && listed.contains(", 4 keys")
+    });
+    // So that the values are only in the file.
+    server.stop_with_checkpoint();
+    server.start_again().expect("it starts");
+    let head = noise(3, 16);
+    let files = fs::read_dir(server.data_dir().join("member/store")).expect("a folder");
+    let damaged = files.flatten().find_map(|file| {
+        let bytes = fs::read(file.path()).ok()?;
+        let at = bytes.windows(16).position(|found| found == head)?;
+        let file = fs::File::options().write(true).open(file.path()).ok()?;
+        file.write_at(&[bytes[at + 100] ^ 1], at as u64 + 100).ok()
+    });
+    damaged.expect("the value is in a file");
+
+    wait::until(LIMIT, "a base that fails", || {
+        put(&place, &server, "a", "1");
+        server.log().contains("no base can be made")
+    });
+    assert!(server.log().contains("`quorate backup restore`"));
+    let overdue =
+        |server: &Server| metric_as::<f64>(server.socket(), "quorate_backup_base_overdue_seconds");
+    assert!(overdue(&server) > 0.0);
+    wait::until(LIMIT, "no parts of the failed base", || {
+        let index_of =
+            |file: &PathBuf| Some(file.file_name()?.to_str()?.split('-').nth(1)?.to_owned());
+        let bases: Vec<_> = place.files("base").iter().map(index_of).collect();
+        (place.files("part").iter()).all(|part| bases.contains(&index_of(part)))
+    });
+    let revision = put(&place, &server, "b", "2");
+    let restored = place.boot(Launch::new(&place.quorate), &["--bump-revision=0"]);
+    let found = admin::keys_at(restored.socket(), revision as i64).expect("the keys");
+    assert!(found.len() == 6 && found[5].value == noise(3, 900_000));
+
+    ok(place.ctl(&server).run(&["del", "large/3"]));
+    put(&place, &server, "c", "3");
+    admin::compact_all(server.socket()).expect("a compaction");
+    wait::until(LIMIT, "a new base", || overdue(&server) == 0.0);
+    assert!(server.is_running());
+}
