@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use client::Credentials;
 use config::Config;
-use member::Member;
-use services::{Given, Mistake, Ports, Server, Settings, Source};
+use member::{Member, Verdict};
+use services::{Given, Host, Limits, Mistake, Ports, Server, Settings, Source};
 use tokio::sync::{Mutex, mpsc};
 use transport::{Protocols, Transport};
 
@@ -64,7 +64,7 @@ impl ByName {
         config: &Config,
         settings: Settings,
         ports: Ports,
-        _member: &Arc<Member>,
+        member: &Arc<Member>,
     ) -> Result<Self, String> {
         // When it is full, the client waits.
         let (sender, connections) = mpsc::channel(4);
@@ -75,18 +75,33 @@ impl ByName {
             host.map_or("localhost", String::as_str),
             credentials,
         )?;
+        let weak = Arc::downgrade(member);
+        let is_wrong = move || {
+            weak.upgrade()
+                .is_none_or(|m| m.verdict() == Verdict::Differs)
+        };
+        let host = Host {
+            limits: Limits::within(member.settings().memory.limit()),
+            boundary: member.metrics.services.clone(),
+            is_wrong: Box::new(is_wrong),
+        };
         Ok(ByName {
-            server: Server::start(settings, ports, source)?,
+            server: Server::start(settings, ports, source, host)?,
             connections: connections.into(),
         })
     }
 
-    /// Accepts the server's connections to the member, and those of the catalog's clients.
+    /// Accepts the server's connections to the member, and those of the catalog's clients. It never
+    /// ends: the member goes on without the server.
     pub(super) async fn serve(&self, transport: &Transport) {
         let mut connections = self.connections.lock().await;
         tokio::select! {
             () = accept_local(&mut connections, Protocols::Both, transport) => {}
             _ = self.server.accept() => {}
         }
+        tracing::error!(
+            "the thread of DNS and the catalog has ended; restart this member to serve them again"
+        );
+        std::future::pending().await
     }
 }

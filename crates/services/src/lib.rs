@@ -19,6 +19,7 @@ mod directory;
 mod dns;
 mod follow;
 mod layout;
+mod limits;
 mod listing;
 mod names;
 pub mod register;
@@ -29,6 +30,7 @@ mod value;
 
 pub use follow::{Calls, Source, watch_listing};
 pub use layout::{PREFIX, Prefix};
+pub use limits::Limits;
 pub use listing::{LeftOut, ListedInstance, ListedService, Listing};
-pub use server::{Ports, Server};
+pub use server::{Host, Ports, Server};
 pub use settings::{Given, Mistake, Settings};

@@ -3,13 +3,22 @@
 //! `docs/services.md` describes the JSON. Start with [`Listing::read`].
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use client::Error;
+use proto::error::Code;
 use serde::Serialize;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use transport::grpc::status::Status;
 
 use crate::directory::{Api, Directory, Entry};
 use crate::follow::{Calls, read, v2};
 use crate::layout::Prefix;
+use crate::limits::Limits;
+
+/// One for the process, as the memory limit is.
+static TURN: Semaphore = Semaphore::const_new(1);
+const TURN_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// The services, sorted by name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -52,9 +61,21 @@ pub struct LeftOut {
 }
 
 impl Listing {
+    /// A server holds this while it makes a listing, so that concurrent requests share one [`Limits`].
+    ///
+    /// # Errors
+    /// Other listings take too long.
+    pub async fn turn() -> Result<SemaphorePermit<'static>, Status> {
+        let turn = tokio::time::timeout(TURN_WAIT_MAX, TURN.acquire()).await;
+        turn.ok().and_then(Result::ok).ok_or_else(|| {
+            let text = "too many listings of services are in progress; try again";
+            Status::new(Code::ResourceExhausted, text)
+        })
+    }
+
     /// Reads the services that the user of `calls` may read. It needs no quorum if that is all of
     /// them. `v2_answer` is the body of the answer to [`Prefix::v2_target`]; a refusal or an empty
-    /// one means that there are none.
+    /// one means that there are none. Keys beyond `limits` are counted in the first row of `left_out`.
     ///
     /// # Errors
     /// The cluster does not answer, or the user may read no service.
@@ -62,8 +83,9 @@ impl Listing {
         calls: &impl Calls,
         prefix: &Prefix,
         v2_answer: &[u8],
+        limits: Limits,
     ) -> Result<Listing, Error> {
-        let mut directory = Directory::new(prefix.clone(), 0);
+        let mut directory = Directory::new(prefix.clone(), 0, limits.directory_bytes);
         let spans = read::readable(calls, &prefix.spans()).await?;
         read::pages(calls, &spans, true, |_, page| {
             for kv in page {
@@ -90,11 +112,15 @@ impl Listing {
         let overflow = (directory.overflow > 0).then(|| LeftOut {
             key: String::new(),
             api: Api::V3,
-            reason: format!("{} more keys found no room in memory", directory.overflow),
+            reason: format!(
+                "{} more keys are not listed: {}",
+                directory.overflow,
+                directory.no_room()
+            ),
         });
         Listing {
             services: services.collect(),
-            left_out: left_out.chain(overflow).collect(),
+            left_out: overflow.into_iter().chain(left_out).collect(),
         }
     }
 
@@ -105,8 +131,8 @@ impl Listing {
         let own = prefix.key(name, "").to_ascii_lowercase();
         let own = own.trim_start_matches('/');
         self.left_out.retain(|LeftOut { key, .. }| {
-            let key = format!("{}/", key.trim_start_matches('/').to_ascii_lowercase());
-            key.starts_with(own)
+            let folder = format!("{}/", key.trim_start_matches('/').to_ascii_lowercase());
+            key.is_empty() || folder.starts_with(own)
         });
     }
 

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use contain::Boundary;
 use transport::listen::{Listener, SocketOptions};
 use transport::{Protocols, Transport};
 
@@ -13,10 +14,41 @@ use crate::catalog::Catalog;
 use crate::dns::Responder;
 use crate::dns::sockets::{Dns, Port};
 use crate::follow::{Mirror, Source};
+use crate::limits::Limits;
 use crate::settings::{Mistake, Settings};
 
 /// Prometheus has a connection for each service. More wait in the kernel's queue.
 const CONNECTIONS_MAX: usize = 2_048;
+
+/// What the process around a server gives it.
+pub struct Host {
+    pub limits: Limits,
+    /// Contains the panics of DNS and the catalog.
+    pub boundary: Boundary,
+    /// Whether the source's data is known to be wrong, so that nothing may be served. It must not block.
+    pub is_wrong: Box<dyn Fn() -> bool + Send>,
+}
+
+impl Host {
+    /// For a process without a member. It learns of wrong data from the cluster's alarms.
+    pub(crate) fn standalone() -> Host {
+        Host {
+            limits: Limits::of_process(),
+            boundary: Boundary::new("services"),
+            is_wrong: Box::new(|| false),
+        }
+    }
+
+    /// Runs a task, and after each panic and its backoff a new one.
+    pub(crate) async fn restarting<F: Future>(&self, mut task: impl FnMut() -> F) -> F::Output {
+        loop {
+            match self.boundary.run_async(task()).await {
+                Ok(output) => return output,
+                Err(_) => tokio::time::sleep(self.boundary.backoff()).await,
+            }
+        }
+    }
+}
 
 /// The bound sockets. Queries wait in them until the server starts.
 pub struct Ports {
@@ -60,14 +92,20 @@ impl Server {
     ///
     /// # Errors
     /// The operating system has refused the thread.
-    pub fn start(settings: Settings, ports: Ports, source: Source) -> Result<Server, String> {
-        Server::with_copy(settings, ports, source, None)
+    pub fn start(
+        settings: Settings,
+        ports: Ports,
+        source: Source,
+        host: Host,
+    ) -> Result<Server, String> {
+        Server::with_copy(settings, ports, source, host, None)
     }
 
     pub(crate) fn with_copy(
         settings: Settings,
         Ports { dns, catalog }: Ports,
         source: Source,
+        host: Host,
         copy: Option<CopyFile>,
     ) -> Result<Server, String> {
         for port in &dns {
@@ -93,23 +131,41 @@ impl Server {
             ping_gap_min: Duration::from_secs(5),
             header_timeout: Duration::from_secs(120),
         };
-        let parts = Arc::new(Mutex::new(Some((settings, dns, source, copy))));
+        let parts = Arc::new(Mutex::new(Some((settings, dns, source, host, copy))));
         let transport = Transport::start(&limits, move |_| {
             let parts = parts.lock().unwrap_or_else(PoisonError::into_inner).take();
-            let (settings, dns, source, copy) = parts.expect("there is one thread");
+            let (settings, dns, source, host, copy) = parts.expect("there is one thread");
+            // For the tasks of connections.
+            host.boundary.adopt_thread();
+            let source = source.within(host.limits);
             let zones = settings.zones;
-            let mirror = Rc::new(Mirror::new(settings.prefix, !zones.skydns.is_empty()));
+            let mirror = Rc::new(Mirror::new(settings.prefix, !zones.skydns.is_empty(), host));
             copy.iter().for_each(|copy| copy.restore(&mirror));
             let datacenter = settings.has_consul.then(|| zones.datacenter.clone());
             let catalog = Rc::new(Catalog::new(mirror.clone(), datacenter));
             (catalog, async move {
                 let has_dns = !dns.is_empty();
-                let server = Dns::new(mirror.clone(), Responder::new(zones));
+                let server = Dns::new(
+                    mirror.clone(),
+                    Responder::new(zones, mirror.host.limits.memo_bytes),
+                );
                 dns.into_iter().for_each(|port| server.serve(port));
-                let keep = async { Some(copy?.keep(&mirror).await) };
+                let host = &mirror.host;
+                let follow = async {
+                    loop {
+                        // It ends only with a panic, which may have left the directory half changed.
+                        let _ = host.boundary.run_async(mirror.follow(&source)).await;
+                        mirror.forget();
+                        tokio::time::sleep(host.boundary.backoff()).await;
+                    }
+                };
+                let keep = async {
+                    let copy = copy.as_ref()?;
+                    Some(host.restarting(|| copy.keep(&mirror)).await)
+                };
                 tokio::select! {
-                    never = mirror.follow(&source) => match never {},
-                    never = mirror.learn_expiries(&source), if has_dns => match never {},
+                    () = follow => {}
+                    never = host.restarting(|| mirror.learn_expiries(&source)), if has_dns => match never {},
                     Some(never) = keep => match never {},
                 }
             })

@@ -129,6 +129,14 @@ impl Instance {
         value.to_string()
     }
 
+    /// Estimate of its memory. Many short tags take far more than their text.
+    pub(crate) fn heap_bytes(&self) -> usize {
+        let pairs = self.metadata.iter().flat_map(|(name, value)| [name, value]);
+        let texts = (self.tags.iter().chain(pairs).chain(&self.failing))
+            .chain(self.ports.iter().map(|(tag, _)| tag));
+        texts.map(|text| text.len() + 64).sum()
+    }
+
     pub(crate) fn health(&self) -> &'static str {
         if self.failing.is_some() {
             "failing"

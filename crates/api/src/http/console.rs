@@ -1,11 +1,12 @@
 //! Serves the console. Its calls are those of a client, so permissions, admission and the audit log
-//! hold for them.
+//! hold for them. A panic in them is one of the core; any other fails only its request.
 
 use std::rc::Rc;
 
 use config::Console;
 use console::keys::{PAGE_BYTES, Ranges};
 use console::{API, HOME, files, guard};
+use contain::core_async;
 use futures_util::StreamExt as _;
 use http::{Request, Response};
 use http_body_util::{BodyExt as _, Limited};
@@ -15,7 +16,7 @@ use proto::error::Code;
 use proto::etcdserverpb as pb;
 use proto::methods::Method;
 use serde_json::{Value, json};
-use services::{Calls, Listing, Prefix};
+use services::{Calls, Limits, Listing, Prefix};
 use transport::Caller;
 use transport::grpc::body::Body;
 use transport::grpc::metadata::Metadata;
@@ -28,9 +29,6 @@ use crate::admission::{Cost, admit};
 use crate::call::Call;
 use crate::shard::Shard;
 use crate::{grpc, invoke, message};
-
-/// Most bytes of services in the v2 API that are listed.
-const V2_BYTES_MAX: usize = 32 << 20;
 
 /// Sends a browser from `/` to the console. For other clients there is nothing, as in etcd.
 pub(super) fn welcome(exchange: &Exchange) -> Response<Body> {
@@ -53,6 +51,12 @@ fn is_served(exchange: &Exchange) -> bool {
 }
 
 pub(super) async fn answer(exchange: Exchange<'_>) -> Response<Body> {
+    let boundary = &exchange.client.shard.member.metrics.console;
+    let served = boundary.run_async(serve(exchange)).await;
+    served.unwrap_or_else(|why| transport::json::refuse(&Status::internal(why.to_string())))
+}
+
+async fn serve(exchange: Exchange<'_>) -> Response<Body> {
     if !is_served(&exchange) {
         let text = "the console is not served here: see --console, or run `quorate console`";
         return super::error(http::StatusCode::NOT_FOUND, text);
@@ -88,11 +92,11 @@ pub(super) async fn answer(exchange: Exchange<'_>) -> Response<Body> {
         return *refusal;
     }
     if let Some(method) = name.strip_prefix("v3/") {
-        return v3::call(exchange, method).await;
+        return core_async(v3::call(exchange, method)).await;
     }
     if name.starts_with("v2/keys/") {
         let path = &exchange.path[API.len() - 1..];
-        return v2::answer(Exchange { path, ..exchange }).await;
+        return core_async(v2::answer(Exchange { path, ..exchange })).await;
     }
     let visitor = match v3::metadata(headers) {
         Ok(metadata) => Visitor {
@@ -130,22 +134,29 @@ async fn list_services(exchange: Exchange<'_>, visitor: Visitor) -> Result<Respo
     let mut request = request.map_err(|why| Status::internal(why.to_string()))?;
     request.headers_mut().clone_from(exchange.request.headers());
     let path = go::url::path_unescape(request.uri().path().as_bytes()).map_err(Status::internal)?;
+    let turn = Listing::turn().await?;
+    // Nothing is set aside for it, so it gets less when memory fills.
+    let memory = &client.shard.member.settings().memory;
+    let limits = Limits::within((memory.limit() / 2).min(memory.headroom()));
     let of_v2 = v2::answer(Exchange {
         request: &request,
         path: &path,
         client,
         body: exchange.body,
-    })
-    .await;
-    let of_v2 = Limited::new(of_v2.into_body(), V2_BYTES_MAX)
-        .collect()
-        .await;
-    let of_v2 = of_v2
-        .map_err(|why| Status::internal(format!("the services of the v2 API: {why}")))?
-        .to_bytes();
-    let text = Listing::read(&visitor, &prefix, &of_v2).await?.to_json();
+    });
+    let of_v2 = async {
+        Limited::new(of_v2.await.into_body(), limits.v2_bytes)
+            .collect()
+            .await
+    };
+    let of_v2 = core_async(of_v2).await.map_err(|why| {
+        let text = format!("the keys of the v2 API below this prefix can't be listed in this member's memory: {why}");
+        Status::new(Code::ResourceExhausted, text)
+    })?;
+    let text = (Listing::read(&visitor, &prefix, &of_v2.to_bytes(), limits).await?).to_json();
+    drop(turn);
     let (bytes, kept) = (text.len(), text.len());
-    let permit = admit(client, Cost::Response { bytes, kept }).await;
+    let permit = core_async(async { admit(client, Cost::Response { bytes, kept }).await }).await;
     let permit = permit.map_err(|why| grpc::status(why.into()))?;
     Ok(console::json_text(
         permit.into_hold().attach(text.into_bytes()),
@@ -172,7 +183,7 @@ impl Visitor {
 
     /// For those who may ask for a member's status.
     async fn overview(&self) -> Result<Value, Error> {
-        invoke::typed::<()>(&self.begin(Method::Status), &()).await?;
+        core_async(invoke::typed::<()>(&self.begin(Method::Status), &())).await?;
         Ok(member::overview::overview(&self.shard.member).await)
     }
 
@@ -198,7 +209,7 @@ impl Visitor {
 
 impl Ranges for Visitor {
     async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
-        self.page(&request).await.map_err(grpc::status)
+        core_async(self.page(&request)).await.map_err(grpc::status)
     }
 }
 
@@ -218,12 +229,14 @@ impl Calls for Visitor {
             }
             invoke::typed(&self.begin(method), request).await
         };
-        answer.await.map_err(|why| grpc::status(why).into())
+        let answer = core_async(answer).await;
+        answer.map_err(|why| grpc::status(why).into())
     }
 
     fn user(&self) -> Option<String> {
         let view = self.shard.member.view.load();
-        let user = self.begin(Method::Status).user(&view).ok().flatten()?;
+        let user = contain::core(|| self.begin(Method::Status).user(&view));
+        let user = user.ok().flatten()?;
         Some(user.at(view.auth()).user.to_owned())
     }
 }

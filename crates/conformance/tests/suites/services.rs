@@ -1,6 +1,7 @@
 //! Services by name: registration, DNS and the agent, seen through `dig`. `consumers` has the other programs.
 
 mod consumers;
+mod failures;
 
 use std::fs::File;
 use std::net::{SocketAddr, TcpListener, TcpStream};

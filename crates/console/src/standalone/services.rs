@@ -6,7 +6,7 @@ use http::Response;
 use prost::Message;
 use proto::error::Code;
 use proto::methods::Method;
-use services::{Calls, Listing, Prefix};
+use services::{Calls, Limits, Listing, Prefix};
 use transport::grpc::body::Body;
 use transport::grpc::status::Status;
 
@@ -15,12 +15,13 @@ use super::cluster::Visitor;
 pub(super) async fn list(visitor: &Visitor, query: Option<&str>) -> Result<Response<Body>, Status> {
     let prefix = Prefix::in_query(query, services::PREFIX)
         .map_err(|why| Status::new(Code::InvalidArgument, why))?;
+    let _turn = Listing::turn().await?;
     // A port that has only gRPC closes the connection.
     let of_v2 = visitor
         .http(&http::Method::GET, &prefix.v2_target(), Bytes::new())
         .await;
     let of_v2 = of_v2.map(Response::into_body).unwrap_or_default();
-    let listing = Listing::read(visitor, &prefix, &of_v2).await?;
+    let listing = Listing::read(visitor, &prefix, &of_v2, Limits::of_process()).await?;
     Ok(crate::json_text(listing.to_json()))
 }
 

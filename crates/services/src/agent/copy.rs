@@ -18,7 +18,7 @@ const NAME: &str = "services.copy";
 const MAGIC: &str = "quorate-services";
 const VERSION: &str = "1";
 /// No directory makes a larger file.
-const FILE_BYTES_MAX: u64 = 512 << 20;
+const FILE_BYTES_MAX: u64 = 1 << 30;
 /// Least pause between two writes. A large copy pauses twenty times as long as it takes to write.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -90,7 +90,7 @@ impl CopyFile {
     }
 
     /// Writes the file after changes, and once more when it is dropped.
-    pub(crate) async fn keep(self, mirror: &Mirror) -> Infallible {
+    pub(crate) async fn keep(&self, mirror: &Mirror) -> Infallible {
         let written = mirror.known().map_or(0, |directory| directory.index());
         let mut keeper = Keeper {
             file: self,
@@ -100,7 +100,15 @@ impl CopyFile {
             newest: Arc::default(),
         };
         loop {
-            let index = mirror.other_index(keeper.written, Directory::index).await;
+            let index = tokio::select! {
+                biased;
+                // Otherwise a restart would serve the keys again.
+                () = mirror.forgotten.notified() => {
+                    let _ = fs::remove_file(self.folder.join(NAME));
+                    continue;
+                }
+                index = mirror.other_index(keeper.written, Directory::index) => index,
+            };
             let (began, write) = (Instant::now(), keeper.writer());
             let outcome = tokio::task::spawn_blocking(write).await;
             keeper.note(index, outcome.unwrap_or_else(|why| Err(why.into())));
@@ -110,7 +118,7 @@ impl CopyFile {
 }
 
 struct Keeper<'a> {
-    file: CopyFile,
+    file: &'a CopyFile,
     mirror: &'a Mirror,
     /// The index of the directory that the file has.
     written: u64,
@@ -267,7 +275,7 @@ mod tests {
     fn restored(bytes: &[u8], user: &str) -> Option<usize> {
         let folder = tempfile::tempdir().expect("a folder");
         fs::write(folder.path().join(NAME), bytes).expect("written");
-        let mirror = Mirror::new(Prefix::default(), true);
+        let mirror = Mirror::new(Prefix::default(), true, crate::Host::standalone());
         CopyFile::open(folder.path(), user.to_owned())
             .expect("opened")
             .restore(&mirror);

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 
 use crate::follow::{Calls as _, Source};
 use crate::layout::Prefix;
-use crate::server::{Ports, Server};
+use crate::server::{Host, Ports, Server};
 use crate::settings::Settings;
 use copy::CopyFile;
 pub use files::ReadDocuments;
@@ -67,6 +67,7 @@ impl Agent {
                 settings,
                 ports,
                 Source::new(cluster)?,
+                Host::standalone(),
                 Some(copy),
             )?);
         }

@@ -4,12 +4,14 @@
 mod consul;
 mod prometheus;
 
+use std::cell::Ref;
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use contain::Panicked;
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -20,10 +22,10 @@ use crate::directory::Directory;
 use crate::follow::Mirror;
 use crate::listing::Listing;
 
-/// Memory of answers that their clients have not read yet. Further requests wait.
-const UNSENT_BYTES_MAX: u32 = 64 << 20;
-/// Time for which a request waits for that memory.
+/// Time for which a request waits for the memory of responses that their clients have not read yet.
 const BUSY_MAX: Duration = Duration::from_secs(5);
+/// A blocking query looks this often whether the data was found to be wrong.
+const VERDICT_EVERY: Duration = Duration::from_secs(2);
 
 const PATHS: &str = "the catalog has /services and /prometheus, and with --enable-consul-catalog \
     /v1/agent/self, /v1/catalog/services, /v1/health/service/NAME and /v1/health/state/STATE";
@@ -67,24 +69,33 @@ impl Handler for Catalog {
         Box::pin(async move {
             // Otherwise a client that has left would keep its connection for the whole wait.
             caller.cancel_on_half_close();
-            self.answer(&head).await.unwrap_or_else(|(status, text)| {
-                respond(
-                    status,
-                    "text/plain; charset=utf-8",
-                    format!("{text}\n").into(),
-                )
-            })
+            let answered = self
+                .mirror
+                .host
+                .boundary
+                .run_async(self.answer(&head))
+                .await;
+            let failed = |why: Panicked| Err((StatusCode::INTERNAL_SERVER_ERROR, why.to_string()));
+            answered
+                .unwrap_or_else(failed)
+                .unwrap_or_else(|(status, text)| {
+                    respond(
+                        status,
+                        "text/plain; charset=utf-8",
+                        format!("{text}\n").into(),
+                    )
+                })
         })
     }
 
     fn is_memory_tight(&self) -> bool {
-        self.unsent.available_permits() < UNSENT_BYTES_MAX as usize / 2
+        self.unsent.available_permits() < self.mirror.host.limits.unsent_bytes as usize / 2
     }
 }
 
 impl Catalog {
     pub(crate) fn new(mirror: Rc<Mirror>, datacenter: Option<String>) -> Catalog {
-        let unsent = Arc::new(Semaphore::new(UNSENT_BYTES_MAX as usize));
+        let unsent = Arc::new(Semaphore::new(mirror.host.limits.unsent_bytes as usize));
         Catalog {
             mirror,
             datacenter,
@@ -108,6 +119,7 @@ impl Catalog {
                     .await
             }
             ("/prometheus", _) => {
+                self.need_all_keys()?;
                 self.json(|directory| prometheus::targets(directory, &query))
                     .await
             }
@@ -127,8 +139,18 @@ impl Catalog {
         let call = consul::Call::parse(path, query, datacenter)?;
         let index_of = |directory: &Directory| call.index(directory);
         if let Some((seen, wait)) = call.blocks {
-            let _ = tokio::time::timeout(wait, self.mirror.other_index(seen, index_of)).await;
+            let changed = self.mirror.other_index(seen, index_of);
+            let until_wrong = async {
+                while !(self.mirror.host.is_wrong)() {
+                    tokio::time::sleep(VERDICT_EVERY).await;
+                }
+            };
+            tokio::select! {
+                _ = tokio::time::timeout(wait, changed) => {}
+                () = until_wrong => {}
+            }
         }
+        self.need_all_keys()?;
         let mut index = 0;
         let mut response = self
             .json(|directory| {
@@ -143,37 +165,53 @@ impl Catalog {
         Ok(response)
     }
 
+    fn directory(&self) -> Result<Ref<'_, Directory>, Refusal> {
+        self.mirror.served().ok_or_else(|| match (self.mirror.host.is_wrong)() {
+            true => unavailable("this member's data may be corrupt; ask another member, and see `etcdctl alarm list`"),
+            false => unavailable("the services have not been read yet"),
+        })
+    }
+
+    /// These clients would take a missing instance for one that is gone. After an error they keep their last list.
+    fn need_all_keys(&self) -> Result<(), Refusal> {
+        let directory = self.directory()?;
+        match directory.overflow {
+            0 => Ok(()),
+            _ => Err(unavailable(&directory.no_room())),
+        }
+    }
+
     /// An answer that `write` makes of the directory, within the memory for answers.
     async fn json(
         &self,
         mut write: impl FnMut(&Directory) -> String,
     ) -> Result<Response<Body>, Refusal> {
-        let unavailable = |why: &str| (StatusCode::SERVICE_UNAVAILABLE, why.to_owned());
-        if self.mirror.known().is_none() {
-            return Err(unavailable("the services have not been read yet"));
-        }
+        let most = self.mirror.host.limits.unsent_bytes;
         let making = async {
             // DNS has its turn between two answers.
             tokio::task::yield_now().await;
             let mut bytes = 1;
             loop {
                 drop(self.unsent.acquire_many(bytes).await);
-                let text = write(&self.mirror.known().expect("it stays known"));
-                bytes = u32::try_from(text.len())
-                    .map_or(UNSENT_BYTES_MAX, |size| size.min(UNSENT_BYTES_MAX));
+                let text = write(&*self.directory()?);
+                bytes = u32::try_from(text.len()).map_or(most, |size| size.min(most));
                 if let Ok(permit) = self.unsent.clone().try_acquire_many_owned(bytes) {
-                    return Bytes::from_owner(Unsent {
+                    return Ok::<_, Refusal>(Bytes::from_owner(Unsent {
                         text,
                         _permit: permit,
-                    });
+                    }));
                 }
             }
         };
         match tokio::time::timeout(BUSY_MAX, making).await {
-            Ok(body) => Ok(respond(StatusCode::OK, "application/json", body)),
+            Ok(body) => Ok(respond(StatusCode::OK, "application/json", body?)),
             Err(_) => Err(unavailable("too many answers wait for their clients")),
         }
     }
+}
+
+fn unavailable(why: &str) -> Refusal {
+    (StatusCode::SERVICE_UNAVAILABLE, why.to_owned())
 }
 
 struct Unsent {
@@ -212,6 +250,12 @@ fn respond(status: StatusCode, kind: &'static str, body: Bytes) -> Response<Body
 
 /// A list in JSON, of which only one item at a time is a tree in memory.
 fn json_list(items: impl Iterator<Item = serde_json::Value>) -> String {
-    let items: Vec<String> = items.map(|item| item.to_string()).collect();
-    format!("[{}]", items.join(","))
+    let mut text = String::from("[");
+    for item in items {
+        if text.len() > 1 {
+            text.push(',');
+        }
+        text += &item.to_string();
+    }
+    text + "]"
 }

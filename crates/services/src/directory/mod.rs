@@ -16,10 +16,10 @@ use crate::layout::{Prefix, SKYDNS, Span};
 use crate::value::{Instance, SkyRecord};
 pub(crate) use expiry::{Expiries, Expiry, Holder, Life};
 
-/// Keys beyond this are counted and not kept.
-const BYTES_MAX: usize = 256 << 20;
 /// Estimate of what a key takes beside its own bytes.
 const KEY_OVERHEAD: usize = 512;
+/// The same for each further table that it is the first in: those of its service and of its address.
+const TABLE_OVERHEAD: usize = 512;
 
 /// The API through which a key was written. Each has keys of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
@@ -74,6 +74,8 @@ struct Stored {
     value: Bytes,
     life: Life,
     content: Content,
+    /// Its part of [`Directory::bytes`].
+    bytes: usize,
 }
 
 #[derive(Debug)]
@@ -97,7 +99,9 @@ pub(crate) struct Directory {
     index: u64,
     /// The index at which a service last lost its last instance.
     gone_index: u64,
+    /// Estimate of the memory of all keys.
     bytes: usize,
+    /// Keys beyond this are counted and not kept.
     bytes_max: usize,
     /// Puts that found no room since the last complete read.
     pub overflow: u64,
@@ -105,7 +109,7 @@ pub(crate) struct Directory {
 
 impl Directory {
     /// An empty one whose index counts on from `index`.
-    pub(crate) fn new(prefix: Prefix, index: u64) -> Directory {
+    pub(crate) fn new(prefix: Prefix, index: u64, bytes_max: usize) -> Directory {
         Directory {
             prefix,
             keys: BTreeMap::new(),
@@ -116,7 +120,7 @@ impl Directory {
             index,
             gone_index: index,
             bytes: 0,
-            bytes_max: BYTES_MAX,
+            bytes_max,
             overflow: 0,
         }
     }
@@ -140,12 +144,10 @@ impl Directory {
             _ => None,
         };
         self.remove(&key);
-        if self.bytes + size_of_key(&key, value) > self.bytes_max {
+        // The last key may exceed the limit, by what it takes when it is parsed.
+        if self.used() + KEY_OVERHEAD + key.bytes.len() > self.bytes_max {
             self.overflow += 1;
-            return Some(format!(
-                "the services take more than {} MiB",
-                BYTES_MAX >> 20
-            ));
+            return Some(self.no_room());
         }
         self.index += 1;
         let content = self
@@ -155,17 +157,41 @@ impl Directory {
             Content::LeftOut(why) => (Bytes::new(), Some(why.clone())),
             _ => (Bytes::copy_from_slice(value), None),
         };
-        self.bytes += size_of_key(&key, &value);
+        let bytes = size_of_key(&key, &value, &content);
+        self.bytes += bytes;
         let replaced = self.keys.insert(
             key,
             Stored {
                 value,
                 life,
                 content,
+                bytes,
             },
         );
         assert!(replaced.is_none(), "the key was removed above");
         news.filter(|why| Some(why) != before.as_ref())
+    }
+
+    fn used(&self) -> usize {
+        self.bytes + TABLE_OVERHEAD * (self.services.len() + self.addresses.len())
+    }
+
+    /// Whether a tenth of its memory is free.
+    pub(crate) fn has_room(&self) -> bool {
+        self.used() < self.bytes_max / 10 * 9
+    }
+
+    /// The reason for [`Directory::overflow`].
+    pub(crate) fn no_room(&self) -> String {
+        format!(
+            "the keys need more than their share of the memory, {} KiB; raise the memory limit, or store fewer or smaller ones",
+            self.bytes_max >> 10
+        )
+    }
+
+    /// Forgets all keys. The index goes on growing.
+    pub(crate) fn clear(&mut self) {
+        *self = Directory::new(self.prefix.clone(), self.index + 1, self.bytes_max);
     }
 
     /// Enters a key into the tables. `None`: it is below no prefix.
@@ -211,7 +237,7 @@ impl Directory {
             return;
         };
         self.index += 1;
-        self.bytes -= size_of_key(key, &stored.value);
+        self.bytes -= stored.bytes;
         match stored.content {
             Content::LeftOut(_) => return,
             Content::Sky => {
@@ -312,9 +338,13 @@ impl Directory {
     }
 }
 
-fn size_of_key(key: &Key, value: &[u8]) -> usize {
-    // Both are kept as they came, and as they were read.
-    2 * (key.bytes.len() + value.len()) + KEY_OVERHEAD
+fn size_of_key(key: &Key, value: &[u8], content: &Content) -> usize {
+    let parsed = match content {
+        Content::Instance(entry) => key.bytes.len() + entry.instance.heap_bytes(),
+        Content::Sky => 3 * key.bytes.len() + value.len(),
+        Content::LeftOut(why) => why.len(),
+    };
+    KEY_OVERHEAD + key.bytes.len() + value.len() + parsed
 }
 
 fn passing_ip(entry: &Entry) -> Option<IpAddr> {

@@ -11,8 +11,6 @@ use crate::directory::Directory;
 
 /// An answer from fewer keys is made again as quickly as it is written.
 const WORK_MIN: usize = 16;
-/// Beyond this size, all is forgotten.
-const BYTES_MAX: usize = 32 << 20;
 /// Estimate of what an answer or a record takes beside its data.
 const OVERHEAD: usize = 256;
 
@@ -22,13 +20,26 @@ struct Kept {
     index: u64,
 }
 
-#[derive(Default)]
 pub(super) struct Memo {
     by_kind: BTreeMap<u16, BTreeMap<Box<str>, Kept>>,
     bytes: usize,
+    /// Beyond this size, all is forgotten.
+    bytes_max: usize,
 }
 
 impl Memo {
+    pub(super) fn new(bytes_max: usize) -> Memo {
+        Memo {
+            by_kind: BTreeMap::new(),
+            bytes: 0,
+            bytes_max,
+        }
+    }
+
+    pub(super) fn clear(&mut self) {
+        *self = Memo::new(self.bytes_max);
+    }
+
     pub(super) fn answer(
         &mut self,
         directory: &Directory,
@@ -49,8 +60,8 @@ impl Memo {
         let answer = Rc::new(make());
         if answer.work >= WORK_MIN {
             let bytes = size_of_answer(&answer);
-            if self.bytes + bytes > BYTES_MAX {
-                *self = Memo::default();
+            if self.bytes + bytes > self.bytes_max {
+                self.clear();
             }
             self.bytes += bytes;
             let kept = Kept {

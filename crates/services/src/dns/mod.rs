@@ -57,13 +57,25 @@ pub(crate) struct Responder {
 }
 
 impl Responder {
-    pub(crate) fn new(zones: Zones) -> Responder {
+    pub(crate) fn new(zones: Zones, memo_bytes: usize) -> Responder {
         Responder {
             zones,
-            memo: Memo::default(),
+            memo: Memo::new(memo_bytes),
             budgets: Budgets::default(),
             turn: 0,
             note: None,
+        }
+    }
+
+    /// Replaces `out` with SERVFAIL, after [`Responder::respond`] has panicked.
+    pub(crate) fn fail(&mut self, query: &[u8], out: &mut Vec<u8>) {
+        self.memo.clear();
+        out.clear();
+        if query.len() >= HEADER_BYTES && query[2] & 0x80 == 0 {
+            let name = query[HEADER_BYTES..].iter().position(|byte| *byte == 0);
+            let question = name.and_then(|end| query.get(HEADER_BYTES..HEADER_BYTES + end + 5));
+            let question = question.unwrap_or_default();
+            Writer::new(out, query, question, false, query.len()).end(ResponseCode::ServFail);
         }
     }
 
@@ -118,6 +130,10 @@ impl Responder {
         let answer = self.memo.answer(directory, &name, kind, || {
             resolve::answer(directory, &self.zones, &name, kind, now.unix_s).turned(self.turn)
         });
+        // The name may be among the keys that found no room, and resolvers cache a negative answer.
+        if directory.overflow > 0 && answer.code == ResponseCode::NXDomain {
+            return writer.end(ResponseCode::ServFail);
+        }
         self.note.clone_from(&answer.note);
         let written = writer.answer(&answer, &directory.expiries, now.ms);
         match (via, answer.records.len()) {

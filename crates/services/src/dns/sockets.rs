@@ -98,10 +98,21 @@ impl Dns {
     /// Serves a port until the thread ends.
     pub(crate) fn serve(self: &Rc<Self>, port: Port) {
         match UdpSocket::from_std(port.udp) {
-            Ok(socket) => _ = spawn_local(self.clone().serve_udp(socket)),
+            Ok(socket) => {
+                let dns = self.clone();
+                spawn_local(
+                    async move { dns.mirror.host.restarting(|| dns.serve_udp(&socket)).await },
+                );
+            }
             Err(why) => tracing::error!(error = %why, "DNS is not served over UDP"),
         }
-        spawn_local(self.clone().serve_tcp(port.tcp));
+        let dns = self.clone();
+        spawn_local(async move {
+            dns.mirror
+                .host
+                .restarting(|| dns.serve_tcp(&port.tcp))
+                .await
+        });
     }
 
     fn respond(&self, query: &[u8], via: Via, out: &mut Vec<u8>) {
@@ -111,7 +122,10 @@ impl Dns {
             ms,
             unix_s: ((mirror.started_unix_ms + ms) / 1_000) as u32,
         };
-        responder.respond(mirror.known().as_deref(), (query, via), now, out);
+        let respond = || responder.respond(mirror.served().as_deref(), (query, via), now, out);
+        if mirror.host.boundary.run(respond).is_err() {
+            responder.fail(query, out);
+        }
         mirror.ask_for_wanted();
         if let Some(note) = responder.note.take()
             && self.notes.allows(ms)
@@ -120,11 +134,11 @@ impl Dns {
         }
     }
 
-    async fn serve_udp(self: Rc<Self>, socket: UdpSocket) {
+    async fn serve_udp(&self, socket: &UdpSocket) {
         let (mut query, mut out) = (vec![0; QUERY_BYTES_MAX], Vec::new());
         let mut control = Vec::with_capacity(64);
         while socket.readable().await.is_ok() {
-            let mut exchange = || self.exchange(&socket, &mut query, &mut control, &mut out);
+            let mut exchange = || self.exchange(socket, &mut query, &mut control, &mut out);
             if (0..BATCH).all(|_| socket.try_io(Interest::READABLE, &mut exchange).is_ok()) {
                 tokio::task::yield_now().await;
             }
@@ -172,7 +186,7 @@ impl Dns {
         Ok(())
     }
 
-    async fn serve_tcp(self: Rc<Self>, listener: Listener) {
+    async fn serve_tcp(self: &Rc<Self>, listener: &Listener) {
         loop {
             let accepted = listener.next().await;
             // The last connection may read its query before the next one can push it out.

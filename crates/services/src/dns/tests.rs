@@ -61,7 +61,7 @@ impl Asked {
             .expect("settings")
             .zones;
         Asked {
-            responder: Responder::new(zones),
+            responder: Responder::new(zones, 32 << 20),
             directory: directory(keys),
             now_ms: 0,
         }

@@ -1,7 +1,8 @@
 //! Keeps the directory equal to the keys that one user may read.
 //!
 //! `v3` and `v2` read all keys and then watch them; after any break they begin again. While the cluster
-//! is away, the directory stays as it is. When the cluster refuses the user, it is emptied.
+//! is away, the directory stays as it is. When the cluster refuses the user, it is emptied. When the
+//! member that it was read from turns out to be corrupt, it is forgotten, and read from another one.
 //!
 //! Start with [`Mirror::follow`].
 
@@ -22,6 +23,7 @@ use crate::directory::{Api, Directory, Holder};
 use crate::layout::{Prefix, SKYDNS, Span};
 use crate::listing::Listing;
 use crate::names::quoted;
+use crate::server::Host;
 use crate::throttle::Throttle;
 pub use read::Calls;
 pub use source::Source;
@@ -35,6 +37,7 @@ pub(crate) const GATHER: Duration = Duration::from_millis(20);
 /// The directory, shared by the tasks of one thread.
 pub(crate) struct Mirror {
     pub prefix: Prefix,
+    pub host: Host,
     spans: Vec<Span>,
     /// Never borrowed across an await.
     directory: RefCell<Directory>,
@@ -45,6 +48,8 @@ pub(crate) struct Mirror {
     /// Whether the cluster lets the user read no service.
     is_refused: Cell<bool>,
     pub changed: Notify,
+    /// See [`Mirror::forget`].
+    pub forgotten: Notify,
     /// The access of the user may have changed.
     review: Notify,
     wanted: Notify,
@@ -55,19 +60,26 @@ pub(crate) struct Mirror {
 }
 
 impl Mirror {
-    pub(crate) fn new(prefix: Prefix, has_skydns: bool) -> Mirror {
+    pub(crate) fn new(prefix: Prefix, has_skydns: bool, host: Host) -> Mirror {
         let mut spans = prefix.spans();
         spans.extend(has_skydns.then(|| Span::below(SKYDNS)));
         let since_1970 = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         Mirror {
             // From the time, so that the catalog's index goes on growing after a restart.
-            directory: Directory::new(prefix.clone(), since_1970.as_micros() as u64).into(),
+            directory: Directory::new(
+                prefix.clone(),
+                since_1970.as_micros() as u64,
+                host.limits.directory_bytes,
+            )
+            .into(),
             prefix,
+            host,
             spans: Span::joined(spans),
             is_known: Cell::default(),
             revision: Cell::new(0),
             is_refused: Cell::new(false),
             changed: Notify::new(),
+            forgotten: Notify::new(),
             review: Notify::new(),
             wanted: Notify::new(),
             left_out: Some(Throttle::default()),
@@ -83,6 +95,20 @@ impl Mirror {
     /// `None`: the keys have not been read yet.
     pub(crate) fn known(&self) -> Option<Ref<'_, Directory>> {
         (self.is_known.get() == (true, true)).then(|| self.directory.borrow())
+    }
+
+    /// The directory for clients. `None`: it is not known, or known to be wrong.
+    pub(crate) fn served(&self) -> Option<Ref<'_, Directory>> {
+        self.known().filter(|_| !(self.host.is_wrong)())
+    }
+
+    /// Drops a directory that can't be trusted. Nothing is served until the keys have been read again.
+    pub(crate) fn forget(&self) {
+        self.is_known.set((false, false));
+        self.revision.set(0);
+        self.directory.borrow_mut().clear();
+        self.review.notify_one();
+        self.forgotten.notify_one();
     }
 
     pub(crate) fn set_known(&self, api: Api) {
@@ -175,7 +201,7 @@ pub async fn watch_listing(
 ) -> Infallible {
     let mirror = Mirror {
         left_out: None,
-        ..Mirror::new(prefix, false)
+        ..Mirror::new(prefix, false, Host::standalone())
     };
     let showing = async {
         let mut index = 0;

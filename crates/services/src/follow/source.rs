@@ -11,18 +11,18 @@ use client::{Channel, Credentials, Endpoint, Error, Options};
 use http::{Request, header};
 use prost::Message;
 use proto::error::{self, Code};
+use proto::etcdserverpb::StatusResponse;
 use proto::methods::Method;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::{Calls, read, v2};
 use crate::layout::Prefix;
+use crate::limits::Limits;
 use crate::listing::Listing;
 
 /// Time limit of one call.
 pub(super) const CALL_MAX: Duration = Duration::from_secs(3);
-/// Largest answer. A page of keys that is larger is asked for in smaller ones.
-pub(super) const ANSWER_BYTES_MAX: usize = 32 << 20;
 
 /// A cluster, and the user who reads it.
 pub struct Source {
@@ -48,8 +48,9 @@ impl Source {
             local: None,
             credentials: options.credentials.clone(),
             certified: options.tls.as_ref().and_then(|tls| tls.common_name().ok()),
-            channel: Channel::new(options)?.with_answers_up_to(ANSWER_BYTES_MAX),
-        })
+            channel: Channel::new(options)?,
+        }
+        .within(Limits::of_process()))
     }
 
     /// A server in this process; see [`Channel::local`]. `host` is a name under which it serves HTTP.
@@ -66,8 +67,28 @@ impl Source {
             local: Some(Endpoint::in_list(&format!("http://{host}"))),
             credentials: credentials.clone(),
             certified: None,
-            channel: Channel::local(server, credentials)?.with_answers_up_to(ANSWER_BYTES_MAX),
+            channel: Channel::local(server, credentials)?,
         })
+    }
+
+    pub(crate) fn within(mut self, limits: Limits) -> Source {
+        self.channel = self.channel.with_answers_up_to(limits.page_bytes);
+        self
+    }
+
+    /// The id of the member that the calls go to, and the ids of all that have the alarm CORRUPT. `None`: it
+    /// does not say, or it is in this process, where [`crate::Host::is_wrong`] knows better.
+    pub(super) async fn corrupt_members(&self) -> Option<(u64, Vec<u64>)> {
+        if self.local.is_some() {
+            return None;
+        }
+        let status: StatusResponse = self.call(Method::Status, &()).await.ok()?;
+        let id_in = |text: &String| {
+            let (id, alarm) = text.strip_prefix("memberID:")?.split_once(' ')?;
+            id.parse().ok().filter(|_| alarm.trim() == "alarm:CORRUPT")
+        };
+        let corrupt = status.errors.iter().filter_map(id_in).collect();
+        Some((status.header?.member_id, corrupt))
     }
 
     /// The endpoint that the calls of v3 go to.
@@ -100,8 +121,9 @@ impl Source {
         {
             return Err(why);
         }
-        let v2_answer = v2::read_once(self, &prefix.v2_target()).await;
-        Listing::read(self, prefix, &v2_answer.unwrap_or_default()).await
+        let limits = Limits::of_process();
+        let v2_answer = v2::read_once(self, &prefix.v2_target(), limits.v2_bytes).await;
+        Listing::read(self, prefix, &v2_answer.unwrap_or_default(), limits).await
     }
 
     /// A GET of the v2 API, which has users of its own. Without them it ignores the password.

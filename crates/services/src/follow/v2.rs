@@ -13,7 +13,7 @@ use serde::Deserialize;
 use tokio::time::timeout;
 use transport::http_client::{Connection, read_body};
 
-use super::source::{ANSWER_BYTES_MAX, CALL_MAX};
+use super::source::CALL_MAX;
 use super::{Mirror, Source};
 use crate::directory::{Api, Key, Life};
 
@@ -23,6 +23,8 @@ const WAIT_MAX: Duration = Duration::from_secs(5);
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(1);
 /// Pause before a server that refuses is asked again.
 const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(10);
+/// Largest response that is not that of all keys: an event, or one key with its folder.
+const EVENT_BYTES_MAX: usize = 8 << 20;
 /// Source: etcd 3.4 `etcdserver/api/v2error`.
 const KEY_NOT_FOUND: u32 = 100;
 
@@ -103,17 +105,23 @@ fn tree(answer: &[u8], asked_ms: u64) -> Option<(Keys, bool)> {
 }
 
 /// The body of the answer to a GET.
-pub(super) async fn read_once(source: &Source, target: &str) -> Option<Bytes> {
+pub(super) async fn read_once(source: &Source, target: &str, bytes_max: usize) -> Option<Bytes> {
     let mut connection = source.http.connect(&source.endpoint().await).await.ok()?;
-    Some(get(source, &mut connection, target).await.ok()?.into_body())
+    Some(
+        get(source, &mut connection, target, bytes_max)
+            .await
+            .ok()?
+            .into_body(),
+    )
 }
 
 async fn get(
     source: &Source,
     connection: &mut Connection,
     target: &str,
+    bytes_max: usize,
 ) -> Result<Response<Bytes>, String> {
-    let answer = connection.fetch(source.v2_request(target)?, ANSWER_BYTES_MAX);
+    let answer = connection.fetch(source.v2_request(target)?, bytes_max);
     let answer = timeout(CALL_MAX, answer)
         .await
         .map_err(|why| why.to_string())?;
@@ -123,7 +131,12 @@ async fn get(
 /// A time until which a key lives, by its own TTL and that of its folder.
 pub(super) async fn end_of(source: &Source, key: &[u8], asked_ms: u64) -> Option<u64> {
     let end = async |key: &[u8]| {
-        let answer = read_once(source, &format!("/v2/keys{}", go::url::escaped_path(key))).await?;
+        let answer = read_once(
+            source,
+            &format!("/v2/keys{}", go::url::escaped_path(key)),
+            EVENT_BYTES_MAX,
+        )
+        .await?;
         Some(
             serde_json::from_slice::<Event>(&answer)
                 .ok()?
@@ -178,7 +191,13 @@ async fn session(mirror: &Mirror, source: &Source) -> Result<End, String> {
     let connect = async || source.http.connect(&endpoint).await.map_err(|why| why.text);
     let (mut connection, target) = (connect().await?, mirror.prefix.v2_target());
     let asked_ms = mirror.now_ms();
-    let answer = get(source, &mut connection, &target).await?;
+    let answer = get(
+        source,
+        &mut connection,
+        &target,
+        mirror.host.limits.v2_bytes,
+    )
+    .await?;
     if answer.status().is_server_error() {
         return Err(answer.status().to_string());
     }
@@ -212,8 +231,7 @@ async fn session(mirror: &Mirror, source: &Source) -> Result<End, String> {
             return Ok(End::ReadAgain);
         }
         let began_at = index_of(&head).unwrap_or(index);
-        let Ok(body) = timeout(WAIT_MAX, read_body(head.into_body(), ANSWER_BYTES_MAX)).await
-        else {
+        let Ok(body) = timeout(WAIT_MAX, read_body(head.into_body(), EVENT_BYTES_MAX)).await else {
             // A lower index is that of other data, such as a restored backup.
             if began_at < index {
                 return Ok(End::ReadAgain);

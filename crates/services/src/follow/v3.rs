@@ -3,6 +3,7 @@
 //! The watch is opened before the keys are read, and events up to the revision of the read are skipped.
 //! So it never begins in the past, where a compaction or a restored backup could leave it silent.
 
+use std::cell::Cell;
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use transport::grpc::status::Status;
 
 use super::source::CALL_MAX;
 use super::{Mirror, Source, is_refusal, read, reason};
-use crate::directory::{Api, Key};
+use crate::directory::{Api, Directory, Key};
 use crate::layout::Span;
 
 /// The pause after a failure doubles from the first to the second.
@@ -29,6 +30,8 @@ const PROBES_PER_SEARCH: u32 = 6;
 
 const REFUSED: &str = "the cluster lets this user read no services, so none is shown; name one who may \
     with --services-user for a member, or --user for an agent";
+const LACKS_KEYS: &str = "keys that found no room in memory may fit now";
+const CORRUPT: &str = "a member has the alarm CORRUPT";
 
 pub(super) async fn follow(mirror: &Mirror, source: &Source) -> Infallible {
     let mut follower = Follower {
@@ -36,6 +39,8 @@ pub(super) async fn follow(mirror: &Mirror, source: &Source) -> Infallible {
         source,
         pause: PAUSES.0,
         trouble: None,
+        read_from: Cell::new(None),
+        has_deleted: Cell::new(false),
     };
     loop {
         match follower.session().await {
@@ -53,6 +58,9 @@ struct Follower<'a> {
     pause: Duration,
     /// The last warning, so that it is logged once.
     trouble: Option<&'static str>,
+    /// The id of the member that the keys are from.
+    read_from: Cell<Option<u64>>,
+    has_deleted: Cell<bool>,
 }
 
 impl Follower<'_> {
@@ -60,6 +68,7 @@ impl Follower<'_> {
     async fn session(&mut self) -> Result<String, Error> {
         let (mirror, source) = (self.mirror, self.source);
         source.log_in().await?;
+        let member = self.check_member().await?;
         let spans = read::readable(source, &mirror.spans).await?;
         let is_readable = |key: &[u8]| spans.iter().any(|span| span.contains(key));
         mirror.change(|directory| directory.retain(Api::V3, None, is_readable));
@@ -70,12 +79,12 @@ impl Follower<'_> {
                 // A learner, or a member without a leader, can still be read. One that has never had
                 // data is at revision 1.
                 if read::probe(source, &spans[0]).await? > mirror.revision.get().max(1) {
-                    self.load(&spans, true).await?;
+                    self.load(&spans, true, member).await?;
                 }
                 return Err(why);
             }
         };
-        let revision = self.load(&spans, false).await?;
+        let revision = self.load(&spans, false, member).await?;
         if self.trouble.take().is_some() {
             tracing::info!(revision, "the services follow the cluster again");
         }
@@ -83,6 +92,26 @@ impl Follower<'_> {
         tokio::select! {
             ended = self.apply(stream, revision) => ended,
             ended = self.until_other_access(&spans) => ended,
+        }
+    }
+
+    /// Forgets keys that are from a corrupt member, and fails if the calls go to one. Returns that one's id.
+    async fn check_member(&self) -> Result<Option<u64>, Error> {
+        let Some((member, corrupt)) = self.source.corrupt_members().await else {
+            return Ok(None);
+        };
+        if let Some(id) = self.read_from.get().filter(|id| corrupt.contains(id)) {
+            tracing::warn!(
+                "member-id" = format!("{id:x}"),
+                "the services were read from a member with corrupt data; none is served until another member responds"
+            );
+            self.read_from.set(None);
+            self.mirror.forget();
+            return Err(Status::new(Code::DataLoss, CORRUPT).into());
+        }
+        match corrupt.contains(&member) {
+            true => Err(Status::new(Code::DataLoss, CORRUPT).into()),
+            false => Ok(Some(member)),
         }
     }
 
@@ -118,9 +147,15 @@ impl Follower<'_> {
     }
 
     /// Makes the directory equal to the keys, a page at a time. Returns their revision.
-    async fn load(&self, spans: &[Span], serializable: bool) -> Result<i64, Error> {
+    async fn load(
+        &self,
+        spans: &[Span],
+        serializable: bool,
+        member: Option<u64>,
+    ) -> Result<i64, Error> {
         let mirror = self.mirror;
-        mirror.change(|directory| directory.overflow = 0);
+        self.read_from.set(member.or(self.read_from.get()));
+        let overflow_before = mirror.directory.borrow().overflow;
         let revision = read::pages(self.source, spans, serializable, |span, page| {
             mirror.change(|directory| {
                 let is_kept = |key: &[u8]| page.binary_search_by(|kv| kv.key[..].cmp(key)).is_ok();
@@ -131,6 +166,7 @@ impl Follower<'_> {
             });
         });
         let revision = revision.await?;
+        mirror.change(|directory| directory.overflow -= overflow_before);
         mirror.revision.set(revision);
         mirror.is_refused.set(false);
         mirror.review.notify_one();
@@ -153,6 +189,8 @@ impl Follower<'_> {
                     let Some(kv) = event.kv.as_ref().filter(|kv| kv.mod_revision > loaded) else {
                         continue;
                     };
+                    self.has_deleted
+                        .set(self.has_deleted.get() || event.r#type() == EventType::Delete);
                     match event.r#type() {
                         EventType::Put => mirror.report(&kv.key, read::put(directory, kv)),
                         EventType::Delete => directory.remove(&Key {
@@ -168,17 +206,31 @@ impl Follower<'_> {
         }
     }
 
+    fn lacks_keys(&self, may_fit: impl Fn(&Directory) -> bool) -> bool {
+        let directory = self.mirror.directory.borrow();
+        directory.overflow > 0 && may_fit(&directory)
+    }
+
     async fn until_other_access(&self, spans: &[Span]) -> Result<String, Error> {
         let (source, wanted) = (self.source, &self.mirror.spans);
         loop {
             for _ in 0..PROBES_PER_SEARCH {
                 sleep(PROBE_EVERY).await;
+                // A member of etcd goes on serving with the alarm.
+                self.check_member().await?;
+                if self.lacks_keys(Directory::has_room) {
+                    return Ok(LACKS_KEYS.to_owned());
+                }
                 for span in spans {
                     match read::probe(source, span).await {
                         Err(why) if is_refusal(&why) => return Ok(why.to_string()),
                         outcome => _ = outcome?,
                     }
                 }
+            }
+            // The deleted keys may be those that found no room.
+            if self.lacks_keys(|_| self.has_deleted.take()) {
+                return Ok(LACKS_KEYS.to_owned());
             }
             if spans != wanted && read::readable(source, wanted).await? != spans {
                 return Ok("the permissions have changed".to_owned());
