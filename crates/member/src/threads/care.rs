@@ -60,6 +60,11 @@ impl Donor for Peers {
         let _ = self.care.send(CareInput::Damaged);
     }
 
+    fn has_peers(&self) -> bool {
+        let member = self.member.upgrade();
+        member.is_some_and(|member| member.view.load().members().members.len() > 1)
+    }
+
     fn fetch(
         &self,
         from: Revision,

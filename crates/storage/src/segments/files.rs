@@ -34,6 +34,8 @@ pub(super) struct Handle {
     is_obsolete: AtomicBool,
     /// The first damage that was found in it.
     pub damage: OnceLock<Fault>,
+    /// Number of the first damaged record that a reader has needed.
+    pub needed: OnceLock<u32>,
 }
 
 impl Files {
@@ -53,6 +55,7 @@ impl Files {
             open: RwLock::default(),
             is_obsolete: AtomicBool::new(false),
             damage: OnceLock::new(),
+            needed: OnceLock::new(),
         });
         let before = self.lock().by_path.insert(path, Arc::downgrade(&handle));
         assert!(

@@ -24,6 +24,11 @@ pub trait Donor: Send + Sync {
     /// Reports the first damage in a file. The owner of the store should ask for a rewrite now.
     fn damaged(&self, damage: &Fault);
 
+    /// Whether there are other members at all.
+    fn has_peers(&self) -> bool {
+        true
+    }
+
     /// Passes the records `from..=to` that each other member has to `take`, until that returns true.
     /// With `waits`, members that do not answer are asked again for some time.
     fn fetch(
@@ -74,6 +79,7 @@ impl Segment {
                     continue;
                 }
                 Err(damage) => {
+                    let _ = self.file.needed.set(block.ordinal + at as u32);
                     self.note_damage(&damage);
                     copies = self.copies(block, at, last, on_damage == OnDamage::Wait);
                     copies.remove(&at).ok_or(damage)?

@@ -70,9 +70,14 @@ impl Segments {
     }
 
     /// Seals the unsealed segment if it is damaged, so that it can be rewritten after the next flush.
-    /// Returns whether it did.
+    /// Returns whether it did. That flush needs all live records and is fatal without them, so a sole
+    /// member waits until the damaged one is dead.
     pub fn seal_damaged(&mut self) -> bool {
-        let is_damaged = self.unsealed().file.damage.get().is_some();
+        let (file, ledger) = (&self.unsealed().file, self.ledgers.last());
+        let is_live = |ordinal: &u32| ledger.is_some_and(|ledger| !ledger.is_dead(*ordinal));
+        let is_alone = || (self.shared.donor.get()).is_some_and(|donor| !donor.has_peers());
+        let is_lost = || file.needed.get().is_some_and(is_live) && is_alone();
+        let is_damaged = file.damage.get().is_some() && !is_lost();
         if is_damaged {
             self.seal();
         }
