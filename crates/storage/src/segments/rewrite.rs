@@ -73,6 +73,7 @@ impl Segments {
     /// Returns whether it did. That flush needs all live records and is fatal without them, so a sole
     /// member waits until the damaged one is dead.
     pub fn seal_damaged(&mut self) -> bool {
+        assert_eq!(self.ledgers.len(), self.frozen.len(), "one for each");
         let (file, ledger) = (&self.unsealed().file, self.ledgers.last());
         let is_live = |ordinal: &u32| ledger.is_some_and(|ledger| !ledger.is_dead(*ordinal));
         let is_alone = || (self.shared.donor.get()).is_some_and(|donor| !donor.has_peers());

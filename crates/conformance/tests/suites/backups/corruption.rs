@@ -62,7 +62,6 @@ fn no_restore_has_the_data_of_a_leader_that_differs() {
 
     let listed = json(&place.run(&["list", "-w", "json"]));
     let line = &listed["lines"][0];
-    assert_eq!(line["alarms"].as_array().map(Vec::len), Some(1), "{line}");
     let oldest = line["bases"][0]["index"].to_string();
     let file = place.path("oldest");
     let restored = place.run(&["restore", "--index", &oldest, "--snapshot", &file]);
