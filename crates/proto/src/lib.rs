@@ -28,8 +28,10 @@
 mod debug;
 pub mod descriptors;
 pub mod error;
+pub mod growth;
 pub mod methods;
 pub mod nested;
+pub mod routes;
 pub mod schema;
 
 /// Declares modules of generated code.

@@ -7,6 +7,8 @@
 //! Every method gets its metrics at start, with value 0. The labels of [`Kind`] are the `grpc_type`
 //! labels that dashboards filter on.
 
+use crate::growth::{Data, Growth};
+
 /// Kind of a call, by the sides that send a stream of messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
@@ -82,6 +84,8 @@ pub struct Info {
     /// and `requireAuthInfo` in `server/etcdserver/api/v3rpc`; `server/etcdserver/server.go`,
     /// `checkMembershipOperationPermission`.
     pub access: Access,
+    /// The two lists at the end of the row: what stays resident, and what the response grows with.
+    pub growth: Growth,
 }
 
 impl Method {
@@ -101,7 +105,8 @@ pub fn find(path: &str) -> Option<Method> {
 /// method `Watch`, so a value may have another name than its method: `HealthWatch (Watch)`.
 macro_rules! table {
     ($($service:literal {
-        $($method:ident $(($name:ident))? $kind:ident $learner:ident $access:ident,)*
+        $($method:ident $(($name:ident))? $kind:ident $learner:ident $access:ident
+            [$($resident:ident)*] [$($response:ident)*],)*
     })*) => {
         /// A gRPC method. Cast to a number, it is the method's index in [`ALL`].
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -122,6 +127,10 @@ macro_rules! table {
                 kind: Kind::$kind,
                 learner: Learner::$learner,
                 access: Access::$access,
+                growth: Growth {
+                    resident: &[$(Data::$resident),*],
+                    response: &[$(Data::$response),*],
+                },
             },
         )*)*];
     };
@@ -139,80 +148,80 @@ macro_rules! name {
 
 table! {
     "etcdserverpb.KV" {
-        Range                Unary        ServesStale User,
-        RangeStream          ServerStream Rejects     User,
-        Put                  Unary        Rejects     User,
-        DeleteRange          Unary        Rejects     User,
-        Txn                  Unary        Rejects     User,
-        Compact              Unary        Rejects     Root,
+        Range                Unary        ServesStale User   []                        [Keys],
+        RangeStream          ServerStream Rejects     User   []                        [Keys],
+        Put                  Unary        Rejects     User   [Keys History LeasedKeys] [],
+        DeleteRange          Unary        Rejects     User   [History]                 [Keys],
+        Txn                  Unary        Rejects     User   [Keys History LeasedKeys] [Keys],
+        Compact              Unary        Rejects     Root   []                        [],
     }
     "etcdserverpb.Watch" {
-        Watch                BidiStream   Rejects     User,
+        Watch                BidiStream   Rejects     User   [Watchers Streams]        [History],
     }
     "etcdserverpb.Lease" {
-        LeaseGrant           Unary        Rejects     User,
-        LeaseRevoke          Unary        Rejects     User,
-        LeaseKeepAlive       BidiStream   Rejects     User,
-        LeaseTimeToLive      Unary        Rejects     User,
-        LeaseLeases          Unary        Rejects     User,
+        LeaseGrant           Unary        Rejects     User   [Leases]                  [],
+        LeaseRevoke          Unary        Rejects     User   [History]                 [],
+        LeaseKeepAlive       BidiStream   Rejects     User   [Streams]                 [],
+        LeaseTimeToLive      Unary        Rejects     User   []                        [LeasedKeys],
+        LeaseLeases          Unary        Rejects     User   []                        [Leases],
     }
     "etcdserverpb.Cluster" {
-        MemberAdd            Unary        Rejects     Root,
-        MemberRemove         Unary        Rejects     Root,
-        MemberUpdate         Unary        Rejects     Root,
-        MemberList           Unary        Rejects     User,
-        MemberPromote        Unary        Rejects     Root,
+        MemberAdd            Unary        Rejects     Root   [Members]                 [Members],
+        MemberRemove         Unary        Rejects     Root   []                        [Members],
+        MemberUpdate         Unary        Rejects     Root   [Members]                 [Members],
+        MemberList           Unary        Rejects     User   []                        [Members],
+        MemberPromote        Unary        Rejects     Root   []                        [Members],
     }
     "etcdserverpb.Maintenance" {
-        Alarm                Unary        Rejects     User,
-        Status               Unary        Serves      User,
-        Defragment           Unary        Rejects     Root,
-        Hash                 Unary        Rejects     Root,
-        HashKV               Unary        Rejects     Root,
-        Snapshot             ServerStream Serves      Root,
-        MoveLeader           Unary        Rejects     Root,
-        Downgrade            Unary        Rejects     Root,
+        Alarm                Unary        Rejects     User   [Alarms]                  [Alarms],
+        Status               Unary        Serves      User   []                        [Alarms],
+        Defragment           Unary        Rejects     Root   []                        [],
+        Hash                 Unary        Rejects     Root   []                        [],
+        HashKV               Unary        Rejects     Root   []                        [],
+        Snapshot             ServerStream Serves      Root   []                        [Keys History Leases Users Members Alarms V2],
+        MoveLeader           Unary        Rejects     Root   []                        [],
+        Downgrade            Unary        Rejects     Root   []                        [],
     }
     "etcdserverpb.Auth" {
-        AuthEnable           Unary        Rejects     Root,
-        AuthDisable          Unary        Rejects     Root,
-        AuthStatus           Unary        Rejects     Anyone,
-        Authenticate         Unary        Rejects     Anyone,
-        UserAdd              Unary        Rejects     Root,
-        UserGet              Unary        Rejects     User,
-        UserList             Unary        Rejects     Root,
-        UserDelete           Unary        Rejects     Root,
-        UserChangePassword   Unary        Rejects     Root,
-        UserGrantRole        Unary        Rejects     Root,
-        UserRevokeRole       Unary        Rejects     Root,
-        RoleAdd              Unary        Rejects     Root,
-        RoleGet              Unary        Rejects     User,
-        RoleList             Unary        Rejects     Root,
-        RoleDelete           Unary        Rejects     Root,
-        RoleGrantPermission  Unary        Rejects     Root,
-        RoleRevokePermission Unary        Rejects     Root,
+        AuthEnable           Unary        Rejects     Root   []                        [],
+        AuthDisable          Unary        Rejects     Root   []                        [],
+        AuthStatus           Unary        Rejects     Anyone []                        [],
+        Authenticate         Unary        Rejects     Anyone [Tokens]                  [],
+        UserAdd              Unary        Rejects     Root   [Users]                   [],
+        UserGet              Unary        Rejects     User   []                        [Users],
+        UserList             Unary        Rejects     Root   []                        [Users],
+        UserDelete           Unary        Rejects     Root   []                        [],
+        UserChangePassword   Unary        Rejects     Root   [Users]                   [],
+        UserGrantRole        Unary        Rejects     Root   [Users]                   [],
+        UserRevokeRole       Unary        Rejects     Root   []                        [],
+        RoleAdd              Unary        Rejects     Root   [Users]                   [],
+        RoleGet              Unary        Rejects     User   []                        [Users],
+        RoleList             Unary        Rejects     Root   []                        [Users],
+        RoleDelete           Unary        Rejects     Root   []                        [],
+        RoleGrantPermission  Unary        Rejects     Root   [Users]                   [],
+        RoleRevokePermission Unary        Rejects     Root   []                        [],
     }
     "v3lockpb.Lock" {
-        Lock                 Unary        Rejects     User,
-        Unlock               Unary        Rejects     User,
+        Lock                 Unary        Rejects     User   [Keys Leases LeasedKeys Watchers] [],
+        Unlock               Unary        Rejects     User   [History]                 [],
     }
     "v3electionpb.Election" {
-        Campaign             Unary        Rejects     User,
-        Proclaim             Unary        Rejects     User,
-        Leader               Unary        Rejects     User,
-        Observe              ServerStream Rejects     User,
-        Resign               Unary        Rejects     User,
+        Campaign             Unary        Rejects     User   [Keys Leases LeasedKeys Watchers] [],
+        Proclaim             Unary        Rejects     User   [History Leases]          [],
+        Leader               Unary        Rejects     User   []                        [],
+        Observe              ServerStream Rejects     User   [Watchers]                [],
+        Resign               Unary        Rejects     User   [History]                 [],
     }
     "grpc.health.v1.Health" {
-        HealthCheck (Check)  Unary        Rejects     Anyone,
-        HealthList (List)    Unary        Rejects     Anyone,
-        HealthWatch (Watch)  ServerStream Rejects     Anyone,
+        HealthCheck (Check)  Unary        Rejects     Anyone []                        [],
+        HealthList (List)    Unary        Rejects     Anyone []                        [],
+        HealthWatch (Watch)  ServerStream Rejects     Anyone [Streams]                 [],
     }
     "grpc.reflection.v1.ServerReflection" {
-        Reflect (ServerReflectionInfo)      BidiStream Serves Anyone,
+        Reflect (ServerReflectionInfo)      BidiStream Serves Anyone [Streams]                 [],
     }
     "grpc.reflection.v1alpha.ServerReflection" {
-        ReflectAlpha (ServerReflectionInfo) BidiStream Serves Anyone,
+        ReflectAlpha (ServerReflectionInfo) BidiStream Serves Anyone [Streams]                 [],
     }
 }
 

@@ -1,0 +1,102 @@
+//! The table of the paths of plain HTTP on the client ports. The server answers no other path.
+
+use crate::growth::{Data, Growth};
+
+/// The paths of a row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Path {
+    /// This path.
+    Exact(&'static str),
+    /// This path, and all that go on with a slash.
+    Below(&'static str),
+    /// All that begin with this.
+    Prefix(&'static str),
+    /// A prefix after which the path is not made clean: a key may have slashes and dots anywhere.
+    Verbatim(&'static str),
+}
+
+impl Path {
+    /// The text that all its paths begin with.
+    pub fn text(self) -> &'static str {
+        let (Path::Exact(text) | Path::Below(text) | Path::Prefix(text) | Path::Verbatim(text)) =
+            self;
+        text
+    }
+
+    /// Whether a decoded path is one of them.
+    pub fn fits(self, path: &[u8]) -> bool {
+        let rest = path.strip_prefix(self.text().as_bytes());
+        match self {
+            Path::Exact(_) => matches!(rest, Some([])),
+            Path::Below(_) => matches!(rest, Some([] | [b'/', ..])),
+            Path::Prefix(_) | Path::Verbatim(_) => rest.is_some(),
+        }
+    }
+}
+
+/// Defines [`Route`] and [`ALL`] from rows: name, paths, what stays resident, what the response grows with.
+macro_rules! table {
+    ($($route:ident $kind:ident($path:literal) [$($resident:ident)*] [$($response:ident)*],)*) => {
+        /// A row of the table.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Route {$(
+            #[doc = concat!("`", $path, "`")]
+            $route,
+        )*}
+
+        /// All rows. The first one that fits a path answers it.
+        pub static ALL: &[Route] = &[$(Route::$route,)*];
+
+        impl Route {
+            /// Its paths.
+            pub fn path(self) -> Path {
+                match self { $(Route::$route => Path::$kind($path),)* }
+            }
+
+            /// What its requests make grow.
+            pub fn growth(self) -> Growth {
+                match self {
+                    $(Route::$route => Growth {
+                        resident: &[$(Data::$resident),*],
+                        response: &[$(Data::$response),*],
+                    },)*
+                }
+            }
+        }
+    };
+}
+
+table! {
+    V2Keys          Below("/v2/keys")              [V2 Watchers]                      [V2],
+    V2Members       Below("/v2/members")           [Members]                          [Members],
+    V2Machines      Exact("/v2/machines")          []                                 [Members],
+    V2Users         Below("/v2/auth/users")        [V2]                               [V2],
+    V2Roles         Below("/v2/auth/roles")        [V2]                               [V2],
+    V2AuthSwitch    Exact("/v2/auth/enable")       []                                 [],
+    V2Stats         Prefix("/v2/stats/")           []                                 [Members],
+    V2NewList       Exact("/new")                  [V2]                               [],
+    Text            Verbatim("/v3/text/")          [Keys History LeasedKeys Watchers] [Keys History],
+    GatewayRoot     Exact("/v3")                   []                                 [],
+    Gateway         Prefix("/v3/")                 [OfMethod]                         [OfMethod],
+    // Those of etcd 3.3 and 3.2.
+    GatewayBeta     Prefix("/v3beta/")             [OfMethod]                         [OfMethod],
+    GatewayAlpha    Prefix("/v3alpha/")            [OfMethod]                         [OfMethod],
+    Metrics         Exact("/metrics")              []                                 [Members],
+    Health          Exact("/health")               []                                 [],
+    Livez           Below("/livez")                []                                 [],
+    Readyz          Below("/readyz")               []                                 [],
+    Version         Exact("/version")              []                                 [],
+    Variables       Exact("/debug/vars")           []                                 [Members],
+    ConsoleGateway  Prefix("/console/api/v3/")     [OfMethod]                         [OfMethod],
+    ConsoleV2Keys   Prefix("/console/api/v2/keys/") [V2 Watchers]                     [V2],
+    ConsoleOverview Exact("/console/api/overview") []                                 [Members Alarms],
+    ConsoleLevel    Exact("/console/api/level")    []                                 [Keys],
+    ConsoleSearch   Exact("/console/api/search")   []                                 [Keys],
+    ConsoleUsage    Exact("/console/api/usage")    []                                 [Keys],
+    ConsoleServices Exact("/console/api/services") []                                 [Keys V2],
+    // Its files, and the session.
+    Console         Below("/console")              []                                 [],
+    Root            Exact("/")                     []                                 [],
+    Profiles        Below("/debug/pprof")          []                                 [],
+    LogLevel        Exact("/config/local/log")     []                                 [],
+}
