@@ -11,7 +11,7 @@ use proto::methods::Method;
 use proto::nested;
 use state::validate;
 
-use crate::admission::{Cost, admit_now};
+use crate::admission::{Cost, Permit, admit, admit_now, admitted, declared};
 use crate::call::Call;
 use crate::grpc::{health, reflection};
 use crate::message::{self, Encoded, Requests, Response, Responses};
@@ -47,8 +47,12 @@ pub(crate) fn unary<'a>(call: &'a Call, message: Bytes) -> Answering<'a> {
         Method::Compact => decoded(call, message, kv::compact),
         Method::LeaseGrant => decoded(call, message, lease::grant),
         Method::LeaseRevoke => decoded(call, message, lease::revoke),
-        Method::LeaseTimeToLive => decoded(call, message, lease::time_to_live),
-        Method::LeaseLeases => decoded(call, message, lease::leases),
+        Method::LeaseTimeToLive => {
+            Box::pin(async move { lease::time_to_live(call, message::decode(message)?).await })
+        }
+        Method::LeaseLeases => {
+            Box::pin(async move { lease::leases(call, message::decode(message)?).await })
+        }
         Method::MemberList => decoded(call, message, cluster::member_list),
         Method::MemberAdd => decoded(call, message, cluster::member_add),
         Method::MemberRemove => decoded(call, message, cluster::member_remove),
@@ -104,7 +108,7 @@ pub(crate) async fn stream(call: Rc<Call>, requests: Requests) -> Result<Respons
     }
 }
 
-/// Decodes the request and calls the handler.
+/// Decodes the request and calls the handler, with the permits that the method's row asks for.
 fn decoded<'a, Q, R, F>(call: &'a Call, message: Bytes, handler: F) -> Answering<'a>
 where
     Q: Message + Default + 'a,
@@ -112,22 +116,27 @@ where
     F: AsyncFnOnce(&'a Call, Q) -> Result<R, Error> + 'a,
 {
     Box::pin(async move {
-        let response = Encoded::of(&handler(call, message::decode(message)?).await?);
-        // They may be large. They change nothing, so they can still be refused.
-        if matches!(
-            call.method,
-            Method::Leader | Method::LeaseTimeToLive | Method::LeaseLeases
-        ) {
-            let permit = admit_now(
-                call,
-                Cost::Response {
-                    bytes: response.len(),
-                    kept: 0,
-                },
-            )?;
-            return Ok(Response::Whole(response.holding(permit.into_hold())));
+        let adding = declared::of_request(call.method, &message);
+        let request = message::decode(message)?;
+        let answer = async {
+            let listing = declared::of_response(call.method, call.member().view.load().footprint());
+            let reserved = match listing {
+                Some(cost) => Some(admit(call, cost).await?),
+                None => None,
+            };
+            Ok::<_, Error>((Encoded::of(&handler(call, request).await?), reserved))
+        };
+        let (response, mut permit) = match adding {
+            Some(cost) => admitted(call, cost, answer).await?,
+            None => answer.await?,
+        };
+        // It has a whole value. It changes nothing, so it can still be refused.
+        if call.method == Method::Leader {
+            let bytes = response.len();
+            permit = Some(admit_now(call, Cost::Response { bytes, kept: 0 })?);
         }
-        Ok(Response::Whole(response))
+        let hold = permit.map(Permit::into_hold).unwrap_or_default();
+        Ok(Response::Whole(response.holding(hold)))
     })
 }
 

@@ -1,6 +1,7 @@
 //! Settings of the member's parts, made from the configuration.
 
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,13 +9,14 @@ use config::Config;
 use member::Settings;
 use member::auth::{self, TokenKind};
 use member::cluster::bootstrap::Bootstrapped;
-use member::memory::Memory;
+use member::memory::{self, Memory};
 use replica::boot;
 use replica::duties::{self, AutoCompaction};
 use replica::{LogLimits, MemberId, watch};
 use state::quota;
 use storage::datadir::{Layout, Permissions};
 use storage::segments::SegmentsOptions;
+use storage::wal;
 
 /// Files reserved for other uses than client connections. Source: upstream `reservedInternalFDNum`.
 pub(super) const FILES_RESERVED: u64 = 150;
@@ -36,6 +38,13 @@ pub(super) fn boot_params(
     let usual = replica::Config::new(member);
     let segments = SegmentsOptions::default();
     let layout = Layout::new(&config.data_dir, config.wal_dir.clone());
+    // Files on tmpfs take memory, and are allocated, rewritten and freed as a whole.
+    let file_bytes = |dir: &Path, usual| match memory::is_on_tmpfs(dir) {
+        true => memory.share(64, usual).max(1 << 20),
+        false => usual,
+    };
+    let wal = wal::Options::default();
+    let wal_dir = config.wal_dir.as_ref().unwrap_or(&config.data_dir);
     boot::Params {
         permissions: Permissions::Warn,
         past: beginning.past,
@@ -85,7 +94,13 @@ pub(super) fn boot_params(
             memory_bytes: Some(memory.fatal_limit()),
             ..state::Params::default()
         },
+        wal: wal::Options {
+            segment_bytes: file_bytes(wal_dir, wal.segment_bytes),
+            ..wal
+        },
         segments: SegmentsOptions {
+            // A rewrite and a start hold a whole footer, which can be as large as its segment.
+            segment_bytes: file_bytes(&config.data_dir, memory.share(40, segments.segment_bytes)),
             salt: identity.member_id as u32,
             hot_bytes: memory.share(48, segments.hot_bytes),
             cache_bytes: memory.share(8, segments.cache_bytes),
@@ -119,6 +134,7 @@ pub(super) fn auto_compaction(config: &Config) -> AutoCompaction {
 }
 
 pub(super) fn settings(config: &Config, tokens: TokenKind, memory: Arc<Memory>) -> Settings {
+    let token_bytes = memory.share(32, auth::Options::default().token_bytes);
     Settings {
         memory,
         quota_shown: config.quota_bytes.unwrap_or(0),
@@ -144,6 +160,7 @@ pub(super) fn settings(config: &Config, tokens: TokenKind, memory: Arc<Memory>) 
             tokens,
             bcrypt_cost: config.auth.bcrypt_cost,
             client_cert_auth: config.client_tls.client_cert_auth,
+            token_bytes,
         },
         member_dir: config.data_dir.join("member"),
         command_line: config.command_line.clone(),

@@ -5,7 +5,51 @@ use std::path::Path;
 /// The smallest limit of the control groups of this process, and of the machine.
 #[must_use]
 pub fn limit() -> u64 {
-    of_system(read)
+    of_system(read).0
+}
+
+/// The control group with the smallest limit. `None` if the machine's memory is the limit.
+#[must_use]
+pub fn group() -> Option<Group> {
+    of_system(read).1
+}
+
+/// A control group that limits the memory of this process.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Group {
+    /// Its limit in bytes.
+    pub limit: u64,
+    /// Path of its `memory.stat`.
+    stat: String,
+}
+
+impl Group {
+    /// Bytes of the files on tmpfs that are charged to the group. Unlike other files, the kernel cannot
+    /// drop them from memory.
+    #[must_use]
+    pub fn tmpfs_bytes(&self) -> Option<u64> {
+        shmem_bytes(&read(&self.stat)?)
+    }
+}
+
+/// Version 1 has the sum with all groups below in a line of its own.
+fn shmem_bytes(stat: &str) -> Option<u64> {
+    let value = |name| stat.lines().find_map(|line| line.strip_prefix(name));
+    value("total_shmem ")
+        .or_else(|| value("shmem "))?
+        .parse()
+        .ok()
+}
+
+/// Whether files at this path take memory. The path need not exist yet.
+#[must_use]
+pub fn is_on_tmpfs(path: &Path) -> bool {
+    const TMPFS_MAGIC: rustix::fs::FsWord = 0x0102_1994;
+    let path = std::path::absolute(path).unwrap_or_default();
+    let found = path
+        .ancestors()
+        .find_map(|above| rustix::fs::statfs(above).ok());
+    found.is_some_and(|found| found.f_type == TMPFS_MAGIC)
 }
 
 /// False without a file to spare. [`limit`] then finds none.
@@ -31,8 +75,9 @@ fn own_bytes(statm: &str) -> Option<u64> {
     Some(resident.saturating_sub(of_files) * rustix::param::page_size() as u64)
 }
 
-/// `read` returns the text of a file.
-fn of_system(read: impl Fn(&str) -> Option<String>) -> u64 {
+/// The limit, and the group that sets it. `read` returns the text of a file.
+fn of_system(read: impl Fn(&str) -> Option<String>) -> (u64, Option<Group>) {
+    let mut smallest = None;
     let number = |path: &str| read(path)?.trim().parse::<u64>().ok();
     let mut limit = read("/proc/meminfo")
         .and_then(|text| machine_bytes(&text))
@@ -52,13 +97,17 @@ fn of_system(read: impl Fn(&str) -> Option<String>) -> u64 {
         // that of the host, and only the root is there.
         let group = Path::new(fields.next().unwrap_or("/"));
         for above in group.ancestors().filter_map(Path::to_str) {
+            let folder = format!("{root}{}", above.trim_end_matches('/'));
             for file in files {
-                let path = format!("{root}{}/{file}", above.trim_end_matches('/'));
-                limit = limit.min(number(&path).unwrap_or(u64::MAX));
+                if let Some(own) = number(&format!("{folder}/{file}")).filter(|own| *own < limit) {
+                    limit = own;
+                    let stat = format!("{folder}/memory.stat");
+                    smallest = Some(Group { limit, stat });
+                }
             }
         }
     }
-    limit
+    (limit, smallest)
 }
 
 /// Memory of the machine, from `/proc/meminfo`.
@@ -77,6 +126,10 @@ mod tests {
     const MEMINFO: &str = "MemTotal:        1000 kB\nMemFree:          300 kB\n";
 
     fn limit(files: &[(&str, &str)]) -> u64 {
+        found(files).0
+    }
+
+    fn found(files: &[(&str, &str)]) -> (u64, Option<Group>) {
         of_system(|path| {
             let found = files.iter().find(|(name, _)| *name == path);
             found.map(|(_, text)| (*text).to_owned())
@@ -103,6 +156,24 @@ mod tests {
         let group = ("/proc/self/cgroup", "5:cpu,cpuacct:/x\n4:memory:/x\n");
         let own = ("/sys/fs/cgroup/memory/x/memory.limit_in_bytes", "3000\n");
         assert_eq!(limit(&[group, own]), 3_000);
+    }
+
+    #[test]
+    fn files_on_tmpfs_are_those_of_the_group_with_the_limit() {
+        let meminfo = ("/proc/meminfo", MEMINFO);
+        let group = ("/proc/self/cgroup", "0::/a/b\n");
+        let above = ("/sys/fs/cgroup/a/memory.max", "5000\n");
+        assert_eq!(found(&[meminfo, group]).1, None);
+        let limiting = found(&[meminfo, group, above]).1.expect("a group");
+        assert_eq!(limiting.stat, "/sys/fs/cgroup/a/memory.stat");
+        assert_eq!(
+            shmem_bytes("anon 1\nshmem 4096\nshmem_thp 0\n"),
+            Some(4_096)
+        );
+        assert_eq!(
+            shmem_bytes("shmem 0\nrss 1\ntotal_shmem 8192\n"),
+            Some(8_192)
+        );
     }
 
     #[test]

@@ -120,6 +120,7 @@ macro_rules! overloads {
 overloads! {
     Memory "memory" TOO_MANY_REQUESTS "memory is short";
     V2Keys "v2_keys" TOO_MANY_REQUESTS "the keys of the v2 API and their last 1,000 changes have their share of the memory; delete keys, set smaller values, or raise the limit";
+    Tables "tables" TOO_MANY_REQUESTS "users, roles, members and alarms have their share of the memory; delete some, or raise the limit";
     Writes "writes" REQUEST_TOO_MANY_REQUESTS "too many writes wait, most of them of this client";
     Log "log" TOO_MANY_REQUESTS "too many writes wait: the disks are too slow for so many, this member applies them too slowly, or there is no leader";
     Requests "requests" REQUEST_TOO_MANY_REQUESTS "too many requests of this connection wait for other members";

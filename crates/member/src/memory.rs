@@ -2,16 +2,17 @@
 //!
 //! The limit is `--memory-limit`, else that of the control group, else the machine's memory. Caches
 //! and queues get fixed shares of it ([`Memory::share`]), and never more than they use on a large
-//! machine. The key index and open connections have no fixed size. So the member also measures its
-//! own use. Near the limit it rejects requests that need more memory, before the system kills it.
+//! machine. The state and open connections have no fixed size. So the member also measures its own use,
+//! and knows what its state would need at a start ([`Footprint`]). When either is near the limit, it
+//! rejects requests that need more memory, before the system kills it.
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use machine::memory::Group;
+pub use machine::memory::is_on_tmpfs;
+use state::Footprint;
 use tokio::sync::watch;
-
-/// Memory that the deletion of a key needs for a moment. One request may delete all keys, and it is never
-/// refused, so this much is kept free for each. It may take three quarters of the last eighth.
-const DELETION_BYTES: u64 = 58;
 
 /// How near the program is to its limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,8 +33,12 @@ pub struct Memory {
     is_configured: bool,
     limit: AtomicU64,
     used: AtomicU64,
-    /// For [`DELETION_BYTES`].
-    keys: AtomicU64,
+    /// [`Footprint::bytes`] and [`Footprint::removal_bytes`].
+    footprint: AtomicU64,
+    removal: AtomicU64,
+    /// The control group that has a limit, and its files on tmpfs. They are part of `used`.
+    group: Mutex<Option<Group>>,
+    tmpfs: AtomicU64,
     pressure: AtomicU8,
     /// The same, for tasks that wait for a change.
     limits: watch::Sender<u64>,
@@ -48,7 +53,10 @@ impl Memory {
             is_configured: configured.is_some(),
             limit: limit.into(),
             used: AtomicU64::new(0),
-            keys: AtomicU64::new(0),
+            footprint: AtomicU64::new(0),
+            removal: AtomicU64::new(0),
+            group: Mutex::new(machine::memory::group()),
+            tmpfs: AtomicU64::new(0),
             pressure: AtomicU8::new(Pressure::None as u8),
             limits: watch::Sender::new(limit),
             pressures: watch::Sender::default(),
@@ -66,13 +74,24 @@ impl Memory {
         machine::memory::limit().max(self.limit())
     }
 
-    /// Notes the number of keys that exist.
-    pub fn set_keys(&self, keys: u64) {
-        self.keys.store(keys, Ordering::Relaxed);
+    /// Notes what the published state needs.
+    pub fn set_footprint(&self, footprint: &Footprint) {
+        self.footprint.store(footprint.bytes(), Ordering::Relaxed);
+        self.removal
+            .store(footprint.removal_bytes(), Ordering::Relaxed);
     }
 
+    /// Bytes that are kept free for removals. They may also take three quarters of the last eighth.
     fn reserve(&self) -> u64 {
-        (self.keys.load(Ordering::Relaxed) * DELETION_BYTES).saturating_sub(self.limit() / 32 * 3)
+        self.removal
+            .load(Ordering::Relaxed)
+            .saturating_sub(self.limit() / 32 * 3)
+    }
+
+    /// Bytes that are in use or that a start would need, whichever is more.
+    pub fn needed(&self) -> u64 {
+        let at_start = self.footprint.load(Ordering::Relaxed) + self.tmpfs.load(Ordering::Relaxed);
+        self.used().max(at_start)
     }
 
     /// Notifies the receiver of each new limit.
@@ -97,14 +116,14 @@ impl Memory {
         (self.limit() / parts) >> halvings
     }
 
-    /// Bytes in use at the last measurement.
+    /// Bytes in use at the last measurement, including files on tmpfs.
     pub fn used(&self) -> u64 {
         self.used.load(Ordering::Relaxed)
     }
 
     /// Bytes that may be used besides, before memory is short.
     pub fn headroom(&self) -> u64 {
-        (self.limit() / 8 * 7).saturating_sub(self.used() + self.reserve())
+        (self.limit() / 8 * 7).saturating_sub(self.needed() + self.reserve())
     }
 
     #[inline]
@@ -128,12 +147,35 @@ impl Memory {
 
     /// Measures the bytes in use. Call this several times a second, and after much has arrived.
     pub fn look(&self) -> Option<u64> {
-        machine::memory::used().inspect(|used| self.note(*used))
+        let own = machine::memory::used()?;
+        if let Some(tmpfs) = self.tmpfs_bytes() {
+            self.tmpfs.store(tmpfs, Ordering::Relaxed);
+        }
+        self.note(own + self.tmpfs.load(Ordering::Relaxed));
+        Some(own)
+    }
+
+    /// Files on tmpfs first fill what the group has beyond a configured limit. `None`: not readable now.
+    fn tmpfs_bytes(&self) -> Option<u64> {
+        let Some(group) = self.group().clone() else {
+            return Some(0);
+        };
+        let beyond = group.limit.saturating_sub(self.limit());
+        Some(group.tmpfs_bytes()?.saturating_sub(beyond))
+    }
+
+    fn group(&self) -> MutexGuard<'_, Option<Group>> {
+        self.group.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Follows the limit of the control group, which may change while the member runs.
     pub fn review_limit(&self) {
-        if !self.is_configured && machine::memory::is_readable() {
+        if !machine::memory::is_readable() {
+            return;
+        }
+        let group = machine::memory::group();
+        *self.group() = group;
+        if !self.is_configured {
             self.set_limit(machine::memory::limit());
         }
     }
@@ -157,7 +199,7 @@ impl Memory {
             let was_short = *pressure == Pressure::Short;
             // The difference keeps it from changing with each request.
             let now = match limit / 16 {
-                part if used + self.reserve() > part * if was_short { 13 } else { 14 } => {
+                part if self.needed() + self.reserve() > part * if was_short { 13 } else { 14 } => {
                     Pressure::Short
                 }
                 part if used > part * 12 => Pressure::Tight,
@@ -166,10 +208,30 @@ impl Memory {
             };
             self.pressure.store(now as u8, Ordering::Relaxed);
             if was_short != (now == Pressure::Short) {
-                log_change(!was_short, used >> 20, self.reserve() >> 20, limit >> 20);
+                self.log_change(!was_short);
             }
             std::mem::replace(pressure, now) != now
         });
+    }
+
+    fn log_change(&self, is_short: bool) {
+        let (used_mib, limit_mib) = (self.used() >> 20, self.limit() >> 20);
+        if is_short {
+            tracing::warn!(
+                "memory-used-mib" = used_mib,
+                "files-on-tmpfs-mib" = self.tmpfs.load(Ordering::Relaxed) >> 20,
+                "needed-at-start-mib" = self.footprint.load(Ordering::Relaxed) >> 20,
+                "kept-for-deletions-mib" = self.reserve() >> 20,
+                "memory-limit-mib" = limit_mib,
+                "memory is short: rejecting puts, transactions and new leases. Give this program more memory, or delete keys and compact"
+            );
+        } else {
+            tracing::info!(
+                "memory-used-mib" = used_mib,
+                "memory-limit-mib" = limit_mib,
+                "memory is free again"
+            );
+        }
     }
 }
 
@@ -177,23 +239,6 @@ impl Default for Memory {
     /// No limit.
     fn default() -> Self {
         Memory::new(Some(u64::MAX))
-    }
-}
-
-fn log_change(is_short: bool, used_mib: u64, reserve_mib: u64, limit_mib: u64) {
-    if is_short {
-        tracing::warn!(
-            "memory-used-mib" = used_mib,
-            "kept-for-deletions-mib" = reserve_mib,
-            "memory-limit-mib" = limit_mib,
-            "memory is short: rejecting puts, transactions and new leases. Give this program more memory, or delete keys and compact"
-        );
-    } else {
-        tracing::info!(
-            "memory-used-mib" = used_mib,
-            "memory-limit-mib" = limit_mib,
-            "memory is free again"
-        );
     }
 }
 
@@ -218,6 +263,18 @@ mod tests {
         assert!(short_at(1_500));
         memory.set_limit(3_200);
         assert!(!short_at(1_500) && !memory.is_tight());
+    }
+
+    #[test]
+    fn a_state_that_could_not_start_makes_memory_short_however_little_is_used() {
+        let memory = Memory::new(Some(128 << 20));
+        let mut footprint = Footprint::default();
+        for (index_mib, is_short) in [(80, false), (100, true), (0, false)] {
+            footprint.index = index_mib << 20;
+            memory.set_footprint(&footprint);
+            memory.note(30 << 20);
+            assert_eq!(memory.is_short(), is_short, "{index_mib} MiB");
+        }
     }
 
     #[test]

@@ -77,15 +77,14 @@ impl View {
     }
 
     /// All leases by ascending id, compared as unsigned numbers.
-    #[must_use]
-    pub fn all(&self) -> Vec<(i64, Lease)> {
-        let mut leases = Vec::new();
-        let mut cursor = self.leases.range(&[], End::Unbounded);
-        while let Some((key, lease)) = cursor.next() {
-            leases.push((id_of(key), *lease));
-        }
-        assert_eq!(leases.len() as u64, self.count());
-        leases
+    pub fn all(&self) -> impl Iterator<Item = (i64, Lease)> {
+        self.all_from(0)
+    }
+
+    /// The same, beginning at the id `first`.
+    pub fn all_from(&self, first: i64) -> impl Iterator<Item = (i64, Lease)> {
+        let mut cursor = self.leases.range(&row_key(first), End::Unbounded);
+        std::iter::from_fn(move || cursor.next().map(|(key, lease)| (id_of(key), *lease)))
     }
 
     /// The keys attached to lease `id`, in order. Empty if the lease does not exist.
@@ -95,18 +94,38 @@ impl View {
     }
 
     /// The same, one by one.
-    pub(crate) fn attached(&self, id: i64) -> impl Iterator<Item = Vec<u8>> {
+    pub fn attached(&self, id: i64) -> impl Iterator<Item = Vec<u8>> {
+        self.attached_from(id, &[])
+    }
+
+    /// The same, beginning at the key `first`.
+    pub fn attached_from<'v>(
+        &'v self,
+        id: i64,
+        first: &[u8],
+    ) -> impl Iterator<Item = Vec<u8>> + use<'v> {
         let prefix = row_key(id);
-        let mut cursor = self.attached.range(&prefix, End::Unbounded);
+        let mut cursor = self
+            .attached
+            .range(&attached_key(id, first), End::Unbounded);
         std::iter::from_fn(move || Some(cursor.next()?.0.strip_prefix(&prefix)?.to_vec()))
     }
 
     /// Passes the rows of etcd's bucket to `visit`, in order.
     pub(crate) fn rows(
         &self,
+        visit: impl FnMut(&[u8], &[u8]) -> ControlFlow<()>,
+    ) -> ControlFlow<()> {
+        self.rows_from(&[], visit)
+    }
+
+    /// The same for the rows whose keys are not below `from`.
+    pub(crate) fn rows_from(
+        &self,
+        from: &[u8],
         mut visit: impl FnMut(&[u8], &[u8]) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
-        let mut cursor = self.leases.range(&[], End::Unbounded);
+        let mut cursor = self.leases.range(from, End::Unbounded);
         while let Some((key, lease)) = cursor.next() {
             visit(key, &row_of(id_of(key), *lease).encode_to_vec())?;
         }
@@ -130,6 +149,8 @@ pub(crate) struct Table {
     view: View,
     /// The lease of each key that has one.
     owners: Tree<Owner>,
+    /// Bytes of these keys.
+    owned_bytes: u64,
 }
 
 impl Table {
@@ -140,6 +161,11 @@ impl Table {
             "each attached key has one owner"
         );
         self.view.clone()
+    }
+
+    /// Number and bytes of the keys that have a lease.
+    pub(crate) fn attached_size(&self) -> (u64, u64) {
+        (self.owners.len(), self.owned_bytes)
     }
 
     /// The current leases, without a clone.
@@ -213,6 +239,7 @@ impl Table {
                 detached.is_some(),
                 "lease {before:016x} lacks a key that it owns"
             );
+            self.owned_bytes -= key.len() as u64;
         }
         if id == 0 {
             self.owners.remove(key);
@@ -227,6 +254,7 @@ impl Table {
                 "lease {id:016x} has a key that it does not own"
             );
             self.owners.insert(key, Owner(id));
+            self.owned_bytes += key.len() as u64;
         }
     }
 

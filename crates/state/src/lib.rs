@@ -22,6 +22,7 @@ pub mod auth;
 pub mod backup;
 pub mod digest;
 mod events;
+mod footprint;
 pub mod lease;
 pub mod membership;
 pub mod mvcc;
@@ -37,6 +38,7 @@ mod view;
 mod walk;
 
 pub use events::EventPage;
+pub use footprint::Footprint;
 pub use mvcc::compaction_hashes::{HashDone, HashJob};
 pub use mvcc::deferred::{Deferred, DeferredRange};
 pub use mvcc::hash::KvHash;

@@ -22,6 +22,7 @@ use storage::fault::{Fault, FaultKind};
 use storage::planted;
 use storage::segments::{FlushJob, Flushed, RecordMeta, Revision, Segments, SegmentsOptions};
 
+use crate::footprint::Footprint;
 use crate::lease::{self, Lease};
 use crate::membership::{self, Member, Membership};
 use crate::mvcc::Store;
@@ -166,7 +167,8 @@ impl Importer {
             .params
             .memory_bytes
             .map_or(0, |limit| (limit / 8 * 3).min(512 << 20));
-        let taken = state.index_bytes() + state.v2.as_view().memory_bytes() + others;
+        let running = Footprint::of(state);
+        let taken = running.index.max(state.index_bytes()) + running.leases + running.v2 + others;
         Ok(Importer {
             v2_before: state.v2.view(),
             loader: Loader::within(state.params.index_room(taken)),

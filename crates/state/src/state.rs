@@ -18,6 +18,7 @@ use storage::segments::{RewriteJob, Rewritten, Segments, SegmentsOptions};
 
 use crate::apply;
 use crate::auth;
+use crate::footprint::{Footprint, IndexSize, PROGRAM_BYTES};
 use crate::lease;
 use crate::mvcc::Store;
 use crate::mvcc::compaction_hashes::{HashDone, HashJob};
@@ -52,9 +53,6 @@ pub struct Params {
     /// The memory beyond which the system would kill this process, if that is known.
     pub memory_bytes: Option<u64>,
 }
-
-/// Memory of a member without data.
-const PROGRAM_BYTES: u64 = 24 << 20;
 
 impl Params {
     /// Memory for a key index, beside other data of this size.
@@ -213,6 +211,7 @@ impl State {
             segments: self.store.segments.view(),
             file_bytes: quota::file_bytes(self),
             live_bytes: quota::live_bytes(self),
+            footprint: Footprint::of(self),
             revision: self.store.revision,
             compacted: self.store.compacted,
             applied: self.applied,
@@ -368,6 +367,17 @@ impl State {
     #[must_use]
     pub fn index_bytes(&self) -> u64 {
         self.store.index.memory_bytes()
+    }
+
+    pub(crate) fn index_size(&self) -> IndexSize {
+        let (leased_keys, leased_key_bytes) = self.leases.attached_size();
+        IndexSize {
+            keys: self.store.index.len(),
+            key_bytes: self.store.key_bytes,
+            old_versions: self.store.old_versions.len(),
+            leased_keys,
+            leased_key_bytes,
+        }
     }
 
     /// The settings that this state was created or opened with.

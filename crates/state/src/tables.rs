@@ -10,6 +10,8 @@ use std::sync::Arc;
 
 use storage::catalog::Table;
 
+use crate::footprint::ITEM_BYTES;
+
 /// Rows of all tables except the leases.
 pub(crate) type Rows = BTreeMap<(Table, Vec<u8>), Vec<u8>>;
 
@@ -20,16 +22,25 @@ pub(crate) struct Tables {
     /// and change rarely.
     rows: Arc<Rows>,
     changed: BTreeMap<(Table, Vec<u8>), Option<Vec<u8>>>,
+    /// Size of the rows of each table, by its number.
+    bytes: [u64; Table::ALL.len() + 1],
 }
 
 impl Tables {
     /// Rebuilds the tables from rows read from disk.
     pub(crate) fn restore(rows: Rows) -> Tables {
         assert!(rows.keys().all(|(table, _)| !is_kept_elsewhere(*table)));
-        Tables {
-            rows: Arc::new(rows),
-            changed: BTreeMap::new(),
+        let mut tables = Tables::default();
+        for ((table, key), value) in &rows {
+            tables.bytes[*table as usize] += row_bytes(key, value);
         }
+        tables.rows = Arc::new(rows);
+        tables
+    }
+
+    /// Size of a table's rows.
+    pub(crate) fn bytes(&self, table: Table) -> u64 {
+        self.bytes[table as usize]
     }
 
     pub(crate) fn rows(&self) -> Arc<Rows> {
@@ -48,7 +59,9 @@ impl Tables {
             table != Table::Meta || ![meta::CONSISTENT_INDEX, meta::TERM].contains(&&key[..]),
             "a snapshot would have this row twice"
         );
-        Arc::make_mut(&mut self.rows).insert((table, key.clone()), value.clone());
+        let old = Arc::make_mut(&mut self.rows).insert((table, key.clone()), value.clone());
+        self.bytes[table as usize] += row_bytes(&key, &value);
+        self.bytes[table as usize] -= old.map_or(0, |old| row_bytes(&key, &old));
         self.changed.insert((table, key), Some(value));
     }
 
@@ -56,7 +69,8 @@ impl Tables {
     pub(crate) fn remove(&mut self, table: Table, key: impl Into<Vec<u8>>) {
         assert!(!is_kept_elsewhere(table), "a row of {table:?}");
         let key = key.into();
-        Arc::make_mut(&mut self.rows).remove(&(table, key.clone()));
+        let old = Arc::make_mut(&mut self.rows).remove(&(table, key.clone()));
+        self.bytes[table as usize] -= old.map_or(0, |old| row_bytes(&key, &old));
         self.changed.insert((table, key), None);
     }
 
@@ -78,6 +92,10 @@ impl Tables {
             .map(|((table, key), value)| (table, key, value))
             .collect()
     }
+}
+
+fn row_bytes(key: &[u8], value: &[u8]) -> u64 {
+    ITEM_BYTES + (key.len() + value.len()) as u64
 }
 
 /// Whether only the changes of this table pass through here, and not its rows.

@@ -13,6 +13,7 @@ use storage::catalog::Table;
 use storage::fault::Fault;
 use storage::segments::SegmentsView;
 
+use crate::footprint::Footprint;
 use crate::membership::Membership;
 use crate::mvcc::compaction_hashes::KeptHashes;
 use crate::mvcc::hash::{KvHash, row_key};
@@ -35,6 +36,7 @@ pub struct ReadView {
     pub(crate) segments: SegmentsView,
     pub(crate) file_bytes: u64,
     pub(crate) live_bytes: u64,
+    pub(crate) footprint: Footprint,
     pub(crate) revision: i64,
     pub(crate) compacted: i64,
     pub(crate) applied: (u64, u64),
@@ -104,6 +106,12 @@ impl ReadView {
     #[must_use]
     pub fn file_bytes(&self) -> u64 {
         self.file_bytes
+    }
+
+    /// The memory that this state needs.
+    #[must_use]
+    pub fn footprint(&self) -> &Footprint {
+        &self.footprint
     }
 
     /// Number of keys that exist now.
@@ -438,7 +446,7 @@ impl ReadView {
         }
     }
 
-    /// All rows of one bucket other than `key`; they are few.
+    /// All rows of a bucket with a small table. None for `key` and `lease`, which may have millions.
     pub(crate) fn small_rows(&self, bucket: usize) -> Vec<(Vec<u8>, Vec<u8>)> {
         let mut rows = Vec::new();
         let mut visit = |_: &'static str, key: &[u8], value: &[u8]| {
@@ -446,8 +454,7 @@ impl ReadView {
             ControlFlow::Continue(())
         };
         let _ = match TABLES[bucket] {
-            None => ControlFlow::Continue(()),
-            Some(Table::Lease) => self.lease_rows(BUCKETS[bucket], &mut visit),
+            None | Some(Table::Lease) => ControlFlow::Continue(()),
             Some(table) => self.table_rows(BUCKETS[bucket], table, &mut visit),
         };
         rows

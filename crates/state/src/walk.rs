@@ -13,14 +13,16 @@ use crate::view::{BUCKETS, ReadView, V2};
 /// Visits the same rows as [`ReadView::all_rows`], in slices. Keeps the view, and the files it
 /// needs, until it is dropped.
 ///
-/// Memory: a bit for each record, and the rows of one small table, or of the v2 keys.
+/// Memory: a bit for each record, and the rows of one small table.
 pub struct RowWalk {
     view: ReadView,
-    /// Remaining rows of the v2 keys, which come first.
-    v2: VecDeque<(Vec<u8>, Vec<u8>)>,
+    /// Whether all rows of the v2 keys, which come first, are visited.
+    is_past_v2: bool,
+    /// Lower bound for the key of the next row of the v2 keys, or of the leases.
+    from: Vec<u8>,
     /// Index of the current bucket in [`BUCKETS`].
     bucket: usize,
-    /// Remaining rows of the current bucket. Empty for the bucket `key`.
+    /// Remaining rows of the current bucket. Empty for the buckets `key` and `lease`.
     small: VecDeque<(Vec<u8>, Vec<u8>)>,
     survivors: RecordSet,
     /// Lower bound for the revision of the next row in the bucket `key`.
@@ -31,13 +33,9 @@ impl RowWalk {
     /// Starts a walk at the first row.
     #[must_use]
     pub fn new(view: ReadView) -> RowWalk {
-        let mut v2 = VecDeque::new();
-        view.v2.rows(|key, value| {
-            v2.push_back((key.to_vec(), value.to_vec()));
-            true
-        });
         RowWalk {
-            v2,
+            is_past_v2: false,
+            from: Vec::new(),
             bucket: 0,
             small: view.small_rows(0).into(),
             survivors: view.reader().survivors(),
@@ -63,10 +61,17 @@ impl RowWalk {
         mut visit: impl FnMut(&'static str, &[u8], &[u8]),
     ) -> Result<bool, Fault> {
         let mut bytes = 0;
-        while let Some((key, value)) = self.v2.pop_front() {
-            visit(V2, &key, &value);
-            bytes += key.len() + value.len();
-            if bytes >= bytes_max {
+        if !self.is_past_v2 {
+            let from = std::mem::take(&mut self.from);
+            self.is_past_v2 = self.view.v2.rows_from(&from, |key, value| {
+                visit(V2, key, value);
+                bytes += key.len() + value.len();
+                if bytes >= bytes_max {
+                    self.from = [key, &[0]].concat();
+                }
+                bytes < bytes_max
+            });
+            if !self.is_past_v2 {
                 return Ok(true);
             }
         }
@@ -77,10 +82,10 @@ impl RowWalk {
                 bytes += key.len() + value.len();
                 bytes >= bytes_max
             };
-            let is_full = if name == "key" {
-                self.keys(&mut counted)?
-            } else {
-                self.small(&mut counted)
+            let is_full = match name {
+                "key" => self.keys(&mut counted)?,
+                "lease" => self.leases(&mut counted),
+                _ => self.small(&mut counted),
             };
             if is_full {
                 return Ok(true);
@@ -102,6 +107,18 @@ impl RowWalk {
             }
         }
         false
+    }
+
+    fn leases(&mut self, visit: &mut impl FnMut(&[u8], &[u8]) -> bool) -> bool {
+        let from = std::mem::take(&mut self.from);
+        let flow = self.view.leases.rows_from(&from, |key, value| {
+            if !visit(key, value) {
+                return ControlFlow::Continue(());
+            }
+            self.from = [key, &[0]].concat();
+            ControlFlow::Break(())
+        });
+        flow.is_break()
     }
 
     fn keys(&mut self, visit: &mut impl FnMut(&[u8], &[u8]) -> bool) -> Result<bool, Fault> {

@@ -6,17 +6,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use member::calls::fair_budget::FairBudget;
+use member::memory::Memory;
 use member::{Member, Overload};
 use state::v2;
 
 use super::fair_queue::FairQueue;
 use super::refusals::Refusals;
-use super::{Cost, FREE_BYTES, WRITE_BYTES};
+use super::{Cost, FREE_BYTES, WRITE_BYTES, watcher_bytes};
 
 /// Weight of the writes under way on all threads. More of them would make the batches of the log no
 /// better, and a client that comes later would wait for all of them.
 const WRITES_WEIGHT_MAX: usize = 2_048;
 const WRITES_WEIGHT_LEAST: usize = 64;
+/// The same for changes of the small tables, on one thread. Each copies them.
+const TABLES_WEIGHT_MAX: usize = 16;
+/// One copy of the small tables may have one of so many parts of the limit. While memory is short, they
+/// may still grow to a much smaller part: adding a member or a user must stay possible.
+const TABLES_PARTS: u64 = 64;
+const TABLES_PARTS_SHORT: u64 = 1_024;
 /// Calls of one thread that may wait for their turn, for each kind of turn.
 const WAITING_MAX: usize = 100_000;
 /// Copies of a new v2 value: in the tree, and in a checkpoint for its key and its event.
@@ -29,6 +36,8 @@ pub(crate) struct Budgets {
     /// For large responses that are not sent yet, and for the calls that wait for it.
     pub(super) responses: Arc<FairBudget>,
     pub(super) waiting: Arc<FairBudget>,
+    /// For the watchers that are created while memory is short.
+    pub(super) watchers: Arc<FairBudget>,
     response_max: AtomicUsize,
 }
 
@@ -38,6 +47,7 @@ impl Budgets {
             bodies: FairBudget::new(0),
             responses: FairBudget::new(0),
             waiting: FairBudget::new(0),
+            watchers: FairBudget::new(0),
             response_max: AtomicUsize::new(0),
         };
         budgets.resize(member);
@@ -64,6 +74,7 @@ impl Budgets {
         let least = member.limits.message_bytes_max().saturating_mul(16);
         self.bodies.resize(share(8, 256 << 20).max(least));
         self.waiting.resize(share(8, 64 << 20));
+        self.watchers.resize(share(32, 256 << 20));
         let responses = member
             .settings()
             .memory
@@ -78,6 +89,7 @@ impl Budgets {
 pub(crate) struct Limits {
     pub budgets: Arc<Budgets>,
     writes: Rc<FairQueue>,
+    tables: Rc<FairQueue>,
     long_ranges: Rc<FairQueue>,
     pub(super) refusals: Refusals,
     threads: u64,
@@ -94,6 +106,7 @@ impl Limits {
                 (WRITES_WEIGHT_MAX / threads).max(WRITES_WEIGHT_LEAST),
                 WAITING_MAX,
             ),
+            tables: FairQueue::new(TABLES_WEIGHT_MAX, WAITING_MAX),
             long_ranges: FairQueue::new(1, WAITING_MAX),
             refusals: Refusals::default(),
             threads: threads as u64,
@@ -112,6 +125,7 @@ impl Limits {
             Cost::Write(bytes) | Cost::V2Write(bytes) => {
                 (&self.writes, 1 + (bytes / WRITE_BYTES) as usize)
             }
+            Cost::Tables(bytes) => (&self.tables, 1 + (bytes / WRITE_BYTES) as usize),
             _ => (&self.long_ranges, 1),
         }
     }
@@ -121,19 +135,42 @@ impl Limits {
         let memory = &member.settings().memory;
         let needs_memory = match cost {
             Cost::Received(bytes) | Cost::Body(bytes) => {
-                // Within one tick, more can arrive than there is memory left.
-                self.unmeasured.update(|sum| sum + bytes as u64);
-                if self.unmeasured.get() * self.threads > memory.limit() / 64 {
-                    self.unmeasured.set(0);
-                    memory.look();
-                }
+                self.arrived(memory, bytes);
                 bytes > FREE_BYTES
             }
+            Cost::Watcher(bytes) => {
+                self.arrived(memory, watcher_bytes(bytes));
+                false
+            }
+            Cost::Tables(bytes) => return self.check_tables(member, bytes),
             Cost::V2Write(bytes @ 1..) => return self.check_v2(member, bytes),
             Cost::Write(1..) | Cost::Lease => true,
             _ => false,
         };
         if needs_memory && memory.is_short() {
+            return Err(Overload::Memory);
+        }
+        Ok(())
+    }
+
+    /// Within one tick, more can arrive than there is memory left.
+    fn arrived(&self, memory: &Memory, bytes: usize) {
+        self.unmeasured.update(|sum| sum + bytes as u64);
+        if self.unmeasured.get() * self.threads > memory.limit() / 64 {
+            self.unmeasured.set(0);
+            memory.look();
+        }
+    }
+
+    /// The small tables exist in several copies, and each change makes more. So they have a share.
+    fn check_tables(&self, member: &Member, bytes: u64) -> Result<(), Overload> {
+        let memory = &member.settings().memory;
+        // Each thread may be admitting such a request now.
+        let needed = member.view.load().footprint().tables() + bytes * self.threads;
+        if needed > memory.limit() / TABLES_PARTS {
+            return Err(Overload::Tables);
+        }
+        if needed > memory.limit() / TABLES_PARTS_SHORT && memory.is_short() {
             return Err(Overload::Memory);
         }
         Ok(())

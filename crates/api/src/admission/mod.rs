@@ -10,6 +10,8 @@
 //! | [`Cost::Request`], [`Cost::LongCall`] | requests of one connection | refused |
 //! | [`Cost::Lease`] | memory is not short | refused |
 //! | [`Cost::Write`], [`Cost::V2Write`] | memory, unless it only deletes; writes under way | refused; waits for its turn |
+//! | [`Cost::Tables`] | the share of users, roles, members and alarms; such changes under way | refused; waits for its turn |
+//! | [`Cost::Watcher`] | while memory is short, a fair share of what is set aside for watchers | refused |
 //! | [`Cost::LongRange`] | one on each thread | waits for its turn |
 //! | [`Cost::Response`] | a fair share of the memory for responses | waits; refused after 30 s |
 //!
@@ -19,6 +21,7 @@
 
 pub(crate) mod body_limit;
 mod client;
+pub(crate) mod declared;
 mod fair_queue;
 mod limits;
 mod permit;
@@ -44,6 +47,11 @@ const FREE_BYTES_BEHIND: usize = 1 << 10;
 /// Requests of one connection that may wait for the replica.
 const REQUESTS_MAX: u32 = 100_000;
 
+/// Memory of a watcher with this many bytes of keys.
+fn watcher_bytes(key_bytes: usize) -> usize {
+    512 + 2 * key_bytes
+}
+
 /// What a request is about to use.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Cost {
@@ -60,6 +68,10 @@ pub(crate) enum Cost {
     /// A change of keys that adds about this many bytes. 0 if it only deletes.
     Write(u64),
     V2Write(u64),
+    /// A change that adds about this many bytes to the users, roles, members or alarms.
+    Tables(u64),
+    /// A new watcher, with this many bytes of keys.
+    Watcher(usize),
     /// A read over many keys, on another thread.
     LongRange,
     /// Memory for a response until it is sent. The call keeps `kept` bytes while it waits, besides its
@@ -151,9 +163,22 @@ fn try_admit(client: &impl Client, cost: Cost) -> Result<Option<Permit>, Overloa
             }
             Some(Held::request(caller, matches!(cost, Cost::LongCall)))
         }
+        // Watches are reads, so some are admitted however much data there is.
+        Cost::Watcher(bytes) if client.shard().member.settings().memory.is_short() => {
+            let part = limits
+                .budgets
+                .watchers
+                .take(client.id(), watcher_bytes(bytes));
+            Some(Held::Memory(part.ok_or_else(|| refuse(Overload::Memory))?))
+        }
+        Cost::Watcher(_) => Some(Held::Nothing),
         // A client that leaves its answers unread gets no turn.
-        Cost::Write(_) | Cost::V2Write(_) | Cost::LongRange if caller.is_behind() => None,
-        Cost::Write(_) | Cost::V2Write(_) | Cost::LongRange => {
+        Cost::Write(_) | Cost::V2Write(_) | Cost::Tables(_) | Cost::LongRange
+            if caller.is_behind() =>
+        {
+            None
+        }
+        Cost::Write(_) | Cost::V2Write(_) | Cost::Tables(_) | Cost::LongRange => {
             let (queue, weight) = limits.queue_for(cost);
             queue.pass(weight).map(Held::Turn)
         }

@@ -64,6 +64,11 @@ impl Permit {
         })
     }
 
+    /// Whether it holds a part of a budget.
+    pub(crate) fn has_memory(&self) -> bool {
+        matches!(self.0, Held::Memory(_))
+    }
+
     /// Keeps the memory of a response counted until it is sent.
     pub(crate) fn into_hold(self) -> Hold {
         match self.0 {

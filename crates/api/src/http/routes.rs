@@ -1,10 +1,12 @@
-//! The paths of plain HTTP on the client ports. A new path is a row in [`ROUTES`].
+//! Answers the paths of plain HTTP on the client ports. A new path is a row in [`proto::routes`], and
+//! one in [`served`].
 
 use std::pin::Pin;
 
 use config::VERSION_ETCD;
 use http::{Method, Request, Response};
 use member::Settings;
+use proto::routes::{self, Path, Route};
 use transport::grpc::body::Body;
 use transport::{Incoming, Protocols};
 
@@ -12,7 +14,6 @@ use super::{
     Query, console, debug, health, metrics, not_found, v2, v3, variables, with_type, wrong_method,
 };
 use crate::admission::Anonymous;
-use Path::{Below, Exact, Prefix, Verbatim};
 
 /// A request that has passed the checks of its host and origin.
 pub(crate) struct Exchange<'a> {
@@ -26,39 +27,29 @@ pub(crate) struct Exchange<'a> {
 
 type Handler = for<'a> fn(Exchange<'a>) -> Pin<Box<dyn Future<Output = Response<Body>> + 'a>>;
 
-/// The paths of a row, when they are served, and the function that answers. The first row that fits
-/// is taken.
+/// When a route is served, and the function that answers.
 #[rustfmt::skip]
-const ROUTES: &[(Path, Served, Handler)] = &[
-    (Prefix("/v2/"),             Served::ToClients, |x| Box::pin(v2::answer(x))),
-    (Exact(v2::new_list::PATH),  Served::ToClients, |x| Box::pin(v2::answer(x))),
-    (Verbatim(v3::text::PREFIX), Served::Gateway,   |x| Box::pin(v3::text::answer(x))),
-    (Exact("/v3"),               Served::Gateway,   |x| Box::pin(async move { redirect(&x, b"/v3/") })),
-    (Prefix("/v3/"),             Served::Gateway,   |x| Box::pin(v3::answer(x))),
-    // Those of etcd 3.3 and 3.2.
-    (Prefix("/v3beta/"),         Served::Gateway,   |x| Box::pin(v3::answer(x))),
-    (Prefix("/v3alpha/"),        Served::Gateway,   |x| Box::pin(v3::answer(x))),
-    // For any method, as in etcd.
-    (Exact("/metrics"),          Served::Always,    |x| Box::pin(async move { metrics::answer(&x.client.shard.member, x.request.headers()) })),
-    (Exact("/health"),           Served::Always,    |x| Box::pin(get(x, async |x| health::health(x.client, &Query::of(x.request)).await))),
-    (Below("/livez"),            Served::Always,    |x| Box::pin(check(x))),
-    (Below("/readyz"),           Served::Always,    |x| Box::pin(check(x))),
-    (Exact("/version"),          Served::ToClients, |x| Box::pin(get(x, async |x| with_type("application/json", x.client.shard.member.versions(VERSION_ETCD))))),
-    (Exact("/debug/vars"),       Served::ToClients, |x| Box::pin(get(x, async |x| variables(&x.client.shard.member)))),
-    (Below("/console"),          Served::ToClients, |x| Box::pin(console::answer(x))),
-    (Exact("/"),                 Served::ToClients, |x| Box::pin(async move { console::welcome(&x) })),
-    (Below(debug::PROFILES),     Served::Profiles,  |x| Box::pin(debug::answer(x))),
-    (Exact(debug::LOG_LEVEL),    Served::Profiles,  |x| Box::pin(debug::answer(x))),
-];
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Path {
-    Exact(&'static str),
-    /// This path, and all that go on with a slash.
-    Below(&'static str),
-    Prefix(&'static str),
-    /// A prefix after which the path is not made clean: a key may have slashes and dots anywhere.
-    Verbatim(&'static str),
+fn served(route: Route) -> (Served, Handler) {
+    use Route::*;
+    match route {
+        V2Keys | V2Members | V2Machines | V2Users | V2Roles | V2AuthSwitch | V2Stats | V2NewList
+                        => (Served::ToClients, |x| Box::pin(v2::answer(x))),
+        Text            => (Served::Gateway,   |x| Box::pin(v3::text::answer(x))),
+        GatewayRoot     => (Served::Gateway,   |x| Box::pin(async move { redirect(&x, b"/v3/") })),
+        Gateway | GatewayBeta | GatewayAlpha
+                        => (Served::Gateway,   |x| Box::pin(v3::answer(x))),
+        // For any method, as in etcd.
+        Metrics         => (Served::Always,    |x| Box::pin(async move { metrics::answer(&x.client.shard.member, x.request.headers()) })),
+        Health          => (Served::Always,    |x| Box::pin(get(x, async |x| health::health(x.client, &Query::of(x.request)).await))),
+        Livez | Readyz  => (Served::Always,    |x| Box::pin(check(x))),
+        Version         => (Served::ToClients, |x| Box::pin(get(x, async |x| with_type("application/json", x.client.shard.member.versions(VERSION_ETCD))))),
+        Variables       => (Served::ToClients, |x| Box::pin(get(x, async |x| variables(&x.client.shard.member)))),
+        Console | ConsoleGateway | ConsoleV2Keys | ConsoleOverview | ConsoleLevel | ConsoleSearch | ConsoleUsage | ConsoleServices
+                        => (Served::ToClients, |x| Box::pin(console::answer(x))),
+        Root            => (Served::ToClients, |x| Box::pin(async move { console::welcome(&x) })),
+        Profiles | LogLevel
+                        => (Served::Profiles,  |x| Box::pin(debug::answer(x))),
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -75,7 +66,7 @@ enum Served {
 pub(crate) async fn answer(exchange: Exchange<'_>) -> Response<Body> {
     let Anonymous { shard, caller, .. } = exchange.client;
     let route = find(exchange.path, shard.member.settings(), caller.protocols);
-    if !matches!(route, Some((Verbatim(_), _)))
+    if !matches!(route, Some((Path::Verbatim(_), _)))
         && !exchange.path.is_empty()
         && let Some(clean) = v2::path::moved(exchange.path)
     {
@@ -95,15 +86,10 @@ fn find(path: &[u8], settings: &Settings, protocols: Protocols) -> Option<(Path,
         Served::Gateway => settings.grpc_gateway,
         Served::Profiles => settings.pprof,
     };
-    let fits = |known| match known {
-        Exact(known) => path == known.as_bytes(),
-        Below(known) => matches!(path.strip_prefix(known.as_bytes()), Some([] | [b'/', ..])),
-        Prefix(known) | Verbatim(known) => path.starts_with(known.as_bytes()),
-    };
-    let mut routes = ROUTES.iter();
-    let (known, _, handler) =
-        routes.find(|(known, served, _)| fits(*known) && is_served(*served))?;
-    Some((*known, *handler))
+    let fitting = routes::ALL.iter().filter(|route| route.path().fits(path));
+    let mut rows = fitting.map(|route| (route.path(), served(*route)));
+    let (known, (_, handler)) = rows.find(|(_, (served, _))| is_served(*served))?;
+    Some((known, handler))
 }
 
 fn redirect(exchange: &Exchange, to: &[u8]) -> Response<Body> {
@@ -147,11 +133,11 @@ mod tests {
             ..Settings::default()
         };
         let mut for_metrics = Vec::new();
-        for (known, ..) in ROUTES {
-            let (Exact(path) | Below(path) | Prefix(path) | Verbatim(path)) = *known;
+        for known in routes::ALL.iter().map(|route| route.path()) {
+            let path = known.text();
             let found =
                 |protocols| find(path.as_bytes(), &settings, protocols).map(|(found, _)| found);
-            assert_eq!(found(Protocols::Both), Some(*known));
+            assert_eq!(found(Protocols::Both), Some(known));
             for_metrics.extend(found(Protocols::Metrics).map(|_| path));
         }
         assert_eq!(for_metrics, ["/metrics", "/health", "/livez", "/readyz"]);

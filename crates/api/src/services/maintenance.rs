@@ -61,7 +61,7 @@ fn errors(member: &Member, leader: u64, view: &ReadView) -> Vec<String> {
     }
     let memory = &member.settings().memory;
     if memory.is_short() {
-        let (used, limit) = (memory.used() >> 20, memory.limit() >> 20);
+        let (used, limit) = (memory.needed() >> 20, memory.limit() >> 20);
         errors.push(format!(
             "quorate: memory is short ({used} of {limit} MiB), puts are refused"
         ));

@@ -11,6 +11,7 @@ pub(crate) mod lazy_response;
 pub(crate) mod lease;
 pub(crate) mod lock;
 pub(crate) mod maintenance;
+mod paged;
 pub(crate) mod range;
 pub(crate) mod range_stream;
 pub(crate) mod read_only_txn;

@@ -25,6 +25,7 @@ use replica::watch::{Message, Refuses};
 
 use super::large_events;
 use crate::access;
+use crate::admission::{Cost, Permit, admit_now};
 use crate::call::Call;
 use crate::message::{self, Encoded, Encoder, Hold, Requests, Responses};
 use crate::observe::audit;
@@ -55,6 +56,7 @@ pub(crate) fn watch(call: Rc<Call>, requests: Requests) -> Responses {
         ready: VecDeque::new(),
         user: None,
         reviewed: None,
+        permits: Vec::new(),
     })
 }
 
@@ -70,6 +72,8 @@ struct Watch {
     user: Option<User>,
     /// Version of the permissions that all watchers were checked with. `None` before the first one.
     reviewed: Option<(bool, u64)>,
+    /// For the watchers that were created since memory is short.
+    permits: Vec<Permit>,
 }
 
 /// Responses that were taken from the stream's queue.
@@ -163,6 +167,19 @@ impl Watch {
         permitted.err().map(|why| why.long_text())
     }
 
+    /// Returns the reason for the client if there is no memory for a watcher.
+    fn admit(&mut self, create: &pb::WatchCreateRequest) -> Result<(), String> {
+        let cost = Cost::Watcher(create.key.len() + create.range_end.len());
+        let permit = admit_now(&*self.call, cost).map_err(|why| why.error().text)?;
+        if permit.has_memory() {
+            self.permits.push(permit);
+        } else {
+            // The measured use includes them by now, and it leaves room.
+            self.permits = Vec::new();
+        }
+        Ok(())
+    }
+
     /// Passes a request to the hub. Ignores a request of an unknown kind, as etcd does.
     fn send(&mut self, request: pb::WatchRequest) {
         let revision = self.call.member().view.load().revision();
@@ -173,7 +190,7 @@ impl Watch {
                     "request content" = stats::watch(&create),
                     "watch requested"
                 );
-                let refusal = self.refusal(&create);
+                let refusal = self.refusal(&create).or_else(|| self.admit(&create).err());
                 audit::watcher(&self.call, &create, refusal.as_deref());
                 if refusal.is_none() {
                     spans::watcher(&self.call, &create);
@@ -354,6 +371,7 @@ mod tests {
             ready: VecDeque::new(),
             user: None,
             reviewed: None,
+            permits: Vec::new(),
         };
         let refusal = watch.refusal(&pb::WatchCreateRequest::default());
         assert_eq!(refusal, Some(error::USER_EMPTY.long_text()));

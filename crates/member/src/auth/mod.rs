@@ -34,6 +34,8 @@ pub struct Options {
     pub bcrypt_cost: u32,
     /// Whether the common name of a client's certificate is a user's name.
     pub client_cert_auth: bool,
+    /// Memory for simple tokens.
+    pub token_bytes: u64,
 }
 
 /// The tokens that this member issues and accepts.
@@ -53,6 +55,7 @@ impl Default for Options {
             tokens: TokenKind::Simple(TTL_DEFAULT),
             bcrypt_cost: passwords::COST_DEFAULT,
             client_cert_auth: false,
+            token_bytes: 32 << 20,
         }
     }
 }
@@ -138,7 +141,7 @@ impl Credentials {
         Credentials {
             passwords: Arc::new(Passwords::new(options.bcrypt_cost)),
             kind: options.tokens.clone(),
-            tokens: Tokens::new(ttl),
+            tokens: Tokens::new(ttl, options.token_bytes),
             client_cert_auth: options.client_cert_auth,
             changes: watch::Sender::new(0),
         }

@@ -17,17 +17,16 @@ use state::Token;
 
 const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
 const PREFIX_LETTERS: usize = 16;
-/// Most tokens at once. Beyond this, those that were not used for longest are forgotten: their
-/// clients log in again.
-const TOKENS_MAX: usize = 200_000;
-/// Look for expired tokens when there are twice as many as after the last look, and at least this
-/// many.
-const SWEEP_MIN: usize = 1_000;
+/// Memory of a token besides the name of its user.
+const TOKEN_BYTES: u64 = 160;
+/// Look for expired tokens when they take twice as much as after the last look, and at least this much.
+const SWEEP_BYTES_MIN: u64 = 1_000 * TOKEN_BYTES;
 
 /// The valid tokens.
 pub(crate) struct Tokens {
     ttl_ms: u64,
-    tokens_max: usize,
+    /// Beyond this, those that were not used for longest are forgotten: their clients log in again.
+    bytes_max: u64,
     clock: Instant,
     /// Locked for reading by every call with a token, and for writing by logins and logouts.
     table: RwLock<Table>,
@@ -37,8 +36,17 @@ pub(crate) struct Tokens {
 struct Table {
     /// By their letters.
     tokens: HashMap<String, Known>,
-    /// Number of tokens at which to look for expired ones.
-    sweep_at: usize,
+    /// Their memory at the last look, and that of all that were assigned since.
+    bytes: u64,
+    /// Value of `bytes` at which to look for expired ones.
+    sweep_at: u64,
+}
+
+impl Table {
+    fn count_bytes(&mut self) -> u64 {
+        self.bytes = self.tokens.values().map(Known::bytes).sum();
+        self.bytes
+    }
 }
 
 struct Known {
@@ -47,11 +55,17 @@ struct Known {
     used_ms: AtomicU64,
 }
 
+impl Known {
+    fn bytes(&self) -> u64 {
+        TOKEN_BYTES + self.user.len() as u64
+    }
+}
+
 impl Tokens {
-    pub(crate) fn new(ttl: Duration) -> Self {
+    pub(crate) fn new(ttl: Duration, bytes_max: u64) -> Self {
         Tokens {
             ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX),
-            tokens_max: TOKENS_MAX,
+            bytes_max,
             clock: Instant::now(),
             table: RwLock::default(),
         }
@@ -78,19 +92,21 @@ impl Tokens {
 
     fn assign_at(&self, Token { user, token }: &Token, now_ms: u64) {
         let mut table = self.write();
-        if table.tokens.len() >= table.sweep_at {
+        if table.bytes >= table.sweep_at {
             table
                 .tokens
                 .retain(|_, known| !self.is_expired(known, now_ms));
-            if table.tokens.len() >= self.tokens_max {
+            // Leave room, so that not every login has to look.
+            while table.count_bytes() > self.bytes_max / 8 * 7 {
                 forget_half(&mut table.tokens);
             }
-            table.sweep_at = (2 * table.tokens.len()).clamp(SWEEP_MIN, self.tokens_max);
+            table.sweep_at = (2 * table.bytes).max(SWEEP_BYTES_MIN).min(self.bytes_max);
         }
         let known = Known {
             user: user.as_str().into(),
             used_ms: now_ms.into(),
         };
+        table.bytes += known.bytes();
         table.tokens.insert(letters(token).to_owned(), known);
     }
 
@@ -180,7 +196,7 @@ mod tests {
 
     #[test]
     fn a_token_lasts_as_long_as_it_is_used() {
-        let tokens = Tokens::new(Duration::from_secs(10));
+        let tokens = Tokens::new(Duration::from_secs(10), u64::MAX);
         tokens.assign_at(&token("ann", "a.1"), 0);
         for now_ms in [9_000, 18_000, 28_000] {
             assert_eq!(tokens.user_at("a.1", now_ms).as_deref(), Some("ann"));
@@ -191,7 +207,7 @@ mod tests {
 
     #[test]
     fn a_logout_concerns_one_user_or_all() {
-        let tokens = Tokens::new(Duration::from_secs(10));
+        let tokens = Tokens::new(Duration::from_secs(10), u64::MAX);
         for (user, text) in [("ann", "a.1"), ("ann", "c.2"), ("bob", "b.3")] {
             tokens.assign(&token(user, text));
         }
@@ -204,8 +220,7 @@ mod tests {
 
     #[test]
     fn the_number_of_tokens_is_bounded_and_the_idle_ones_go_first() {
-        let mut tokens = Tokens::new(Duration::from_secs(10));
-        tokens.tokens_max = 2_000;
+        let tokens = Tokens::new(Duration::from_secs(10), 2_000 * (TOKEN_BYTES + 3));
         for number in 0..5_000 {
             tokens.assign_at(&token("ann", &format!("a{number}.1")), number / 10);
             assert!(tokens.read().tokens.len() <= 2_000);

@@ -179,6 +179,10 @@ pub(super) struct Applier {
     is_over: bool,
 }
 
+fn changes_members(answer: &Completion) -> bool {
+    matches!(answer.applied.outcome, Ok(state::Response::Members(_)))
+}
+
 /// Receivers of the effects.
 pub(super) struct Outlets {
     pub replica: Arc<ReplicaHandle>,
@@ -194,7 +198,7 @@ impl Applier {
         to.member
             .settings()
             .memory
-            .set_keys(to.member.view.load().key_count());
+            .set_footprint(to.member.view.load().footprint());
         Applier {
             scheduler,
             to,
@@ -316,12 +320,14 @@ impl Applier {
         }
         // The view before this batch. `Publish` always comes before `Report`.
         let mut before = None;
+        // Raft drops a change of the members until it knows that the one before is applied.
+        let mut after_report = Vec::new();
         for effect in self.effects.drain(..) {
             match effect {
                 Effect::Publish(published) => {
                     let compacted = published.view.compact_revision();
                     let view = Arc::new(published.view);
-                    member.settings().memory.set_keys(view.key_count());
+                    member.settings().memory.set_footprint(view.footprint());
                     if let Some(backups) = &member.backups {
                         backups.published(&mut self.to_back_up, &view);
                     }
@@ -334,6 +340,9 @@ impl Applier {
                         self.compaction_log.follow(compacted);
                     }
                     before = Some(replaced);
+                }
+                Effect::Completion(answers) if answers.iter().any(changes_members) => {
+                    after_report.extend(answers);
                 }
                 Effect::Completion(answers) => self.to.answer(answers),
                 Effect::Feed(hub, input) => {
@@ -380,6 +389,9 @@ impl Applier {
                     self.is_over = true;
                 }
             }
+        }
+        if !after_report.is_empty() {
+            self.to.answer(after_report);
         }
     }
 }

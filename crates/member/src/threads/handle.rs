@@ -188,16 +188,18 @@ impl ReplicaHandle {
 
     fn look_at_memory(&self, burst: &mut Burst, limit_reviewed: &mut Instant) {
         let driver = self.lock();
-        let memory = driver
-            .as_ref()
-            .map(|driver| driver.member.settings().memory.clone());
+        let member = driver.as_ref().map(|driver| driver.member.clone());
         drop(driver);
-        let Some(memory) = memory else { return };
+        let Some(member) = member else { return };
+        let memory = &member.settings().memory;
         if limit_reviewed.elapsed() >= Duration::from_secs(1) {
             *limit_reviewed = Instant::now();
             memory.review_limit();
         }
         let used = memory.look();
+        // Reads are not refused, so what they bring into the cache must fit as well.
+        let room = (!memory.is_short()).then(|| memory.headroom() / 2);
+        member.view.load().segments().fit_cache(room);
         if used.is_some_and(|used| burst.is_over(used, Instant::now())) || memory.is_short() {
             allocator_trim::ask();
         }

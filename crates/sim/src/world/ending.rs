@@ -169,12 +169,8 @@ impl World {
             machine.is_lost
                 || machine.life.as_ref().is_some_and(|life| {
                     let status = life.status;
-                    let has_short_lease = life
-                        .view
-                        .leases()
-                        .all()
-                        .iter()
-                        .any(|(_, lease)| lease.ttl_s < 30);
+                    let has_short_lease =
+                        life.view.leases().all().any(|(_, lease)| lease.ttl_s < 30);
                     status.leader != 0
                         && (status.applied, status.committed) == (last, last)
                         && life.view.applied().0 == last
@@ -219,7 +215,7 @@ impl World {
                     "member {}: {:?}, leases {}, alarms {:?} at {} bytes, watch {:?}; ",
                     machine.id,
                     life.status,
-                    life.view.leases().all().len(),
+                    life.view.leases().all().count(),
                     life.view.alarms().get(0),
                     life.view.file_bytes(),
                     life.hub.stats()
@@ -255,7 +251,7 @@ impl World {
                 view.compact_revision(),
                 kv_hash.hash,
                 hash,
-                view.leases().all(),
+                view.leases().all().collect::<Vec<_>>(),
                 (view.v2().index(), view.v2().get(b"/1", true)),
                 view.mark().digest(),
             );

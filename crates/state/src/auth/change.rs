@@ -9,7 +9,7 @@ use proto::error::{self, RpcError};
 use proto::etcdserverpb as pb;
 use storage::catalog::Table;
 
-use super::ranges::{Granted, Interval, affine};
+use super::ranges::{Interval, Role, affine};
 use super::{ROOT, Store, User, password};
 use crate::outcome::Rejected;
 use crate::tables;
@@ -229,7 +229,12 @@ impl Store {
                 other.perm_type = permission.perm_type;
             }
             _ => {
-                permissions.push(permission.clone());
+                // A slice would keep the whole buffer of its entry.
+                permissions.push(authpb::Permission {
+                    perm_type: permission.perm_type,
+                    key: permission.key.to_vec().into(),
+                    range_end: permission.range_end.to_vec().into(),
+                });
                 permissions.sort_by(|a, b| a.key.cmp(&b.key));
             }
         }
@@ -265,12 +270,6 @@ impl Store {
         }
     }
 
-    /// The merged permissions of all roles of a user.
-    pub(super) fn granted(&self, record: &authpb::User) -> Granted {
-        let roles = record.roles.iter().filter_map(|name| self.role(name));
-        Granted::of(roles.flat_map(|role| &role.key_permission))
-    }
-
     fn hash(
         &self,
         name: &str,
@@ -303,8 +302,7 @@ impl Store {
         changes
             .rows
             .push((Table::AuthUsers, name.clone(), Some(row)));
-        let granted = self.granted(&record);
-        self.users.insert(name, Arc::new(User { record, granted }));
+        self.users.insert(name, Arc::new(User { record }));
     }
 
     fn put_role(&mut self, record: authpb::Role, changes: &mut Changes) {
@@ -313,21 +311,14 @@ impl Store {
         changes
             .rows
             .push((Table::AuthRoles, name.clone(), Some(row)));
-        self.roles.insert(name, Arc::new(record));
+        self.roles.insert(name, Arc::new(Role::new(record)));
     }
 
-    /// Stores a changed role, and recomputes the permissions of its users.
+    /// Stores a changed role.
     fn replace_role(&mut self, record: authpb::Role) -> Changes {
         assert!(self.roles.contains_key(&record.name[..]));
-        let name = super::text(&record.name);
         let mut changes = Changes::default();
         self.put_role(record, &mut changes);
-        for record in self.users_with(&name) {
-            let granted = self.granted(&record);
-            let name = record.name.to_vec();
-            let old = self.users.insert(name, Arc::new(User { record, granted }));
-            assert!(old.is_some(), "a user is filed under another name");
-        }
         self.commit(&mut changes);
         changes
     }
@@ -349,6 +340,7 @@ impl Store {
             "the revision grows only with a change"
         );
         self.revision += 1;
+        self.count_items();
         changes.rows.push(revision_row(self.revision));
     }
 }

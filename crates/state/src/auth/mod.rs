@@ -29,7 +29,7 @@ pub(crate) use change::Changes;
 pub use change::{check_name, check_permission};
 pub use permit::Caller;
 pub(crate) use permit::{check_lease, check_put};
-use ranges::Granted;
+use ranges::Role;
 pub(crate) use rows::{MissingRevision, restore};
 
 /// Name of the user and of the role that may do everything. Both must exist before authentication
@@ -42,7 +42,9 @@ pub struct Store {
     enabled: bool,
     revision: u64,
     users: BTreeMap<Vec<u8>, Arc<User>>,
-    roles: BTreeMap<Vec<u8>, Arc<authpb::Role>>,
+    roles: BTreeMap<Vec<u8>, Arc<Role>>,
+    /// See [`Store::items`].
+    items: u64,
     /// Whether the cluster runs 3.7 or later. It matters only for unusual ranges, where etcd's
     /// answer depends on the shape of its tree; see [`interval_tree`].
     is_3_7: bool,
@@ -50,10 +52,9 @@ pub struct Store {
     unsettled_at: Option<u64>,
 }
 
-/// A user as stored, with the merged permissions of the user's roles.
+/// A user as stored.
 pub struct User {
     record: authpb::User,
-    granted: Granted,
 }
 
 impl Store {
@@ -104,7 +105,23 @@ impl Store {
     }
 
     pub(crate) fn role(&self, name: &str) -> Option<&authpb::Role> {
-        self.roles.get(name.as_bytes()).map(Arc::as_ref)
+        self.roles.get(name.as_bytes()).map(|role| &role.record)
+    }
+
+    /// Number of the roles' permissions and of the users' roles. Each takes much more memory than its
+    /// bytes in a row.
+    pub(crate) fn items(&self) -> u64 {
+        self.items
+    }
+
+    fn count_items(&mut self) {
+        let grants = self.users.values().map(|user| user.roles().len());
+        let permissions = self
+            .roles
+            .values()
+            .map(|role| role.record.key_permission.len());
+        // A permission is also an interval for reading, and one for writing.
+        self.items = (grants.sum::<usize>() + 2 * permissions.sum::<usize>()) as u64;
     }
 
     pub(crate) fn role_names(&self) -> Vec<String> {

@@ -12,7 +12,7 @@ use proto::etcdserverpb::request_op::Request;
 use storage::planted;
 
 use super::Store;
-use super::ranges::Access;
+use super::ranges::{self, Access};
 use crate::lease;
 use crate::outcome::Rejected;
 
@@ -178,7 +178,9 @@ impl Store {
             return Err(Rejected(&error::AUTH_OLD_REVISION));
         }
         let is_permitted = self.user(caller.user).is_some_and(|user| {
-            user.is_root() || user.granted.covers(access, key, range_end, self.is_3_7)
+            let role = |name: &String| self.roles.get(name.as_bytes()).map(|role| &**role);
+            let roles = user.roles().iter().filter_map(role);
+            user.is_root() || ranges::covers(roles, access, (key, range_end), self.is_3_7)
         });
         if is_permitted {
             Ok(())

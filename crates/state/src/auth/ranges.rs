@@ -1,10 +1,9 @@
-//! The merged permissions of a user's roles: the key ranges that the user may read, and those that
-//! the user may write.
+//! The key ranges that a role may read and write, and the check of a request against a user's roles.
 //!
-//! etcd stores the intervals of all permissions in a tree and checks whether they cover the range
-//! of a request. For a normal range, this is the same as checking whether one of the joined
-//! intervals contains it, and this module does that. Ranges that end before they begin are left to
-//! [`super::odd`].
+//! etcd stores the intervals of all permissions of a user in a tree, and checks whether they cover the
+//! range of a request. Here each role has its intervals once, joined, however many users it has. A
+//! normal range is covered if the intervals of the user's roles leave no gap in it. Ranges that end
+//! before they begin are left to [`super::interval_tree`].
 
 use std::cmp::Ordering;
 
@@ -26,20 +25,12 @@ pub(super) struct Interval {
     pub end: Vec<u8>,
 }
 
-/// The permissions of one user, merged.
-#[derive(Clone, Default)]
-pub(super) struct Granted {
-    read: Ranges,
-    write: Ranges,
-}
-
-#[derive(Clone, Default)]
-struct Ranges {
-    /// In the order of the roles' lists, in which etcd builds its tree.
-    listed: Vec<Interval>,
-    /// The same intervals, joined and ascending. `None` if one of them ends before it begins, which
-    /// etcd 3.5.1 allowed to be granted.
-    joined: Option<Vec<Interval>>,
+/// A role as stored, with its permissions as joined intervals.
+pub(super) struct Role {
+    pub record: authpb::Role,
+    /// Ascending. `None` if an interval ends before it begins, which etcd 3.5.1 allowed to be granted.
+    read: Option<Vec<Interval>>,
+    write: Option<Vec<Interval>>,
 }
 
 impl Interval {
@@ -72,75 +63,86 @@ pub(super) fn affine(a: &[u8], b: &[u8]) -> Ordering {
     }
 }
 
-impl Granted {
-    /// Merges these permissions, given role by role in the order of the user's roles.
-    pub(super) fn of<'a>(permissions: impl Iterator<Item = &'a authpb::Permission>) -> Granted {
-        let (mut read, mut write) = (Vec::new(), Vec::new());
-        for permission in permissions {
-            let interval = Interval::new(&permission.key, &permission.range_end);
-            match Type::try_from(permission.perm_type) {
-                Ok(Type::Readwrite) => {
-                    read.push(interval.clone());
-                    write.push(interval);
-                }
-                Ok(Type::Read) => read.push(interval),
-                Ok(Type::Write) => write.push(interval),
-                // An unknown type (from a later version) permits nothing, as in etcd.
-                Err(_) => {}
-            }
-        }
-        Granted {
-            read: Ranges::of(read),
-            write: Ranges::of(write),
+impl Role {
+    pub(super) fn new(record: authpb::Role) -> Role {
+        let joined = |access| {
+            let listed: Vec<Interval> = listed(&record, access).collect();
+            listed.iter().all(Interval::is_proper).then(|| join(listed))
+        };
+        Role {
+            read: joined(Access::Read),
+            write: joined(Access::Write),
+            record,
         }
     }
 
-    /// Whether all keys from `key` to `range_end` (in etcd's convention) may be accessed. `is_3_7`
-    /// matters only for ranges that end before they begin.
-    pub(super) fn covers(
-        &self,
-        access: Access,
-        key: &[u8],
-        range_end: &[u8],
-        is_3_7: bool,
-    ) -> bool {
-        let ranges = match access {
-            Access::Read => &self.read,
-            Access::Write => &self.write,
-        };
-        // Most requests are for a single key, and need no interval made for them.
-        if let (Some(joined), [_, ..], []) = (&ranges.joined, key, range_end) {
-            return find(joined, key).is_some_and(|interval| affine(key, &interval.end).is_lt());
-        }
-        let asked = Interval::new(key, range_end);
-        match &ranges.joined {
-            Some(joined) if asked.is_proper() => find(joined, &asked.begin)
-                .is_some_and(|interval| affine(&asked.end, &interval.end).is_le()),
-            _ => {
-                let tree = interval_tree::Tree::of(&ranges.listed, is_3_7);
-                if range_end.is_empty() {
-                    tree.intersects(&asked)
-                } else {
-                    tree.contains(&asked)
-                }
-            }
+    fn joined(&self, access: Access) -> Option<&[Interval]> {
+        match access {
+            Access::Read => self.read.as_deref(),
+            Access::Write => self.write.as_deref(),
         }
     }
 }
 
-impl Ranges {
-    fn of(listed: Vec<Interval>) -> Ranges {
-        let joined = listed
-            .iter()
-            .all(Interval::is_proper)
-            .then(|| join(&listed));
-        Ranges { listed, joined }
+/// The intervals of a role in the order of its list, in which etcd builds its tree.
+fn listed(role: &authpb::Role, access: Access) -> impl Iterator<Item = Interval> {
+    let permitting = role.key_permission.iter().filter(move |permission| {
+        match Type::try_from(permission.perm_type) {
+            Ok(Type::Readwrite) => true,
+            Ok(Type::Read) => access == Access::Read,
+            Ok(Type::Write) => access == Access::Write,
+            // An unknown type (from a later version) permits nothing, as in etcd.
+            Err(_) => false,
+        }
+    });
+    permitting.map(|permission| Interval::new(&permission.key, &permission.range_end))
+}
+
+/// Whether these roles together may access all keys from `key` to `range_end` (in etcd's convention).
+/// `is_3_7` matters only for ranges that end before they begin.
+pub(super) fn covers<'r>(
+    roles: impl Iterator<Item = &'r Role> + Clone,
+    access: Access,
+    (key, range_end): (&[u8], &[u8]),
+    is_3_7: bool,
+) -> bool {
+    // The largest end of the intervals that contain `from`. `Err`: one of the roles has none joined.
+    let reach = |from: &[u8]| {
+        roles.clone().try_fold(None::<&'r [u8]>, |reach, role| {
+            let found = find(role.joined(access).ok_or(())?, from);
+            let end = found.map(|interval| &interval.end[..]);
+            let further = end.filter(|end| affine(reach.unwrap_or(from), end).is_lt());
+            Ok::<_, ()>(further.or(reach))
+        })
+    };
+    // Most requests are for a single key, and need no interval made for them.
+    if let ([_, ..], []) = (key, range_end)
+        && let Ok(reached) = reach(key)
+    {
+        return reached.is_some();
+    }
+    let asked = Interval::new(key, range_end);
+    if asked.is_proper() {
+        let mut from = &asked.begin[..];
+        while let Ok(reached) = reach(from) {
+            match reached {
+                Some(end) if affine(end, &asked.end).is_lt() => from = end,
+                reached => return reached.is_some(),
+            }
+        }
+    }
+    let all = roles.clone().flat_map(|role| listed(&role.record, access));
+    let all: Vec<Interval> = all.collect();
+    let tree = interval_tree::Tree::of(&all, is_3_7);
+    if range_end.is_empty() {
+        tree.intersects(&asked)
+    } else {
+        tree.contains(&asked)
     }
 }
 
 /// Joins overlapping and adjacent intervals. The result is ascending.
-fn join(listed: &[Interval]) -> Vec<Interval> {
-    let mut sorted = listed.to_vec();
+fn join(mut sorted: Vec<Interval>) -> Vec<Interval> {
     sorted.sort_by(|a, b| affine(&a.begin, &b.begin));
     let mut joined: Vec<Interval> = Vec::new();
     for interval in sorted {

@@ -7,7 +7,7 @@ use proto::authpb;
 use storage::catalog::Table;
 use storage::fault::Fault;
 
-use super::{Store, User};
+use super::{Role, Store, User};
 use crate::restore::{damaged, number};
 use crate::tables::{self, Rows};
 
@@ -50,7 +50,7 @@ pub(crate) fn restore(rows: &Rows, is_3_7: bool) -> Result<(Store, MissingRevisi
                 "the row is about another role",
             ));
         }
-        store.roles.insert(key.to_vec(), Arc::new(role));
+        store.roles.insert(key.to_vec(), Arc::new(Role::new(role)));
     }
     for (key, value) in of(rows, Table::AuthUsers) {
         let record =
@@ -62,11 +62,9 @@ pub(crate) fn restore(rows: &Rows, is_3_7: bool) -> Result<(Store, MissingRevisi
                 "the row is about another user",
             ));
         }
-        let granted = store.granted(&record);
-        store
-            .users
-            .insert(key.to_vec(), Arc::new(User { record, granted }));
+        store.users.insert(key.to_vec(), Arc::new(User { record }));
     }
+    store.count_items();
     Ok((store, missing))
 }
 

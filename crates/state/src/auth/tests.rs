@@ -6,7 +6,7 @@ use proto::authpb::{self, permission::Type};
 use proto::error::{self, RpcError};
 use proto::etcdserverpb as pb;
 
-use super::ranges::{Access, Granted};
+use super::ranges::{self, Access, Role};
 use super::*;
 use crate::outcome::Rejected;
 
@@ -25,18 +25,27 @@ fn ranges_are_covered_as_by_etcds_tree() {
             panic!("{line}")
         };
         let permissions: Vec<_> = listed.split_whitespace().map(permission).collect();
-        let granted = Granted::of(permissions.iter());
         let asked = permission(asked);
-        let covers = |is_3_7| {
-            let covers = granted.covers(Access::Read, &asked.key, &asked.range_end, is_3_7);
-            covers.to_string()
-        };
-        assert_eq!(
-            (covers(false).as_str(), covers(true).as_str()),
-            (in_3_5, in_3_7),
-            "{line}"
-        );
+        let asked = (&asked.key[..], &asked.range_end[..]);
+        // The answer does not depend on how the permissions are divided between roles.
+        for per_role in [1, 2, usize::MAX] {
+            let roles: Vec<Role> = permissions.chunks(per_role).map(role_with).collect();
+            let covers =
+                |is_3_7| ranges::covers(roles.iter(), Access::Read, asked, is_3_7).to_string();
+            assert_eq!(
+                (covers(false).as_str(), covers(true).as_str()),
+                (in_3_5, in_3_7),
+                "{line}, {per_role} in each role"
+            );
+        }
     }
+}
+
+fn role_with(permissions: &[authpb::Permission]) -> Role {
+    Role::new(authpb::Role {
+        name: "role".into(),
+        key_permission: permissions.to_vec(),
+    })
 }
 
 fn permission(text: &str) -> authpb::Permission {
@@ -60,8 +69,9 @@ fn a_type_of_permission_grants_what_it_says_and_one_that_is_unknown_nothing() {
             perm_type,
             ..permission("a,c")
         };
-        let granted = Granted::of([permission].iter());
-        [Access::Read, Access::Write].map(|access| granted.covers(access, b"b", b"", true))
+        let roles = [role_with(&[permission])];
+        [Access::Read, Access::Write]
+            .map(|access| ranges::covers(roles.iter(), access, (b"b", b""), true))
     };
     assert_eq!(grants(Type::Read as i32), [true, false]);
     assert_eq!(grants(Type::Write as i32), [false, true]);

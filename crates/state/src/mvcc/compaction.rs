@@ -94,7 +94,8 @@ impl Store {
             self.declare_dead(revision);
             left -= 1;
         }
-        self.deletions.forget(&mut self.index, &mut left);
+        self.deletions
+            .forget(&mut self.index, &mut self.key_bytes, &mut left);
         let has_more = !self.is_tidy(self.compacted);
         assert!(left == 0 || !has_more, "the sweep is stuck");
         has_more

@@ -77,7 +77,13 @@ impl Deletions {
     }
 
     /// Removes up to `left` keys whose tombstones were taken. A key that was put again stays.
-    pub(crate) fn forget(&mut self, index: &mut Tree<History>, left: &mut usize) {
+    /// `key_bytes` is the size of the keys in the index.
+    pub(crate) fn forget(
+        &mut self,
+        index: &mut Tree<History>,
+        key_bytes: &mut u64,
+        left: &mut usize,
+    ) {
         while *left > 0 {
             let begun = || {
                 self.dead.take().map(|revisions| Pass {
@@ -102,6 +108,7 @@ impl Deletions {
                 *left -= 1;
                 if is_dead(history) {
                     index.remove(&key);
+                    *key_bytes -= key.len() as u64;
                 }
                 pass.next = key;
                 self.pass = Some(pass);

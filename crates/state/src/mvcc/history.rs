@@ -140,8 +140,8 @@ impl History {
         History::restore(first, NONE)
     }
 
-    /// Rebuilds an entry from its newest version and the place of the previous one.
-    pub(crate) fn restore(newest: Stamp, older: u64) -> History {
+    /// An entry with its newest version and the place of the previous one.
+    fn restore(newest: Stamp, older: u64) -> History {
         assert!(newest.version >= 0, "version {}", newest.version);
         History {
             main: newest.main,
@@ -193,7 +193,13 @@ impl History {
             stamp.is_tombstone() || stamp.created == created,
             "the key was created at {created}"
         );
-        let older = old_versions.push(newest, stamp.main, self.older.get());
+        self.push_stored(old_versions, stamp);
+    }
+
+    /// Adds a newer version that was read from disk. Its numbers may come from a snapshot, and need not
+    /// follow from those of the version before.
+    pub(crate) fn push_stored(&mut self, old_versions: &mut Queue, stamp: Stamp) {
+        let older = old_versions.push(self.newest(), stamp.main, self.older.get());
         *self = History::restore(stamp, older);
     }
 

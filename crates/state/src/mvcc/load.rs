@@ -1,10 +1,11 @@
 //! Builds the key index at a start from the footers of the segments, without reading values.
 //!
-//! Records are described in revision order, but the tree needs key order. So the loader sorts all
-//! descriptions ([`runs`]) and builds the tree bottom up, in a tenth of the time of inserting them.
+//! Records are described in revision order, but the tree needs key order. So the loader sorts the keys
+//! ([`runs`]) and builds the tree bottom up, in a tenth of the time of inserting them. Each key gets its
+//! oldest version.
 //!
-//! Old versions stand in their queue in the order of their successors. A first pass over the sorted
-//! descriptions finds the successors, so that the second one knows the place of each old version.
+//! If there are further versions, a second pass over the footers adds them as a running member does. So
+//! the loader keeps one bit for each version, and a start needs no more memory than that member had.
 
 mod runs;
 
@@ -15,26 +16,22 @@ use storage::segments::{RecordMeta, Revision};
 use super::Store;
 use super::deletions::Deletions;
 use super::history::{History, SUB_MAX, Stamp, VERSION_MAX};
-use super::old_versions::{NONE, Queue};
-use super::tree::{Builder, KEY_SIZE_MAX};
+use super::tree::{Builder, Change, KEY_SIZE_MAX};
+use crate::footprint::IndexSize;
 use crate::lease;
-use runs::{Item, Merge, Runs};
+use runs::{Item, Runs};
 
-/// Old versions that are freed at once when they enter their queue.
-const CHUNK_VERSIONS: usize = 1024;
-
-/// Memory of a record besides its key, and of a key's place in its lease besides two copies of the key.
-/// Measured with keys of 64 and 200 bytes.
-const RECORD_BYTES: u64 = 34;
-const LEASED_BYTES: u64 = 16;
+/// Least memory of a record in the table of its segment.
+const RECORD_BYTES_MIN: u64 = 8;
 
 /// Collects descriptions of records and builds the index from them.
 #[derive(Default)]
 pub(crate) struct Loader {
     runs: Runs,
     records: u64,
-    leased_bytes: u64,
     deletions: Deletions,
+    /// Tombstones whose keys may still be created again.
+    deleted: u64,
     newest: Revision,
     /// Memory that the index may have. Beyond it the loader only counts.
     room: Option<u64>,
@@ -50,28 +47,28 @@ impl Loader {
 
     /// About how much memory the index needs, if that is more than there is room for. It can't be built
     /// then.
-    pub(crate) fn excess(&self) -> Option<u64> {
+    pub(crate) fn excess(&mut self) -> Option<u64> {
         let room = self.room?;
-        // Nodes of the tree are not full. With very long keys that weighs little.
-        let slack = |key_bytes: u64| (key_bytes / 4).min(self.records * 256);
-        let needed = |key_bytes: u64| self.beside_keys(key_bytes + slack(key_bytes));
-        let at_most = needed(self.runs.key_bytes_at_most());
-        let packed = self.beside_keys(self.runs.packed_bytes());
-        if self.overflows() {
-            return Some(at_most.max(packed));
+        self.runs.pack();
+        let needed = |keys: IndexSize| {
+            let old_versions = self.records - keys.keys;
+            IndexSize {
+                old_versions,
+                ..keys
+            }
+            .bytes()
+        };
+        let at_most = needed(self.runs.size_at_most());
+        if self.runs.is_forgotten() {
+            return Some(at_most.max(self.collected_bytes()));
         }
-        let exact = (at_most > room).then(|| needed(self.runs.key_bytes()));
+        let exact = (at_most > room).then(|| needed(self.runs.size()));
         exact.filter(|needed| *needed > room)
     }
 
-    fn beside_keys(&self, key_bytes: u64) -> u64 {
-        key_bytes + self.records * RECORD_BYTES + self.leased_bytes
-    }
-
-    /// Whether even the packed descriptions take too much.
-    fn overflows(&self) -> bool {
-        self.room
-            .is_some_and(|room| self.beside_keys(self.runs.packed_bytes()) > room)
+    /// Memory that the descriptions have taken so far.
+    fn collected_bytes(&self) -> u64 {
+        self.runs.packed_bytes() + self.records * RECORD_BYTES_MIN
     }
 
     /// Adds the next description; revisions must grow.
@@ -86,29 +83,22 @@ impl Loader {
             return Err(contradiction(meta.revision, self.newest));
         }
         self.newest = meta.revision;
-        let stamp = if meta.tombstone {
-            Stamp::tombstone(meta.revision)
-        } else {
-            Stamp::put(
-                meta.revision,
-                meta.create_revision,
-                meta.version,
-                meta.lease != 0,
-            )
-        };
-        let item = Item {
-            ordinal: self.records,
-            stamp,
-            lease: meta.lease,
-        };
-        self.runs.push(meta.key, item);
-        self.records += 1;
+        let is_creation = !meta.tombstone && meta.version == 1;
+        let may_repeat = !is_creation || self.deleted > 0;
         if meta.tombstone {
             self.deletions.push(meta.revision);
-        } else if meta.lease != 0 && meta.version == 1 {
-            self.leased_bytes += LEASED_BYTES + 2 * meta.key.len() as u64;
+            self.deleted += 1;
+        } else if is_creation {
+            self.deleted = self.deleted.saturating_sub(1);
         }
-        if self.overflows() {
+        let item = Item {
+            ordinal: self.records,
+            stamp: stamp_of(meta),
+            lease: if meta.tombstone { 0 } else { meta.lease },
+        };
+        self.runs.push(meta.key, item, may_repeat);
+        self.records += 1;
+        if self.room.is_some_and(|room| self.collected_bytes() > room) {
             self.runs.forget_packed();
         }
         Ok(())
@@ -127,109 +117,70 @@ impl Loader {
         leases: &mut lease::Table,
     ) -> Result<(), Fault> {
         assert!(store.index.is_empty(), "an index is loaded once");
-        assert!(!self.overflows(), "descriptions were dropped");
+        assert!(!self.runs.is_forgotten(), "descriptions were dropped");
         assert!(
             store.segments.last().unwrap_or_default() >= self.newest,
             "the loader has seen the records of these segments"
         );
         store.revision = self.newest.main.max(compacted).max(1);
         planted!(RevisionGoesBack => {
-            let [all, _] = self.runs.clone().merged_twice();
             store.revision = 1;
-            all.for_each(|_, item, _| if !item.stamp.is_tombstone() {
-                store.revision = store.revision.max(item.stamp.main());
-            });
+            store.segments.describe(|meta| if !meta.tombstone {
+                store.revision = meta.revision.main;
+            })?;
         });
         store.compacted = compacted;
-        let [first, second] = self.runs.merged_twice();
-        let mut old = OldVersions::find(first, self.records);
         let mut tree = Builder::new();
-        let mut add = |key: &[u8], newest: Item, older: u64| {
-            tree.push(key, History::restore(newest.stamp, older));
+        let mut oldest = vec![0_u64; self.records.div_ceil(64) as usize];
+        self.runs.merged().for_each(|key, item| {
+            tree.push(key, History::new(item.stamp));
+            store.key_bytes += key.len() as u64;
+            oldest[(item.ordinal / 64) as usize] |= 1 << (item.ordinal % 64);
             // Attach the key only if the lease exists: a revoked lease has deleted its keys, and an
             // unknown one keeps nothing.
-            if newest.stamp.is_leased() && leases.get(newest.lease).is_some() {
-                leases.move_key(key, newest.lease);
+            if item.lease != 0 && leases.get(item.lease).is_some() {
+                leases.move_key(key, item.lease);
             }
-        };
-        // The key so far, its newest version so far, and the place of the one before that.
-        let (mut key, mut newest, mut older) = (Vec::new(), None, NONE);
-        second.for_each(|next_key, item, before| {
-            if let Some(before) = before {
-                older = old.set(before.stamp, item, older);
-            } else {
-                newest.inspect(|newest| add(&key, *newest, older));
-                next_key.clone_into(&mut key);
-                older = NONE;
-            }
-            newest = Some(item);
         });
-        newest.inspect(|newest| add(&key, *newest, older));
         store.index = tree.finish();
+        if store.index.len() < self.records {
+            add_later_versions(store, &oldest)?;
+        }
         assert_eq!(
-            store.index.len() + old.count,
+            store.index.len() + store.old_versions.len(),
             self.records,
             "each record is the newest of its key, or old"
         );
-        old.move_to(&mut store.old_versions);
         store.deletions = self.deletions;
         Ok(())
     }
 }
 
-/// The old versions, on their way to the queue.
-struct OldVersions {
-    /// For each 64 records: a bit for each successor, and the number of earlier successors.
-    successors: Vec<(u64, u64)>,
-    count: u64,
-    /// In the order of the queue: the version, its successor's revision, and the place of the one before.
-    chunks: Vec<Vec<Option<(Stamp, i64, u64)>>>,
+/// `oldest` has a bit for each record, which is set if the index has it already.
+fn add_later_versions(store: &mut Store, oldest: &[u64]) -> Result<(), Fault> {
+    let (index, old_versions, mut ordinal) = (&mut store.index, &mut store.old_versions, 0);
+    store.segments.describe(|meta| {
+        if oldest[ordinal / 64] >> (ordinal % 64) & 1 == 0 {
+            index.alter(meta.key, |found| {
+                let history = found.expect("both passes see the same keys");
+                history.push_stored(old_versions, stamp_of(meta));
+                Change::Keep
+            });
+        }
+        ordinal += 1;
+    })
 }
 
-impl OldVersions {
-    fn find(all: Merge, records: u64) -> OldVersions {
-        let mut successors = vec![(0_u64, 0); records.div_ceil(64) as usize];
-        all.for_each(|_, item, before| {
-            let bit = u64::from(before.is_some()) << (item.ordinal % 64);
-            successors[(item.ordinal / 64) as usize].0 |= bit;
-        });
-        let mut count = 0;
-        for (bits, earlier) in &mut successors {
-            *earlier = count;
-            count += u64::from(bits.count_ones());
-        }
-        OldVersions {
-            successors,
-            count,
-            chunks: vec![Vec::new(); (count as usize).div_ceil(CHUNK_VERSIONS)],
-        }
+fn stamp_of(meta: &RecordMeta<'_>) -> Stamp {
+    if meta.tombstone {
+        return Stamp::tombstone(meta.revision);
     }
-
-    /// Notes the version that `successor` has replaced, and returns its place.
-    fn set(&mut self, version: Stamp, successor: Item, older: u64) -> u64 {
-        let (bits, earlier) = self.successors[(successor.ordinal / 64) as usize];
-        let bit = 1_u64 << (successor.ordinal % 64);
-        assert_ne!(bits & bit, 0, "both passes see the same successors");
-        let rank = (earlier + u64::from((bits & (bit - 1)).count_ones())) as usize;
-        let chunk = &mut self.chunks[rank / CHUNK_VERSIONS];
-        chunk.resize(CHUNK_VERSIONS, None);
-        let taken = chunk[rank % CHUNK_VERSIONS].replace((version, successor.stamp.main(), older));
-        assert!(taken.is_none(), "a record replaces one version");
-        NONE + 1 + rank as u64
-    }
-
-    fn move_to(self, queue: &mut Queue) {
-        let mut place = NONE;
-        for (version, until, older) in self.chunks.into_iter().flatten().flatten() {
-            place += 1;
-            assert_eq!(
-                queue.push(version, until, older),
-                place,
-                "the queue was empty"
-            );
-        }
-        assert_eq!(place - NONE, self.count, "each old version has a place");
-    }
+    Stamp::put(
+        meta.revision,
+        meta.create_revision,
+        meta.version,
+        meta.lease != 0,
+    )
 }
 
 fn contradiction(revision: Revision, before: Revision) -> Fault {

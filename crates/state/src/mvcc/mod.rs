@@ -41,6 +41,8 @@ use tree::Tree;
 /// The key space, owned by the apply worker.
 pub(crate) struct Store {
     pub index: Tree<History>,
+    /// Bytes of all keys in the index.
+    pub key_bytes: u64,
     pub old_versions: Queue,
     deletions: Deletions,
     pub segments: Segments,
@@ -58,6 +60,7 @@ impl Store {
     pub(crate) fn new(segments: Segments) -> Store {
         Store {
             index: Tree::new(),
+            key_bytes: 0,
             old_versions: Queue::default(),
             deletions: Deletions::default(),
             segments,

@@ -83,6 +83,11 @@ impl Default for Queue {
 }
 
 impl Queue {
+    /// Number of versions.
+    pub(crate) fn len(&self) -> u64 {
+        self.next - self.first
+    }
+
     /// Adds a version that was replaced at revision `until`. `older` is the place of the previous
     /// version of its key. Returns the new version's place.
     pub(crate) fn push(&mut self, stamp: Stamp, until: i64, older: u64) -> u64 {

@@ -75,6 +75,7 @@ impl<'a> Writer<'a> {
         let mut live_keys = self.store.index.weight() + 1;
         let Store {
             index,
+            key_bytes,
             old_versions,
             ..
         } = &mut *self.store;
@@ -90,7 +91,10 @@ impl<'a> Writer<'a> {
                     history.push(old_versions, stamp);
                     Change::Keep
                 }
-                None => Change::Put(History::new(stamp)),
+                None => {
+                    *key_bytes += key.len() as u64;
+                    Change::Put(History::new(stamp))
+                }
             }
         });
         assert_eq!(index.weight(), live_keys, "only a new key is counted");

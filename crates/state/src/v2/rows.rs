@@ -191,17 +191,36 @@ impl Store {
 
 impl View {
     /// All rows of the table, sorted by key, until `visit` returns false.
-    pub(crate) fn rows(&self, mut visit: impl FnMut(&[u8], &[u8]) -> bool) -> bool {
-        if self.index == 0 && self.counters == Counters::default() && !self.is_unsettled {
+    pub(crate) fn rows(&self, visit: impl FnMut(&[u8], &[u8]) -> bool) -> bool {
+        self.rows_from(&[], visit)
+    }
+
+    /// The same for the rows whose keys are not below `from`.
+    pub(crate) fn rows_from(
+        &self,
+        from: &[u8],
+        mut visit: impl FnMut(&[u8], &[u8]) -> bool,
+    ) -> bool {
+        let is_unused = self.index == 0 && self.counters == Counters::default();
+        if is_unused && !self.is_unsettled || from > TOTALS {
             return true;
         }
-        for event in self.history.events_from(0) {
-            let row = event_row(&event).encode_to_vec();
-            if !visit(&event_key(event.node.modified), &row) {
-                return false;
+        let first_slot = from.strip_prefix(&[NODE]);
+        assert!(
+            first_slot.is_some() || from.first().is_none_or(|kind| *kind == EVENT),
+            "a walk goes on behind one of its rows"
+        );
+        if first_slot.is_none() {
+            for event in self.history.events_from(0) {
+                let key = event_key(event.node.modified);
+                if &key[..] >= from && !visit(&key, &event_row(&event).encode_to_vec()) {
+                    return false;
+                }
             }
         }
-        let mut cursor = self.nodes.range(&[], End::Unbounded);
+        let mut cursor = self
+            .nodes
+            .range(first_slot.unwrap_or_default(), End::Unbounded);
         while let Some((slot, node)) = cursor.next() {
             if !visit(&node_key(slot), &node_row(node).encode_to_vec()) {
                 return false;

@@ -134,11 +134,13 @@ impl Store {
 
     /// A store with this content, all of which is on disk.
     pub(crate) fn of(mut view: View) -> Store {
-        let (mut cursor, mut bytes) = (view.nodes.range(&[], End::Unbounded), 0);
+        let mut cursor = view.nodes.range(&[], End::Unbounded);
+        let (mut bytes, mut key_bytes) = (0, 0);
         while let Some((slot, stored)) = cursor.next() {
             bytes += stored.bytes(slot);
+            key_bytes += slot.len() as u64;
         }
-        view.bytes = bytes;
+        (view.bytes, view.key_bytes) = (bytes, key_bytes);
         let expirations = expirations_of(&view);
         let unsaved = Unsaved::after(&view);
         Store {
@@ -496,7 +498,10 @@ impl Store {
         let slot = path::to_slot(path);
         self.view.bytes += stored.bytes(&slot);
         let old = self.view.nodes.insert(&slot, stored);
-        self.view.bytes -= old.as_ref().map_or(0, |old| old.bytes(&slot));
+        match &old {
+            Some(old) => self.view.bytes -= old.bytes(&slot),
+            None => self.view.key_bytes += slot.len() as u64,
+        }
         self.unsaved.node(slot, old.as_ref());
         self.forget_expiration(path, old.as_ref());
         if let Some(expiration) = expiration {
@@ -510,6 +515,7 @@ impl Store {
         let bytes = old.as_ref().map_or(0, |old| old.bytes(&slot));
         assert!(bytes <= self.view.bytes, "the quota has not counted a node");
         self.view.bytes -= bytes;
+        self.view.key_bytes -= slot.len() as u64;
         self.unsaved.node(slot, old.as_ref());
         assert!(old.is_some(), "only a node that exists is removed");
         self.forget_expiration(path, old.as_ref());

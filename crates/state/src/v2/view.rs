@@ -13,6 +13,9 @@ use crate::mvcc::tree::{End, Tree, Weight};
 /// Memory of a node besides its key and value, at a start.
 const NODE_BYTES: u64 = 250;
 
+/// Further copies of a key: among the expirations, or in the event and the checkpoint of its deletion.
+const KEY_COPIES: u64 = 2;
+
 /// A node as the tree has it. The key is in the tree.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Stored {
@@ -73,6 +76,8 @@ pub struct View {
     pub(super) nodes: Tree<Stored>,
     /// Sum of [`Stored::bytes`].
     pub(super) bytes: u64,
+    /// The part of it that is keys.
+    pub(super) key_bytes: u64,
     pub(super) history: History,
     pub(super) index: u64,
     pub(super) counters: Counters,
@@ -114,7 +119,17 @@ impl View {
     /// Estimated memory of the store. The allocator rounds each value up.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
-        self.bytes + self.bytes / 4 + NODE_BYTES * self.len() + self.history.memory_bytes()
+        let nodes = NODE_BYTES * self.len() + KEY_COPIES * self.key_bytes;
+        self.bytes + self.bytes / 4 + nodes + self.history.memory_bytes()
+    }
+
+    /// Size of the directories that a write of `path` (clean, with its prefix) would create. Each of
+    /// them stores its whole path.
+    #[must_use]
+    pub fn missing_parents_bytes(&self, path: &[u8]) -> u64 {
+        let slashes = (1..path.len()).rev().filter(|at| path[*at] == b'/');
+        let missing = slashes.take_while(|end| !self.contains(&path[..*end]));
+        missing.map(|end| NODE_BYTES + end as u64).sum()
     }
 
     /// The path of one of the nodes, with its prefix. A hidden one counts too.

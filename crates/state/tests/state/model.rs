@@ -267,7 +267,13 @@ impl Run {
             after.hash().expect("sound data"),
             before.hash().expect("sound data")
         );
-        assert_eq!(after.leases().all(), before.leases().all());
+        assert!(after.leases().all().eq(before.leases().all()));
+        // The sizes that were counted change by change are those that a start finds.
+        let (counted, found) = (before.footprint(), after.footprint());
+        assert_eq!(
+            (counted.leases, counted.tables()),
+            (found.leases, found.tables())
+        );
         for (id, _) in before.leases().all() {
             assert_eq!(after.leases().keys(id), before.leases().keys(id));
         }

@@ -7,6 +7,7 @@
 //!
 //! All blocks of a store share one limit. When it is reached, the block that came first leaves. A
 //! block that was read in the meantime goes to the end of the line once more ("clock" algorithm).
+//! The owner lowers the limit while the memory is needed for data ([`SegmentsView::fit_cache`]).
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -14,10 +15,14 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 
 use bytes::Bytes;
 
+use super::SegmentsView;
+
 /// The blocks in the cache, and its limit.
 #[derive(Debug)]
 pub(super) struct Cache {
     bytes_max: u64,
+    /// The limit for now: at most `bytes_max`.
+    allowed: AtomicU64,
     line: Mutex<Line>,
 }
 
@@ -62,6 +67,7 @@ impl Cache {
     pub(super) fn new(bytes_max: u64) -> Cache {
         Cache {
             bytes_max,
+            allowed: bytes_max.into(),
             line: Mutex::default(),
         }
     }
@@ -71,7 +77,7 @@ impl Cache {
     pub(super) fn wants(&self, place: &BlockKey, taken: usize, block_bytes: u32) -> bool {
         let taken = taken as u64;
         let sum = taken + place.taken.fetch_add(taken, Ordering::Relaxed);
-        let fits = u64::from(block_bytes) <= self.bytes_max;
+        let fits = u64::from(block_bytes) <= self.allowed.load(Ordering::Relaxed);
         fits && sum >= 2 * u64::from(block_bytes)
     }
 
@@ -88,9 +94,21 @@ impl Cache {
         place.set(Some(data));
         line.bytes += bytes;
         line.places.push_back((Arc::downgrade(place), bytes));
+        self.evict(&mut line);
+    }
+
+    fn fit(&self, room: Option<u64>) {
+        let mut line = self.line.lock().unwrap_or_else(PoisonError::into_inner);
+        let allowed = room.map_or(0, |room| line.bytes.saturating_add(room));
+        self.allowed
+            .store(allowed.min(self.bytes_max), Ordering::Relaxed);
+        self.evict(&mut line);
+    }
+
+    fn evict(&self, line: &mut Line) {
         // Readers may go on marking blocks. So no block is spared twice.
         let mut spared_max = line.places.len();
-        while line.bytes > self.bytes_max {
+        while line.bytes > self.allowed.load(Ordering::Relaxed) {
             let (place, bytes) = line
                 .places
                 .pop_front()
@@ -109,9 +127,35 @@ impl Cache {
     }
 }
 
+impl SegmentsView {
+    /// Lets the cache grow by at most `room` bytes until the next call. `None` empties it.
+    pub fn fit_cache(&self, room: Option<u64>) {
+        self.frozen[0].shared.cache.fit(room);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_cache_takes_only_the_room_that_it_is_given() {
+        let cache = Cache::new(1_000);
+        let places: [Arc<BlockKey>; 4] = Default::default();
+        let fill = || {
+            for place in &places {
+                cache.insert(place, vec![0; 100].into());
+            }
+            places.iter().filter(|place| place.get().is_some()).count()
+        };
+        cache.fit(Some(250));
+        assert_eq!(fill(), 2);
+        cache.fit(None);
+        assert!(places.iter().all(|place| place.get().is_none()));
+        assert!(!cache.wants(&places[0], 1_000, 100));
+        cache.fit(Some(u64::MAX));
+        assert_eq!(fill(), 4);
+    }
 
     fn block(size: usize) -> Bytes {
         vec![7; size].into()

@@ -1,6 +1,7 @@
 //! Opens a store as the catalog describes it. For sealed segments it reads the footers, for the
 //! unsealed one every record.
 
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
@@ -11,6 +12,7 @@ use super::format::{
     self, FOOTER_HEADER_BYTES, HEADER_BYTES, HeaderError, RECORD_HEADER_BYTES, SegmentId,
 };
 use super::ledger::{self, Ledger};
+use super::repair::OnDamage;
 use super::segment::Segment;
 use super::view::OpenBlock;
 use super::{Record, RecordMeta, Revision, SegmentEnd, Segments, SegmentsOptions, Shared};
@@ -103,6 +105,57 @@ pub(super) fn open(
         "the catalog names all that was read"
     );
     Ok(segments)
+}
+
+impl Segments {
+    /// Describes every record that is not dead, in revision order, as [`Segments::open`] does. Of
+    /// sealed segments it reads only the footers.
+    ///
+    /// # Errors
+    /// A [`Fault`] if a footer or a record cannot be read or is damaged.
+    pub fn describe(&self, mut each: impl FnMut(&RecordMeta)) -> Result<(), Fault> {
+        assert_eq!(
+            self.frozen.len(),
+            self.ledgers.len(),
+            "each segment has a ledger"
+        );
+        for (segment, ledger) in self.frozen.iter().zip(&self.ledgers) {
+            if segment.footer.is_some() {
+                let end = segment.catalog_end(true);
+                let mut reader = Reader::of(&self.shared, segment.file.clone(), &end)?;
+                let mut ordinal = 0;
+                reader.read_sealed(None, &mut |meta, _| {
+                    if !ledger.is_dead(ordinal) {
+                        each(meta);
+                    }
+                    ordinal += 1;
+                })?;
+                assert_eq!(
+                    ordinal,
+                    segment.records(),
+                    "the marks are numbered as the footer is"
+                );
+                continue;
+            }
+            for block in &segment.blocks {
+                let is_live = |at: &usize| !ledger.is_dead(block.ordinal + *at as u32);
+                let live: Vec<usize> = (0..block.len()).filter(is_live).collect();
+                let _ = segment.read(block, &live, OnDamage::Wait, &mut |at, record| {
+                    let offset = block.offset + block.span(at).0 as u64;
+                    let meta = decode_meta(segment, offset, &record)?;
+                    each(&meta.as_meta(record.revision, record.tombstone));
+                    Ok(ControlFlow::Continue(()))
+                })?;
+            }
+        }
+        let (segment, ledger) = (self.unsealed(), &self.ledgers[self.ledgers.len() - 1]);
+        for at in (0..self.open_len).filter(|at| !ledger.is_dead(segment.records() + *at as u32)) {
+            let record = self.open.get(at);
+            let meta = decode_meta(segment, segment.end(), record)?;
+            each(&meta.as_meta(record.revision, record.tombstone));
+        }
+        Ok(())
+    }
 }
 
 /// Checks that the segment belongs to the member that owns the raft log: each member has its own

@@ -2,6 +2,7 @@
 //!
 //! Source: upstream 3.4 `etcdserver/api/v2http/client_auth.go`, `etcdserver/api/v2auth/`.
 
+use std::iter;
 use std::sync::Arc;
 
 use http::{Method, Response, StatusCode};
@@ -13,7 +14,7 @@ use transport::grpc::body::Body;
 
 use super::accounts::{self, GUEST, ROOT, Role, User};
 use super::context::RequestContext;
-use super::{access, answers, store};
+use super::{access, answers, bodies, store};
 use crate::admission::{Cost, admitted};
 use crate::http::wrong_method;
 
@@ -100,15 +101,16 @@ fn read(member: &Member, path: &str) -> Option<Vec<u8>> {
     view.v2().value(path.as_bytes()).map(Vec::from)
 }
 
-/// Names of all users or roles, in order.
-fn names(member: &Member, kind: &str) -> Vec<String> {
+/// Names of all users or roles, in order. They are read on demand.
+fn names(member: &Member, kind: &str) -> impl Iterator<Item = String> + use<> {
     let dir = format!("{DIR}/{kind}");
-    let Ok(event) = member.view.load().v2().get(dir.as_bytes(), false) else {
-        return Vec::new();
-    };
-    let name = |key: &[u8]| String::from_utf8_lossy(&key[dir.len() + 1..]).into_owned();
-    let below = event.below.iter();
-    below.map(|(_, node)| name(&node.key)).collect()
+    let listed = member.view.load().v2().list(dir.as_bytes(), false);
+    let below = listed
+        .ok()
+        .and_then(|(_, below)| below)
+        .into_iter()
+        .flatten();
+    below.map(move |(_, node)| String::from_utf8_lossy(&node.key[dir.len() + 1..]).into_owned())
 }
 
 /// Answers a path below `/v2/auth`. `None`: there is no such path.
@@ -138,8 +140,8 @@ pub(crate) async fn answer(context: &RequestContext<'_>) -> Option<Response<Body
     );
     let outcome = match (kind, group) {
         ("enable", _) => switch(context).await,
-        ("users", _) => Ok(all_users(context.member())),
-        ("roles", _) => Ok(all_roles(context.member())),
+        ("users", _) => all_users(context).await,
+        ("roles", _) => all_roles(context).await,
         (_, "users") => for_user(context, &name).await,
         _ => for_role(context, &name).await,
     };
@@ -197,59 +199,67 @@ async fn switch(context: &RequestContext<'_>) -> Result<Response<Body>, RequestE
     Ok(answers::json(""))
 }
 
-fn all_users(member: &Member) -> Response<Body> {
-    let users = names(member, "users").into_iter();
-    let users = users.filter_map(|name| user(member, &name).ok());
-    let shown = users.map(|user| {
-        // Roles that are gone are left out here.
-        let roles = user
-            .roles()
-            .iter()
-            .filter_map(|name| role(member, name).ok());
-        write_user(&user.name, &roles.collect::<Vec<Role>>())
+async fn all_users(context: &RequestContext<'_>) -> Result<Response<Body>, RequestError> {
+    let member = context.member().clone();
+    let users = names(&member, "users")
+        .filter_map(move |name| Some(user_parts(member.clone(), user(&member, &name).ok()?)));
+    streamed(context, collection("users", users)).await
+}
+
+async fn all_roles(context: &RequestContext<'_>) -> Result<Response<Body>, RequestError> {
+    let member = context.member().clone();
+    let before = names(&member, "roles").take_while(|name| name.as_str() < ROOT);
+    let after = names(&member, "roles").skip_while(|name| name.as_str() < ROOT);
+    let names = before.chain([ROOT.to_owned()]).chain(after);
+    let roles = names.filter_map(move |name| role(&member, &name).ok());
+    let roles = roles.map(|role| iter::once(written(|out| role.write(out))));
+    streamed(context, collection("roles", roles)).await
+}
+
+/// Each user is shown with whole roles, so a response can be much larger than all that is stored.
+async fn streamed(
+    context: &RequestContext<'_>,
+    parts: impl Iterator<Item = Vec<u8>> + 'static,
+) -> Result<Response<Body>, RequestError> {
+    let mut response = answers::json("");
+    let parts = parts.chain([b"\n".to_vec()]);
+    *response.body_mut() = bodies::joined(context, parts).await.map_err(unavailable)?;
+    Ok(response)
+}
+
+/// The parts of an object with a list of items.
+fn collection<I: Iterator<Item = Vec<u8>>>(
+    name: &'static str,
+    items: impl Iterator<Item = I>,
+) -> impl Iterator<Item = Vec<u8>> {
+    list(format!("{{\"{name}\":"), items, ("[", "null"))
+}
+
+/// The parts of a user with whole roles. Roles that are gone are left out.
+fn user_parts(member: Arc<Member>, user: User) -> impl Iterator<Item = Vec<u8>> {
+    let mut head = b"{\"user\":".to_vec();
+    v2::write_string(&mut head, user.name.as_bytes());
+    let roles = user.roles.into_iter().flatten();
+    let roles = roles.filter_map(move |name| role(&member, &name).ok());
+    let roles = roles.map(|role| iter::once(written(|out| role.write(out))));
+    list(head, roles, (",\"roles\":[", ""))
+}
+
+/// The parts of an object that begins with `head` and ends in a list. `open` begins the list, and `none`
+/// stands for an empty one.
+fn list<I: Iterator<Item = Vec<u8>>>(
+    head: impl Into<Vec<u8>>,
+    items: impl Iterator<Item = I>,
+    (open, none): (&'static str, &'static str),
+) -> impl Iterator<Item = Vec<u8>> {
+    let mut items = items.enumerate().peekable();
+    let end = if items.peek().is_some() { "]" } else { none };
+    let items = items.flat_map(move |(at, parts)| {
+        iter::once(if at == 0 { open } else { "," }.into()).chain(parts)
     });
-    collection("users", shown.collect())
-}
-
-fn all_roles(member: &Member) -> Response<Body> {
-    let mut names = names(member, "roles");
-    names.push(ROOT.to_owned());
-    names.sort();
-    let roles = names.iter().filter_map(|name| role(member, name).ok());
-    collection(
-        "roles",
-        roles.map(|role| written(|out| role.write(out))).collect(),
-    )
-}
-
-fn collection(name: &str, items: Vec<Vec<u8>>) -> Response<Body> {
-    let mut body = format!("{{\"{name}\":").into_bytes();
-    if items.is_empty() {
-        body.extend(b"null");
-    } else {
-        body.push(b'[');
-        body.extend(items.join(&b','));
-        body.push(b']');
-    }
-    body.extend(b"}\n");
-    answers::json(body)
-}
-
-/// A user with whole roles.
-fn write_user(name: &str, roles: &[Role]) -> Vec<u8> {
-    written(|out| {
-        out.extend(b"{\"user\":");
-        v2::write_string(out, name.as_bytes());
-        for (at, role) in roles.iter().enumerate() {
-            let before: &[u8] = if at == 0 { b",\"roles\":[" } else { b"," };
-            out.extend(before);
-            role.write(out);
-        }
-        if !roles.is_empty() {
-            out.push(b']');
-        }
-        out.push(b'}');
-    })
+    iter::once(head.into())
+        .chain(items)
+        .chain([format!("{end}}}").into()])
 }
 
 fn written(write: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
@@ -284,9 +294,10 @@ async fn for_user(
         }
         _ => {
             let user = user(context.member(), name)?;
-            let roles = user.roles().iter().map(|name| role(context.member(), name));
-            let roles = roles.collect::<Result<Vec<Role>, _>>()?;
-            Ok(line(write_user(&user.name, &roles)))
+            for name in user.roles() {
+                role(context.member(), name)?;
+            }
+            streamed(context, user_parts(context.member().clone(), user)).await
         }
     }
 }

@@ -36,37 +36,60 @@ pub(crate) async fn listing(
     event: &Event,
     below: Below,
 ) -> Result<Body, Error> {
-    let mut text = Vec::new();
-    let listing = Listing::begin(&mut text, (event, below), v2::KEYS.as_bytes(), now_ns());
-    let (first, rest) = piece(client, listing, text).await?;
-    if rest.is_none() {
+    let mut head = Vec::new();
+    let mut rest = Some(Listing::begin(
+        &mut head,
+        (event, below),
+        v2::KEYS.as_bytes(),
+        now_ns(),
+    ));
+    let parts = std::iter::from_fn(move || {
+        let mut text = std::mem::take(&mut head);
+        rest = rest.take()?.write(&mut text, PIECE_BYTES);
+        text.extend(rest.is_none().then_some(b'\n'));
+        Some(text)
+    });
+    joined(client, parts).await
+}
+
+/// A body of parts that are made while the client reads. A short one is sent whole.
+pub(crate) async fn joined(
+    client: &impl Client,
+    mut parts: impl Iterator<Item = Vec<u8>> + 'static,
+) -> Result<Body, Error> {
+    let (first, is_last) = piece(client, &mut parts).await?;
+    if is_last {
         return Ok(Body::Full(Some(first)));
     }
-    let others = stream::try_unfold((Anonymous::of(client), rest), async |(client, rest)| {
-        let Some(listing) = rest else {
-            return Ok::<_, Error>(None);
-        };
-        // Other calls of the thread go on meanwhile.
-        tokio::task::yield_now().await;
-        let (piece, rest) = piece(&client, listing, Vec::new()).await?;
-        Ok(Some((piece, (client, rest))))
-    });
+    let others = stream::try_unfold(
+        (Anonymous::of(client), Some(parts)),
+        async |(client, parts)| {
+            let Some(mut parts) = parts else {
+                return Ok::<_, Error>(None);
+            };
+            // Other calls of the thread go on meanwhile.
+            tokio::task::yield_now().await;
+            let (piece, is_last) = piece(&client, &mut parts).await?;
+            Ok((!piece.is_empty()).then(|| (piece, (client, (!is_last).then_some(parts)))))
+        },
+    );
     Ok(Body::Parts(Box::pin(
         stream::iter([Ok(first)]).chain(others.err_into()),
     )))
 }
 
-/// Adds the next nodes to `text`, and returns it with the rest of the listing.
+/// Joins the next parts. Also returns whether there are surely no more.
 async fn piece(
     client: &impl Client,
-    listing: Listing,
-    mut text: Vec<u8>,
-) -> Result<(Bytes, Option<Listing>), Error> {
-    let rest = listing.write(&mut text, PIECE_BYTES);
-    if rest.is_none() {
-        text.push(b'\n');
+    parts: &mut impl Iterator<Item = Vec<u8>>,
+) -> Result<(Bytes, bool), Error> {
+    let mut text = parts.next().unwrap_or_default();
+    while text.len() < PIECE_BYTES
+        && let Some(part) = parts.next()
+    {
+        text.extend(part);
     }
     let bytes = text.len();
     let permit = admit(client, Cost::Response { bytes, kept: bytes }).await?;
-    Ok((permit.into_hold().attach(text), rest))
+    Ok((permit.into_hold().attach(text), bytes < PIECE_BYTES))
 }

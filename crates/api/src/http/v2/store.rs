@@ -78,6 +78,21 @@ pub(crate) fn request(method: &str, path: Vec<u8>) -> pb::Request {
     }
 }
 
+/// Shorter paths are not looked up: all their directories take a few KB.
+const SHORT_PATH_BYTES: usize = 128;
+
+/// Size of the directories that a request creates on the way, if it adds any `bytes`.
+fn parents_bytes(member: &member::Member, request: &pb::Request, bytes: u64) -> u64 {
+    if bytes == 0 || request.path().len() < SHORT_PATH_BYTES {
+        return 0;
+    }
+    member
+        .view
+        .load()
+        .v2()
+        .missing_parents_bytes(request.path())
+}
+
 /// Puts a request through the log. The result is the same on every member.
 pub(crate) async fn write(
     context: &RequestContext<'_>,
@@ -85,9 +100,12 @@ pub(crate) async fn write(
 ) -> Result<Arc<Event>, StoreError> {
     let (member, bytes) = (context.member(), quota::v2_cost(&request));
     admission::quota::check(context, bytes).await?;
-    let permit = admit(context, Cost::V2Write(bytes))
-        .await
-        .map_err(member::Error::from)?;
+    let permit = admit(
+        context,
+        Cost::V2Write(bytes + parents_bytes(member, &request, bytes)),
+    )
+    .await
+    .map_err(member::Error::from)?;
     member.may_write_v2().map_err(StoreError::Rejected)?;
     member
         .check_v2_update(&request)

@@ -21,7 +21,7 @@ use transport::streams;
 use super::context::RequestContext;
 use super::store::StoreError;
 use super::{answers, bodies};
-use crate::admission::Anonymous;
+use crate::admission::{Anonymous, Cost, Permit, admit_now};
 
 pub(crate) fn answer(
     context: &RequestContext,
@@ -36,6 +36,8 @@ pub(crate) fn answer(
         is_stream: request.stream(),
         from: request.since(),
     };
+    let permit = admit_now(context, Cost::Watcher(wanted.path.len()));
+    let permit = permit.map_err(member::Error::from)?;
     let capacity = if wanted.is_stream { BUFFERED_MAX } else { 1 };
     let (sender, events) = mpsc::channel(capacity);
     let started = member.v2_watchers().watch(&wanted, V2Outlet(sender));
@@ -46,6 +48,7 @@ pub(crate) fn answer(
         past: started.past.into(),
         events,
         watcher: started.watcher,
+        _permit: permit,
         left: match wanted.is_stream {
             _ if member.v2_watches_end() => 0,
             true => usize::MAX,
@@ -75,6 +78,7 @@ struct Events {
     /// Closed by the hub when the client reads too slowly or the member stops.
     events: mpsc::Receiver<Arc<Event>>,
     watcher: Option<WatcherId>,
+    _permit: Permit,
     /// Events that the client still wants.
     left: usize,
 }

@@ -266,6 +266,9 @@ impl TextRequest<'_> {
         let ended = || Error::internal("the watch has ended");
         let (created, _) = answers.next().await.ok_or_else(ended)??;
         if created.canceled {
+            if created.cancel_reason == error::TOO_MANY_REQUESTS.text {
+                return Err(Error::from(&error::TOO_MANY_REQUESTS));
+            }
             if created.cancel_reason == error::PERMISSION_DENIED.long_text() {
                 return Err(Error::from(&error::PERMISSION_DENIED));
             }

@@ -1,15 +1,18 @@
-//! Sorts the descriptions of records by key, in little more memory than the index of them needs.
+//! Sorts the keys of all records, in less memory than the index of them needs.
 //!
-//! They are sorted in runs of a few MiB. A run is packed: each key keeps only what differs from the one
-//! before. A [`Merge`] reads all runs side by side, and frees what it has passed.
+//! They are sorted in runs of a few MiB. A run is packed: it has each key once, with only what differs
+//! from the one before. A [`Merge`] reads all runs side by side, and frees what it has passed. Runs are
+//! also merged while they are collected, before keys that several of them have take much memory.
 
 use std::cmp::Ordering;
 use std::collections::binary_heap::PeekMut;
 use std::collections::{BinaryHeap, VecDeque};
+use std::ops::Range;
 
 use bytes::{Buf as _, Bytes};
 use prost::encoding::{decode_varint, encode_varint};
 
+use crate::footprint::IndexSize;
 use crate::mvcc::history::Stamp;
 
 /// Bytes of the descriptions that are sorted at once.
@@ -19,48 +22,58 @@ const CHUNK_BYTES: usize = if cfg!(test) { 200 } else { 32 << 10 };
 /// The same for long keys. The allocator frees a chunk of this size by itself; smaller ones share their
 /// pages with neighbours that are passed much later.
 const LARGE_CHUNK_BYTES: usize = if cfg!(test) { 400 } else { 1 << 20 };
-/// Runs are merged while they are collected if their items have more than this on average. The index
-/// has each key once, and each run would have it again.
-const ITEM_BYTES_SHORT: u64 = 80;
+/// Bytes by which a key in the index is larger than in a run, at least. So much may be spent on repetitions.
+const SPARE_BYTES: u64 = 24;
 /// Eight numbers.
 const NUMBERS_BYTES_MAX: usize = 80;
 
-/// A record, without its key.
+/// The records of a key: the oldest one, and the lease of the newest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Item {
-    /// Its position among all records.
+    /// Position among all records.
     pub ordinal: u64,
     pub stamp: Stamp,
     pub lease: i64,
 }
 
 /// Collects items.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub(super) struct Runs {
     packed: Vec<VecDeque<Bytes>>,
     packed_bytes: u64,
-    /// The same, after they were last merged into one.
-    merged_bytes: u64,
+    /// The keys of all packed runs, with repetitions.
+    size: IndexSize,
+    /// Number and bytes of the packed items whose key may be in an earlier run.
+    repeated: (u64, u64),
     is_forgotten: bool,
-    /// Bytes of the different keys of each packed run.
-    packed_key_bytes: u64,
-    /// The run that is not sorted yet: its keys, and each item with the place of its key.
+    /// The run that is not sorted yet.
     keys: Vec<u8>,
-    items: Vec<(usize, usize, Item)>,
+    items: Vec<Unsorted>,
+}
+
+struct Unsorted {
+    /// Its place in [`Runs::keys`].
+    key: Range<usize>,
+    item: Item,
+    may_repeat: bool,
 }
 
 impl Runs {
-    pub(super) fn push(&mut self, key: &[u8], item: Item) {
+    /// `may_repeat`: an earlier item may have this key. It only decides when runs are merged.
+    pub(super) fn push(&mut self, key: &[u8], item: Item, may_repeat: bool) {
         let start = self.keys.len();
         self.keys.extend_from_slice(key);
-        self.items.push((start, self.keys.len(), item));
+        let key = start..self.keys.len();
+        self.items.push(Unsorted {
+            key,
+            item,
+            may_repeat,
+        });
         if self.keys.len() + size_of_val(&self.items[..]) >= RUN_BYTES {
             self.pack();
-            let has_grown = self.packed_bytes > self.merged_bytes + self.merged_bytes / 16;
-            if has_grown
-                && !self.is_forgotten
-                && self.packed_bytes > item.ordinal * ITEM_BYTES_SHORT
-            {
+            let (items, bytes) = self.repeated;
+            let spare = ((self.size.keys - items) * SPARE_BYTES).max(self.packed_bytes / 16);
+            if bytes > RUN_BYTES as u64 + spare && !self.is_forgotten {
                 self.merge();
             }
         }
@@ -68,21 +81,12 @@ impl Runs {
 
     fn merge(&mut self) {
         let mut run = Packer::default();
-        Merge::of(std::mem::take(&mut self.packed)).for_each(|key, item, _| run.push(key, item));
-        (self.packed_bytes, self.packed_key_bytes) = (0, 0);
-        self.add(run);
-        self.merged_bytes = self.packed_bytes;
-    }
-
-    fn add(&mut self, mut run: Packer) {
-        run.end_chunk(0);
-        self.packed_bytes += run
-            .chunks
-            .iter()
-            .map(|chunk| chunk.len() as u64)
-            .sum::<u64>();
-        self.packed_key_bytes += run.key_bytes;
-        self.packed.push(run.chunks);
+        (self.packed_bytes, self.size, self.repeated) = Default::default();
+        Merge::of(std::mem::take(&mut self.packed)).for_each(|key, item| {
+            self.packed_bytes += run.push(key, item);
+            self.size.add_key(key, item.lease != 0);
+        });
+        self.packed.push(run.finish());
     }
 
     /// Bytes of all runs that were packed.
@@ -90,16 +94,16 @@ impl Runs {
         self.packed_bytes
     }
 
-    /// A bound for [`Runs::key_bytes`] that costs nothing.
-    pub(super) fn key_bytes_at_most(&self) -> u64 {
-        self.packed_key_bytes + self.keys.len() as u64
+    /// A bound for [`Runs::size`] that costs nothing.
+    pub(super) fn size_at_most(&self) -> IndexSize {
+        self.size
     }
 
-    /// Bytes of all different keys.
-    pub(super) fn key_bytes(&self) -> u64 {
-        let ([merge, _], mut bytes) = (self.clone().merged_twice(), 0);
-        merge.for_each(|key, _, before| bytes += before.map_or(key.len() as u64, |_| 0));
-        bytes
+    /// The different keys of all runs that were packed.
+    pub(super) fn size(&self) -> IndexSize {
+        let mut size = IndexSize::default();
+        Merge::of(self.packed.clone()).for_each(|key, item| size.add_key(key, item.lease != 0));
+        size
     }
 
     pub(super) fn forget_packed(&mut self) {
@@ -107,22 +111,38 @@ impl Runs {
         self.is_forgotten = true;
     }
 
-    /// Returns all items twice, sorted by key and then by ordinal. Memory is freed as the second merge
-    /// passes it, so read the first one to its end before.
-    pub(super) fn merged_twice(mut self) -> [Merge; 2] {
-        self.pack();
-        [self.packed.clone(), self.packed].map(Merge::of)
+    pub(super) fn is_forgotten(&self) -> bool {
+        self.is_forgotten
     }
 
-    fn pack(&mut self) {
-        let key = |(start, end, _): &(usize, usize, Item)| &self.keys[*start..*end];
+    /// All keys, in order.
+    pub(super) fn merged(mut self) -> Merge {
+        self.pack();
+        Merge::of(self.packed)
+    }
+
+    /// Makes a run of the items that are not sorted yet.
+    pub(super) fn pack(&mut self) {
+        let key = |unsorted: &Unsorted| &self.keys[unsorted.key.clone()];
         let order = |a: &_, b: &_| key(a).cmp(key(b));
-        (self.items).sort_unstable_by(|a, b| order(a, b).then(a.2.ordinal.cmp(&b.2.ordinal)));
+        (self.items).sort_unstable_by(|a, b| order(a, b).then(a.item.ordinal.cmp(&b.item.ordinal)));
         let mut run = Packer::default();
-        for place in &self.items {
-            run.push(key(place), place.2);
+        for versions in self.items.chunk_by(|a, b| key(a) == key(b)) {
+            let (oldest, lease) = (&versions[0], versions[versions.len() - 1].item.lease);
+            let bytes = run.push(
+                key(oldest),
+                Item {
+                    lease,
+                    ..oldest.item
+                },
+            );
+            self.packed_bytes += bytes;
+            self.size.add_key(key(oldest), lease != 0);
+            if oldest.may_repeat {
+                self.repeated = (self.repeated.0 + 1, self.repeated.1 + bytes);
+            }
         }
-        self.add(run);
+        self.packed.push(run.finish());
         self.keys.clear();
         self.items.clear();
     }
@@ -134,12 +154,11 @@ struct Packer {
     chunks: VecDeque<Bytes>,
     chunk: Vec<u8>,
     before: Vec<u8>,
-    /// Bytes of the different keys.
-    key_bytes: u64,
 }
 
 impl Packer {
-    fn push(&mut self, key: &[u8], item: Item) {
+    /// Returns the bytes that it takes.
+    fn push(&mut self, key: &[u8], item: Item) -> u64 {
         let shared = key
             .iter()
             .zip(&self.before)
@@ -155,7 +174,7 @@ impl Packer {
                 CHUNK_BYTES
             }));
         }
-        let capacity = self.chunk.capacity();
+        let (start, capacity) = (self.chunk.len(), self.chunk.capacity());
         for number in [
             shared as u64,
             suffix.len() as u64,
@@ -171,10 +190,15 @@ impl Packer {
         }
         self.chunk.extend_from_slice(suffix);
         assert_eq!(self.chunk.capacity(), capacity, "the item had room");
-        if key != self.before {
-            self.key_bytes += key.len() as u64;
-            key.clone_into(&mut self.before);
-        }
+        key.clone_into(&mut self.before);
+        (self.chunk.len() - start) as u64
+    }
+
+    fn finish(mut self) -> VecDeque<Bytes> {
+        // A run of few keys would keep a whole chunk.
+        self.chunk = self.chunk.to_vec();
+        self.end_chunk(0);
+        self.chunks
     }
 
     fn end_chunk(&mut self, next_bytes: usize) {
@@ -196,22 +220,33 @@ impl Merge {
         }
     }
 
-    /// Passes on each item with its key, and the item before it if that has the same key.
-    pub(super) fn for_each(mut self, mut visit: impl FnMut(&[u8], Item, Option<Item>)) {
-        let (mut key, mut last) = (Vec::new(), None::<Item>);
+    /// Passes on each key once.
+    pub(super) fn for_each(mut self, mut visit: impl FnMut(&[u8], Item)) {
+        let (mut key, mut joined) = (Vec::new(), None::<Item>);
         while let Some(mut cursor) = self.cursors.peek_mut() {
             let order = cursor.key.cmp(&key);
-            let before = last.filter(|_| order.is_eq());
-            assert!(
-                order.is_ge() && before.is_none_or(|before| before.ordinal < cursor.item.ordinal),
-                "runs are sorted"
-            );
-            key.clone_from(&cursor.key);
-            last = Some(cursor.item);
-            visit(&key, cursor.item, before);
+            assert!(order.is_ge(), "runs are sorted");
+            match &mut joined {
+                Some(oldest) if order.is_eq() => {
+                    assert!(
+                        oldest.ordinal < cursor.item.ordinal,
+                        "older runs come first"
+                    );
+                    oldest.lease = cursor.item.lease;
+                }
+                _ => {
+                    if let Some(item) = joined.replace(cursor.item) {
+                        visit(&key, item);
+                    }
+                    key.clone_from(&cursor.key);
+                }
+            }
             if !cursor.advance() {
                 PeekMut::pop(cursor);
             }
+        }
+        if let Some(item) = joined {
+            visit(&key, item);
         }
     }
 }
@@ -295,48 +330,53 @@ impl Eq for Cursor {}
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use storage::disk::enumerate::Rng;
     use storage::segments::Revision;
 
     use super::*;
 
-    #[test]
-    fn versions_of_a_long_key_share_it() {
-        let mut runs = Runs::default();
-        for ordinal in 0..1_000 {
-            let key = format!("{:.<900}", ordinal % 100);
+    /// The most bytes that the runs had.
+    fn peak_of(keys: u64, key_bytes: usize) -> u64 {
+        let (mut runs, mut peak) = (Runs::default(), 0);
+        for ordinal in 0..50 * keys {
+            let key = format!("{:.<key_bytes$}", ordinal % keys);
             let stamp = Stamp::tombstone(Default::default());
-            runs.push(
-                key.as_bytes(),
-                Item {
-                    ordinal,
-                    stamp,
-                    lease: 0,
-                },
-            );
-            assert!(runs.packed_bytes() < 110_000, "at {ordinal}");
+            let item = Item {
+                ordinal,
+                stamp,
+                lease: 0,
+            };
+            runs.push(key.as_bytes(), item, ordinal >= keys);
+            peak = peak.max(runs.packed_bytes());
         }
-        assert_eq!(runs.key_bytes(), 90_000);
-        let ([merge, _], mut items) = (runs.merged_twice(), 0);
-        merge.for_each(|_, _, _| items += 1);
-        assert_eq!(items, 1_000);
+        runs.pack();
+        assert_eq!(runs.size().key_bytes, keys * key_bytes as u64);
+        peak
+    }
+
+    #[test]
+    fn memory_follows_the_keys_and_not_their_versions() {
+        assert!(peak_of(100, 900) < 110_000);
+        assert!(peak_of(1_000, 8) < 48_000);
     }
 
     #[test]
     fn many_runs_merge_as_one_sort_would() {
-        assert!(runs_that_merge_in_order(60) > 100);
+        assert!(runs_that_merge_in_order(false) > 100);
     }
 
     #[test]
-    fn so_do_runs_of_long_keys_that_were_merged_on_the_way() {
-        assert!(runs_that_merge_in_order(300) < 30);
+    fn so_do_runs_that_were_merged_on_the_way() {
+        assert!(runs_that_merge_in_order(true) < 100);
     }
 
-    /// Returns the number of runs at the end. A fifth of the keys has `long` bytes.
-    fn runs_that_merge_in_order(long: usize) -> usize {
-        let (mut dice, mut runs, mut expected) = (Rng(26), Runs::default(), Vec::new());
+    /// Returns the number of runs at the end.
+    fn runs_that_merge_in_order(may_repeat: bool) -> usize {
+        let (mut dice, mut runs, mut expected) = (Rng(26), Runs::default(), BTreeMap::new());
         for ordinal in 0..3000 {
-            let length = [0, 1, 2, 3, long][dice.below(5) as usize];
+            let length = [0, 1, 2, 3, 60][dice.below(5) as usize];
             let key: Vec<u8> = (0..length).map(|_| dice.below(3) as u8 * 127).collect();
             let mut number = || (dice.draw() >> dice.below(64)).cast_signed();
             let revision = Revision {
@@ -353,20 +393,13 @@ mod tests {
                 stamp,
                 lease,
             };
-            runs.push(&key, item);
-            expected.push((key, item));
+            runs.push(&key, item, may_repeat);
+            expected.entry(key).or_insert(item).lease = lease;
         }
-        let count = runs.packed.len();
-        expected.sort_by(|a, b| a.0.cmp(&b.0));
-        for merge in runs.merged_twice() {
-            let mut merged: Vec<(Vec<u8>, Item)> = Vec::new();
-            merge.for_each(|key, item, before| {
-                let last = merged.last().filter(|(last, _)| last == key);
-                assert_eq!(before, last.map(|(_, item)| *item));
-                merged.push((key.to_vec(), item));
-            });
-            assert!(merged == expected);
-        }
+        let (count, mut merged) = (runs.packed.len(), Vec::new());
+        runs.merged()
+            .for_each(|key, item| merged.push((key.to_vec(), item)));
+        assert!(merged.into_iter().eq(expected));
         count
     }
 }
