@@ -1,6 +1,7 @@
 //! The suites that need the machine for themselves: they assert short time limits, count slow
 //! events, measure memory, or change limits of the process.
 
+mod accounting;
 mod blackbox;
 mod disk_full;
 mod hostile;

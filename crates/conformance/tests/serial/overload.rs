@@ -4,7 +4,7 @@
 //! The member runs in a real control group where the test may make one. Elsewhere it gets
 //! `--memory-limit`. In both cases its peak is checked.
 
-mod capped;
+pub mod capped;
 mod large_effects;
 mod loads;
 

@@ -9,37 +9,52 @@ use conformance::programs::Program;
 use conformance::server::{Launch, Server};
 use rustix::process::Signal;
 
-const LIMIT_BYTES: u64 = 256 << 20;
-
 pub struct Capped {
     pub server: Server,
+    limit: u64,
     /// Dropped after the server.
-    _group: Option<Group>,
+    group: Option<Group>,
 }
 
 impl Capped {
     pub fn start(program: &Program) -> Capped {
-        let group = Group::new();
+        Capped::within(program, 256 << 20, |launch| launch)
+    }
+
+    /// A member that may have `limit` bytes, with further settings.
+    pub fn within(program: &Program, limit: u64, set: impl FnOnce(Launch) -> Launch) -> Capped {
+        let group = Group::new(limit);
         let launch = match &group {
             Some(Group(folder)) => {
                 let enter = format!("echo $$ >{}/cgroup.procs", folder.display());
                 behind(&enter, program)
             }
-            None => Launch::new(program).flags([format!("--memory-limit={LIMIT_BYTES}")]),
+            None => Launch::new(program).flags([format!("--memory-limit={limit}")]),
         };
         Capped {
-            server: launch.start(),
-            _group: group,
+            server: set(launch).start(),
+            limit,
+            group,
         }
+    }
+
+    /// Whether the kernel enforces the limit.
+    pub fn has_cgroup(&self) -> bool {
+        self.group.is_some()
+    }
+
+    /// The most memory that this process has had, in bytes.
+    pub fn peak(&self) -> u64 {
+        // The kernel can take back the pages of the program's file.
+        let of_files = self.server.memory_kib("RssFile:").expect("it runs");
+        (self.server.peak_kib() - of_files) << 10
     }
 
     /// Checks that it runs, and has always kept to the limit.
     pub fn check(&mut self) {
         assert!(self.server.is_running(), "{}", self.server.log());
-        // The kernel can take back the pages of the program's file.
-        let of_files = self.server.memory_kib("RssFile:").expect("it runs");
-        let peak = (self.server.peak_kib() - of_files) << 10;
-        assert!(peak < LIMIT_BYTES, "{} MiB", peak >> 20);
+        let peak = self.peak();
+        assert!(peak < self.limit, "{} MiB", peak >> 20);
     }
 
     pub fn restart(&mut self, signal: Signal) {
@@ -80,7 +95,7 @@ fn own_group() -> Option<(PathBuf, bool)> {
 struct Group(PathBuf);
 
 impl Group {
-    fn new() -> Option<Group> {
+    fn new(limit: u64) -> Option<Group> {
         let (own, is_old) = own_group()?;
         let name = format!(
             "quorate-{}-{:?}",
@@ -96,7 +111,7 @@ impl Group {
             "memory.max"
         };
         let file = Some(group.0.join(file)).filter(|file| file.exists())?;
-        fs::write(file, LIMIT_BYTES.to_string()).ok()?;
+        fs::write(file, limit.to_string()).ok()?;
         Some(group)
     }
 }
