@@ -72,7 +72,10 @@ impl<'a> Promotion<'a> {
                 return Ok(listing);
             }
             let request = pb::MemberPromoteRequest { id };
-            let answer = self.quorum.call(Method::MemberPromote, &request).await;
+            let answer = self
+                .quorum
+                .call_leader(&listing, Method::MemberPromote, &request)
+                .await;
             // The next listing shows the outcome, also of a call whose answer was lost.
             match answer {
                 Ok(pb::MemberPromoteResponse { .. }) => continue,

@@ -3,6 +3,8 @@
 //! Commands that change the members in several steps decide each step from a [`Listing`], and so
 //! need not know whether a call without an answer was carried out.
 
+use std::time::Duration;
+
 use client::{Channel, Endpoint, Error};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
@@ -10,8 +12,12 @@ use prost::Message;
 use proto::error::{self, Code};
 use proto::etcdserverpb as pb;
 use proto::methods::Method;
+use tokio::time::Instant;
 
 use super::session::Session;
+
+/// Time limit for finding the leader, whose client URLs may be unreachable from here.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The cluster, no older than the call that asked for it.
 #[derive(Debug)]
@@ -88,6 +94,36 @@ impl Quorum {
     ) -> Result<R, Error> {
         let voter = self.voter.as_ref().expect("a listing comes before a call");
         voter.unary(method, request, self.session.deadline()).await
+    }
+
+    /// Like [`Quorum::call`], but to the leader if it responds at its client URLs. A follower that
+    /// forwards a call loses the identity from a client certificate, and older etcd also the token.
+    pub(super) async fn call_leader<Q: Message, R: Message + Default>(
+        &self,
+        listing: &Listing,
+        method: Method,
+        request: &Q,
+    ) -> Result<R, Error> {
+        match self.other_leader(listing).await {
+            Some(leader) => leader.unary(method, request, self.session.deadline()).await,
+            None => self.call(method, request).await,
+        }
+    }
+
+    async fn other_leader(&self, listing: &Listing) -> Option<Channel> {
+        let status = async |member: &Channel| {
+            let deadline = Some(Instant::now() + LEADER_TIMEOUT);
+            let status = member.unary(Method::Status, &pb::StatusRequest {}, deadline);
+            let status: pb::StatusResponse = status.await.ok()?;
+            Some((status.header?.member_id, status.leader))
+        };
+        let voter = self.voter.as_ref()?;
+        let (_, id) = status(voter).await.filter(|(own, leader)| own != leader)?;
+        let urls = listing.member(id)?.client_ur_ls.iter();
+        let endpoints = urls.map(|url| Endpoint::in_list(url)).collect();
+        let leader = voter.with_token_to(endpoints).await.ok()?;
+        // Members that advertise localhost all have the same URL.
+        (status(&leader).await?.0 == id).then_some(leader)
     }
 }
 
