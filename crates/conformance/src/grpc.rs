@@ -11,6 +11,7 @@ use prost::Message;
 use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
 /// Time limit of one call.
@@ -118,6 +119,13 @@ impl Grpc {
         let transport = |e: std::io::Error| Failure::Transport(e.to_string());
         let stream = TcpStream::connect(server).await.map_err(transport)?;
         stream.set_nodelay(true).map_err(transport)?;
+        Grpc::over(stream).await
+    }
+
+    /// Starts HTTP/2 on an open connection, such as one with TLS.
+    pub async fn over(
+        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    ) -> Result<Grpc, Failure> {
         let mut settings = h2::client::Builder::new();
         settings
             .initial_window_size(1 << 24)

@@ -30,6 +30,7 @@
 //! | `QUORATE_REQUIRE_ALL=1` | a suite that cannot run fails instead of being skipped (CI) |
 //! | `QUORATE_OPS`, `QUORATE_ROUNDS`, `QUORATE_SEED` | amount of work, and the seed to repeat |
 //! | `QUORATE_BLACKBOX_SECONDS`, `QUORATE_KILLS`, `QUORATE_POWER_CUTS` | length of `blackbox` |
+//! | `QUORATE_SEEDS`, `QUORATE_JOBS` | number of seeds of `operator`, and how many run at once |
 //! | `QUORATE_UNDER_TEST` | the folder of a real etcd for `blackbox` or `v2_programs`, not ours |
 //! | `QUORATE_REFERENCE` | the folder of the real etcd to compare with, for instance `etcd-3.5.1` |
 

@@ -141,7 +141,8 @@ impl Client {
         Ok(stream)
     }
 
-    fn config(&self) -> ClientConfig {
+    /// These settings for another client that uses rustls.
+    pub fn config(&self) -> ClientConfig {
         let mut provider = crypto::aws_lc_rs::default_provider();
         if !self.suites.is_empty() {
             provider.cipher_suites.retain(|suite| {

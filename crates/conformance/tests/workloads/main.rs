@@ -8,6 +8,7 @@ mod edge;
 mod examples;
 mod kill;
 mod mixed;
+mod operator;
 mod snapshot_damage;
 
 conformance::test_threads!(2);

@@ -1,0 +1,196 @@
+//! The table of actions.
+//!
+//! An action has a precondition on the [`Model`], and a function that draws its arguments, updates
+//! the model and returns the step. A step leaves every member running, except the one in
+//! [`Model::down`].
+
+mod disk;
+mod membership;
+mod process;
+mod recovery;
+mod wrong_data;
+
+use conformance::suite::Dice;
+
+use super::plan::{Model, Run};
+use super::world::{Outcome, World};
+
+pub use membership::bootstrap;
+
+pub struct Action {
+    pub name: &'static str,
+    /// Relative frequency among the actions that apply.
+    pub weight: u32,
+    /// Clients write meanwhile. Not for commands that are documented to lose concurrent writes.
+    pub under_load: bool,
+    pub applies: fn(&Model) -> bool,
+    pub plan: fn(&mut Model, &mut Dice) -> Planned,
+}
+
+/// The description of a step, and its code.
+pub type Planned = (String, Run);
+
+fn step(text: String, run: impl FnOnce(&mut World) -> Outcome + 'static) -> Planned {
+    (text, Box::new(run))
+}
+
+/// One member of Quorate can be stopped, and all data is right.
+fn may_stop_one(model: &Model) -> bool {
+    model.has_victim() && model.diverged.is_none()
+}
+
+/// All members run Quorate, and all data is right.
+fn may_recover(model: &Model) -> bool {
+    model.etcd.is_empty() && model.diverged.is_none()
+}
+
+pub const ACTIONS: &[Action] = &[
+    Action {
+        name: "kill",
+        weight: 4,
+        under_load: true,
+        applies: |model| model.has_victim() && model.is_healthy(),
+        plan: process::kill,
+    },
+    Action {
+        name: "start",
+        weight: 4,
+        under_load: true,
+        applies: |model| model.down.is_some(),
+        plan: process::start,
+    },
+    Action {
+        name: "restart in a loop",
+        weight: 2,
+        under_load: true,
+        applies: may_stop_one,
+        plan: process::restart_in_a_loop,
+    },
+    Action {
+        name: "kill all",
+        weight: 2,
+        under_load: true,
+        applies: |model| model.etcd.is_empty(),
+        plan: process::kill_all,
+    },
+    Action {
+        name: "stale flag",
+        weight: 2,
+        under_load: true,
+        applies: may_stop_one,
+        plan: process::stale_flag,
+    },
+    Action {
+        name: "migrate from etcd",
+        weight: 12,
+        under_load: true,
+        applies: |model| !model.etcd.is_empty() && model.down.is_none(),
+        plan: process::migrate_from_etcd,
+    },
+    Action {
+        name: "migrate to etcd",
+        weight: 3,
+        under_load: true,
+        applies: |model| model.settings.stays_at_3_5 && may_stop_one(model),
+        plan: process::migrate_to_etcd,
+    },
+    Action {
+        name: "wipe",
+        weight: 4,
+        under_load: true,
+        applies: may_stop_one,
+        plan: disk::wipe,
+    },
+    Action {
+        name: "old copy",
+        weight: 3,
+        under_load: true,
+        applies: may_stop_one,
+        plan: disk::old_copy,
+    },
+    Action {
+        name: "corrupt",
+        weight: 4,
+        under_load: true,
+        applies: |model| model.has_victim() && (model.diverged.is_none() || model.etcd.is_empty()),
+        plan: disk::corrupt,
+    },
+    Action {
+        name: "diverge",
+        weight: 5,
+        under_load: true,
+        applies: |model| model.has_spare() && model.is_healthy(),
+        plan: wrong_data::diverge,
+    },
+    Action {
+        name: "full backup",
+        weight: 2,
+        under_load: true,
+        applies: |model| model.has_victim() && model.down.is_none(),
+        plan: wrong_data::full_backup,
+    },
+    Action {
+        name: "await the verdict",
+        weight: 6,
+        under_load: true,
+        applies: |model| model.diverged.is_some() && model.etcd.is_empty(),
+        plan: wrong_data::await_verdict,
+    },
+    Action {
+        name: "add",
+        weight: 5,
+        under_load: true,
+        applies: |model| model.is_healthy() && model.members.len() < 4,
+        plan: membership::add,
+    },
+    Action {
+        name: "remove",
+        weight: 2,
+        under_load: true,
+        applies: may_stop_one,
+        plan: membership::remove,
+    },
+    Action {
+        name: "rejoin",
+        weight: 2,
+        under_load: true,
+        // Beside a diverged member, the others must still be a majority.
+        applies: |model| may_stop_one(model) || model.has_victim() && model.members.len() > 3,
+        plan: membership::rejoin,
+    },
+    Action {
+        name: "change addresses",
+        weight: 2,
+        under_load: true,
+        applies: may_stop_one,
+        plan: membership::change_addresses,
+    },
+    Action {
+        name: "force",
+        weight: 3,
+        under_load: false,
+        applies: may_recover,
+        plan: recovery::force,
+    },
+    Action {
+        name: "clone",
+        weight: 1,
+        under_load: false,
+        applies: |model| model.has_victim() && model.is_healthy(),
+        plan: recovery::clone,
+    },
+    Action {
+        name: "restore a backup",
+        weight: 3,
+        under_load: false,
+        applies: may_recover,
+        plan: recovery::restore_backup,
+    },
+    Action {
+        name: "restore a snapshot",
+        weight: 2,
+        under_load: false,
+        applies: |model| may_recover(model) && model.has_spare() && model.down.is_none(),
+        plan: recovery::restore_snapshot,
+    },
+];

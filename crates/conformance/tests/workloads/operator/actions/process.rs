@@ -1,0 +1,119 @@
+//! Actions that stop and start processes, and leave their data alone.
+
+use std::time::Duration;
+
+use conformance::suite::Dice;
+
+use super::{Planned, disk, step};
+use crate::operator::plan::{Model, one_in, pick};
+use crate::operator::world::{Outcome, World, require};
+
+pub const FORCE: &str = "--force-new-cluster";
+
+pub fn kill(model: &mut Model, dice: &mut Dice) -> Planned {
+    let member = model.victim(dice);
+    model.down = Some(member);
+    step(format!("kill m{member}, and leave it down"), move |world| {
+        world.kill(member);
+        disk::keep_copy(world, member)
+    })
+}
+
+pub fn start(model: &mut Model, dice: &mut Dice) -> Planned {
+    let member = model.victim(dice);
+    step(format!("start m{member}"), move |world| {
+        world.bring_up(&[member])
+    })
+}
+
+pub fn restart_in_a_loop(model: &mut Model, dice: &mut Dice) -> Planned {
+    let member = model.victim(dice);
+    let lives = [20, 50, 100, 200, 400].map(|most| dice.below(most));
+    step(
+        format!("restart m{member} in a loop, killed after {lives:?} ms"),
+        move |world| {
+            for life in lives {
+                world.kill(member);
+                world.start(member);
+                std::thread::sleep(Duration::from_millis(life));
+                let status = world.hosts[member].exit_status();
+                require(status.is_none(), format!("m{member} exited: {status:?}"))?;
+            }
+            world.kill(member);
+            world.bring_up(&[member])
+        },
+    )
+}
+
+pub fn kill_all(model: &mut Model, _: &mut Dice) -> Planned {
+    model.down = None;
+    let members = model.members.clone();
+    step("kill all members, and start them".into(), move |world| {
+        members.iter().for_each(|member| world.kill(*member));
+        world.bring_up(&members)
+    })
+}
+
+pub fn stale_flag(model: &mut Model, dice: &mut Dice) -> Planned {
+    let member = model.victim(dice);
+    step(
+        format!("reboot m{member} with a stale {FORCE}"),
+        move |world| {
+            world.take_down(member)?;
+            world.hosts[member].flags.push(FORCE);
+            world.bring_up(&[member])?;
+            // While the others are down, the flag would be taken at its word.
+            world.hosts[member].flags.clear();
+            let is_named = world.hosts[member].log().contains(FORCE);
+            require(
+                is_named,
+                format!("the log of m{member} does not name {FORCE}"),
+            )
+        },
+    )
+}
+
+pub fn migrate_from_etcd(model: &mut Model, dice: &mut Dice) -> Planned {
+    let mut members: Vec<_> = model.etcd.iter().copied().collect();
+    if one_in(dice, 2) {
+        members = vec![pick(dice, &members)];
+    }
+    model.etcd.retain(|member| !members.contains(member));
+    step(format!("migrate {members:?} from etcd"), move |world| {
+        members.into_iter().try_for_each(|member| {
+            world.take_down(member)?;
+            world.hosts[member].runs_etcd = false;
+            world.bring_up(&[member])
+        })
+    })
+}
+
+pub fn migrate_to_etcd(model: &mut Model, dice: &mut Dice) -> Planned {
+    let mut members = vec![model.victim(dice)];
+    if one_in(dice, 4) {
+        let first = members[0];
+        members.extend(model.ours().into_iter().filter(|member| *member != first));
+    }
+    model.etcd.extend(&members);
+    step(format!("migrate {members:?} to etcd"), move |world| {
+        members.into_iter().try_for_each(|member| {
+            world.take_down(member)?;
+            migrate_back(world, member)?;
+            world.hosts[member].runs_etcd = true;
+            world.bring_up(&[member])
+        })
+    })
+}
+
+/// Converts the directory of a stopped member to etcd's format.
+pub fn migrate_back(world: &World, member: usize) -> Outcome {
+    let release = if world.settings.stays_at_3_5 {
+        "3.5"
+    } else {
+        "3.7"
+    };
+    let dir = format!("--data-dir={}", world.hosts[member].data_dir().display());
+    world
+        .tool(&["migrate", "back", "--to", release, &dir])
+        .map(drop)
+}

@@ -1,0 +1,168 @@
+//! Disaster recovery: actions that make a new cluster from one directory, a backup or a snapshot.
+
+use conformance::grpc;
+use conformance::suite::Dice;
+use proto::etcdserverpb as pb;
+
+use super::process::FORCE;
+use super::{Planned, disk, step};
+use crate::operator::advice::{self, Start};
+use crate::operator::checks;
+use crate::operator::plan::{Model, one_in, pick};
+use crate::operator::world::{Addresses, Outcome, World, retry};
+
+/// The manual allows the loss of writes that only the lost members had. There are none: the last checks
+/// have read all writes from the survivor.
+pub fn force(model: &mut Model, dice: &mut Dice) -> Planned {
+    let mut running = model.ours();
+    running.retain(|member| model.down != Some(*member));
+    let survivor = pick(dice, &running);
+    let mut others = model.members.clone();
+    others.retain(|member| *member != survivor);
+    let [crashes, wipes, moves, keeps_flag] = [2, 2, 3, 2].map(|count| one_in(dice, count));
+    model.down = None;
+    let text = format!(
+        "force a new cluster on m{survivor} (killed: {crashes}, others wiped: {wipes}, all at new \
+         addresses: {moves}, flag left in place: {keeps_flag})"
+    );
+    step(text, move |world| {
+        others.iter().for_each(|member| world.kill(*member));
+        if crashes {
+            world.kill(survivor);
+        }
+        world.stop(survivor)?;
+        for member in world.members.clone().into_iter().filter(|_| moves) {
+            world.hosts[member].at = Addresses::free();
+        }
+        world.hosts[survivor].flags = vec![FORCE];
+        world.bring_up(&[survivor])?;
+        if !keeps_flag {
+            world.hosts[survivor].flags.clear();
+        }
+        advice::update_peer_url(world, survivor, survivor)?;
+        world.start_load();
+        others.into_iter().try_for_each(|member| {
+            if wipes {
+                disk::remove(&world.hosts[member].data_dir())?;
+            }
+            advice::rejoin(world, member, advice::REPLACE)
+        })
+    })
+}
+
+pub fn clone(model: &mut Model, dice: &mut Dice) -> Planned {
+    let member = model.victim(dice);
+    step(
+        format!("clone the cluster from a copy of m{member}"),
+        move |world| {
+            world.with_trial_host(|world, host| {
+                world.stop(member)?;
+                disk::copy(
+                    &world.hosts[member].data_dir(),
+                    &world.hosts[host].data_dir(),
+                )?;
+                world.bring_up(&[member])?;
+                world.hosts[host].flags.push(FORCE);
+                world.start(host);
+                checks::serves_the_model(world, host, "the clone")?;
+                // The original must not see this.
+                delete_all(world, host).map(drop)
+            })
+        },
+    )
+}
+
+/// A mistake that calls for a restore. Returns its revision.
+fn delete_all(world: &World, through: usize) -> Outcome<i64> {
+    let request = pb::DeleteRangeRequest {
+        key: "\0".into(),
+        range_end: "\0".into(),
+        ..Default::default()
+    };
+    let response: pb::DeleteRangeResponse = retry("a deletion", || {
+        world.call(through, grpc::DELETE_RANGE, &request)
+    })?;
+    Ok(response.header.map_or(0, |header| header.revision))
+}
+
+pub fn restore_backup(model: &mut Model, dice: &mut Dice) -> Planned {
+    let (members, rewinds) = (model.members.clone(), one_in(dice, 2));
+    model.down = None;
+    let point = if rewinds {
+        "before a deletion"
+    } else {
+        "at its newest point"
+    };
+    step(format!("restore the backup {point}"), move |world| {
+        let revision = world.write_round()?;
+        let mut point = Vec::new();
+        let mut last = revision;
+        if rewinds {
+            last = delete_all(world, world.sound()[0])?;
+            point = vec!["--revision".to_owned(), revision.to_string()];
+        }
+        checks::await_backup(world, last)?;
+        lose(world, &members)?;
+        for member in &members {
+            let flags: Vec<_> = point.iter().map(String::as_str).collect();
+            let said = checks::restore(world, *member, &members, &flags)?;
+            // The first restore prints the flags for the other members.
+            let advised = said.split_once("restore them with ");
+            if let Some((flags, _)) = advised.and_then(|(_, rest)| rest.split_once('.')) {
+                point = flags.split(' ').map(str::to_owned).collect();
+            }
+        }
+        world.bring_up(&members)
+    })
+}
+
+pub fn restore_snapshot(model: &mut Model, dice: &mut Dice) -> Planned {
+    let (members, missed) = (model.members.clone(), model.victim(dice));
+    step(
+        format!("restore a snapshot on all members but m{missed}"),
+        move |world| {
+            let (file, through) = (world.path("snapshot.db"), world.other_than(missed));
+            world.etcdctl(through, &["snapshot", "save", &file], None)?;
+            let old_id = cluster_id(world, through)?;
+            delete_all(world, missed)?;
+            world.stop(missed)?;
+            world.hosts[missed].flags.clear();
+            let restored: Vec<_> = members.iter().copied().filter(|m| *m != missed).collect();
+            lose(world, &restored)?;
+            for member in &restored {
+                let command = ["etcdutl", "snapshot", "restore", &file];
+                checks::restore_with(world, *member, &members, &command)?;
+            }
+            world.bring_up(&restored)?;
+            // A repository takes only one cluster, and the log asks for a new one.
+            if cluster_id(world, through)? != old_id {
+                world.repositories += 1;
+                restored.iter().try_for_each(|member| world.stop(*member))?;
+                world.bring_up(&restored)?;
+            }
+            world.start_load();
+            world.start(missed);
+            if advice::await_start(world, missed)? == Start::Serves {
+                return Ok(());
+            }
+            if cluster_id(world, through)? == old_id {
+                checks::serves_nothing(world, missed);
+            }
+            advice::follow(world, missed)
+        },
+    )
+}
+
+fn cluster_id(world: &World, member: usize) -> Outcome<u64> {
+    let status = retry("a status", || world.status(member))?;
+    Ok(status.header.map_or(0, |header| header.cluster_id))
+}
+
+/// Kills members, and deletes their data.
+fn lose(world: &mut World, members: &[usize]) -> Outcome {
+    members.iter().for_each(|member| world.kill(*member));
+    members.iter().try_for_each(|member| {
+        world.hosts[*member].flags.clear();
+        disk::remove(&world.hosts[*member].data_dir())
+    })
+}

@@ -1,0 +1,156 @@
+//! Reads what a member or a tool recommends, runs that command as it is written, and requires that it
+//! works.
+
+use std::time::{Duration, Instant};
+
+use super::checks;
+use super::world::{LIMIT, Outcome, World, owned, require, retry};
+
+/// The manual's command for a member whose message names none.
+pub const REPLACE: &str = "quorate rejoin --set-aside";
+/// A member of another cluster keeps running, and logs this.
+const OTHER_CLUSTER: &str = "cluster ID mismatch";
+/// Time for which the operator watches such a member before acting.
+const WATCH: Duration = Duration::from_secs(3);
+/// Failures of `rejoin` that a busy machine or an election can cause.
+const TRANSIENT: [&str; 6] = [
+    "run this again",
+    "timed out",
+    "deadline",
+    "unhealthy cluster",
+    "leader",
+    "no answer",
+];
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Start {
+    Serves,
+    /// It has exited, is quarantined, or belongs to another cluster.
+    Refuses,
+}
+
+/// Waits for the result of a start that may be refused.
+pub fn await_start(world: &mut World, member: usize) -> Outcome<Start> {
+    let begun = Instant::now();
+    let start = retry(&format!("m{member} serves, or says why not"), || {
+        if world.hosts[member].exit_status().is_some() {
+            return Ok(Start::Refuses);
+        }
+        let read = world.keys(member, false);
+        let is_foreign =
+            || begun.elapsed() > WATCH && world.hosts[member].log().contains(OTHER_CLUSTER);
+        match &read {
+            Ok(_) => Ok(Start::Serves),
+            Err(_) if checks::is_quarantined(&read) || is_foreign() => Ok(Start::Refuses),
+            Err(why) => Err(why.clone()),
+        }
+    })?;
+    match world.hosts[member].exit_status() {
+        Some(status @ 2..) => Err(format!("m{member} crashed with status {status}")),
+        _ => Ok(start),
+    }
+}
+
+/// Starts a member whose data is in doubt. If it refuses, does what it says.
+pub fn start_or_follow(world: &mut World, member: usize) -> Outcome {
+    world.start(member);
+    match await_start(world, member)? {
+        Start::Serves => Ok(()),
+        Start::Refuses => follow(world, member),
+    }
+}
+
+/// The first command in backticks that contains `word`, in the last line of the log that has one.
+pub fn command_in(log: &str, word: &str) -> Option<String> {
+    log.lines().rev().find_map(|line| {
+        let mut quoted = line.split('`').skip(1).step_by(2);
+        quoted.find(|text| text.contains(word)).map(str::to_owned)
+    })
+}
+
+/// Brings back a member that refuses to serve, with the command in its log.
+pub fn follow(world: &mut World, member: usize) -> Outcome {
+    let log = world.hosts[member].log();
+    world.stop(member)?;
+    let command = command_in(&log, "quorate rejoin");
+    let last_line = log.lines().last().unwrap_or_default();
+    if command.is_none() && last_line.contains("member add") {
+        return add_again(world, member, last_line);
+    }
+    world
+        .journal
+        .note(format!("m{member} recommends {command:?}"));
+    rejoin(world, member, command.as_deref().unwrap_or(REPLACE))
+}
+
+/// `member add` is refused while the cluster lists the peer URL.
+fn add_again(world: &mut World, member: usize, message: &str) -> Outcome {
+    if world.id(member).is_ok() {
+        world.journal.violation(format!(
+            "m{member} recommends `member add`, but the cluster lists its peer URL: {message}"
+        ));
+    }
+    rejoin(world, member, REPLACE)
+}
+
+/// Runs a `quorate rejoin` command with the options of a stopped member, and starts the member.
+pub fn rejoin(world: &mut World, member: usize, command: &str) -> Outcome {
+    world.hosts[member].flags.clear();
+    let mut words = owned(&command.split(' ').skip(1).collect::<Vec<_>>());
+    let begun = Instant::now();
+    loop {
+        let line = [&words[..], &world.credentials(), &world.options(member)].concat();
+        let done = world.run(&line)?;
+        let (shown, said) = (words.join(" "), done.out.lines().last().unwrap_or_default());
+        world
+            .journal
+            .note(format!("m{member}: {shown} exits {}: {said}", done.code));
+        let asks_for =
+            |flag: &str| said.contains(flag) && !words.iter().any(|word| word.starts_with(flag));
+        match done.code {
+            0 => break,
+            // It is still a learner: "start it, then run this command again".
+            3 if !world.hosts[member].is_started() => {
+                world.start(member);
+                retry("the learner runs", || world.status(member))?;
+            }
+            // The message of the member can't know the addresses of the others.
+            1 if asks_for("--endpoints") => words.push(world.endpoints(&world.sound())),
+            1 if asks_for("--set-aside") => {
+                world
+                    .journal
+                    .violation(format!("m{member} recommends `{command}`: {said}"));
+                words.push("--set-aside".into());
+            }
+            code => {
+                let may_pass = code == 1 && TRANSIENT.iter().any(|text| said.contains(text));
+                let failed = format!("`{command}` does not bring m{member} back: {}", done.out);
+                require(may_pass && begun.elapsed() < LIMIT, failed)?;
+                std::thread::sleep(Duration::from_millis(500));
+            }
+        }
+    }
+    world.diverged.take_if(|diverged| *diverged == member);
+    if !world.hosts[member].is_started() {
+        world.start(member);
+    }
+    world.await_keys(member).map(drop)
+}
+
+/// A member at new addresses either announces them itself, or logs the command that does.
+pub fn update_peer_url(world: &mut World, member: usize, through: usize) -> Outcome {
+    let command = retry(
+        &format!("m{member} has its peer URL, or logs `member update`"),
+        || match command_in(&world.hosts[member].log(), "member update") {
+            Some(command) => Ok(Some(command)),
+            None => world.id(member).map(|_| None),
+        },
+    )?;
+    let Some(command) = command else {
+        return Ok(());
+    };
+    let words = command.split(' ').skip_while(|word| *word != "member");
+    world.etcdctl(through, &words.collect::<Vec<_>>(), None)?;
+    let listed = world.id(member).map(drop);
+    listed.map_err(|why| format!("after `{command}`: {why}"))
+}

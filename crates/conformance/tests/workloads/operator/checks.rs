@@ -1,0 +1,232 @@
+//! What must hold after each step. [`super::advice`] checks the commands that messages recommend.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use conformance::grpc::{self, Failure};
+use proto::etcdserverpb as pb;
+
+use super::client::{Resolved, User, resolve};
+use super::data::{ADDRESS, CANARY, Keys, ROUND, web_address};
+use super::world::{Outcome, World, require, retry, retry_for};
+
+/// Time for a verdict to reach DNS and the backups, after clients have seen it.
+const VERDICT_SPREADS: Duration = Duration::from_secs(15);
+/// What a quarantined member answers.
+const QUARANTINED: &str = "there is no connection available";
+
+pub fn all(world: &mut World, compacts: bool) -> Outcome {
+    let revision = world.write_round()?;
+    if compacts {
+        let compact = ["compact", &revision.to_string()];
+        world.etcdctl(world.sound()[0], &compact, Some("has been compacted"))?;
+    }
+    for member in world.sound() {
+        serves_the_model(world, member, &format!("m{member}"))?;
+    }
+    membership(world)?;
+    let expected = world.diverged.map(|member| world.id(member)).transpose()?;
+    let alarms = alarms(world)?;
+    let is_right = alarms.iter().all(|id| Some(*id) == expected);
+    require(
+        is_right,
+        format!("members with the right data have an alarm: {alarms:x?}"),
+    )?;
+    // Before the verdict nobody knows which data is right, so the backups may wait for it.
+    let has_ours = world.sound().iter().any(|m| !world.hosts[*m].runs_etcd);
+    if world.diverged.is_none() && has_ours {
+        await_backup(world, revision)?;
+        world.with_trial_host(|world, host| {
+            restore_newest(world, host)?;
+            world.start(host);
+            serves_the_model(world, host, "the restored backup")
+        })?;
+    }
+    Ok(())
+}
+
+/// Keys, permissions and DNS records.
+pub fn serves_the_model(world: &mut World, host: usize, who: &str) -> Outcome {
+    let keys = world.await_keys(host)?;
+    let compared = world.data().compare(&keys);
+    if let Err(why) = compared {
+        world.journal.violation(format!(
+            "{who} does not have the acknowledged writes: {why}"
+        ));
+        return Ok(());
+    }
+    let at = world.hosts[host].at;
+    let may_read = |user: &User| {
+        let request = pb::RangeRequest {
+            key: ROUND.into(),
+            ..Default::default()
+        };
+        retry(
+            &format!("{who} checks a permission"),
+            || match user.call::<_, pb::RangeResponse>(at.client, grpc::RANGE, &request) {
+                Err(why) if why.message().contains("permission denied") => Ok(false),
+                read => read.map(|_| true),
+            },
+        )
+    };
+    if !may_read(&world.app)? || may_read(&world.guest)? {
+        world
+            .journal
+            .violation(format!("{who} has lost users or permissions"));
+    }
+    if world.hosts[host].runs_etcd {
+        return Ok(());
+    }
+    let only = |address: String| Resolved::Addresses(vec![address]);
+    let web = only(web_address(world.data().round));
+    retry(&format!("DNS of {who} follows the keys"), || {
+        let found = resolve(at.dns, "web")?;
+        require(found == web, format!("{found:?}, expected {web:?}"))
+    })?;
+    let canary = retry(&format!("DNS of {who} answers"), || {
+        match resolve(at.dns, "canary")? {
+            Resolved::ServFail => Err("SERVFAIL".to_owned()),
+            addresses => Ok(addresses),
+        }
+    })?;
+    if canary != only(ADDRESS.into()) {
+        world
+            .journal
+            .violation(format!("DNS of {who} answers {canary:?} for {ADDRESS}"));
+    }
+    Ok(())
+}
+
+/// The cluster lists exactly the operator's members, as voters.
+fn membership(world: &World) -> Outcome {
+    let expected = world
+        .members
+        .iter()
+        .map(|m| (vec![world.hosts[*m].peer_url()], false));
+    let expected: BTreeSet<_> = expected.collect();
+    retry("the member list is as expected", || {
+        let listed = world.member_list()?.into_iter();
+        let listed: BTreeSet<_> = listed.map(|m| (m.peer_ur_ls, m.is_learner)).collect();
+        require(
+            listed == expected,
+            format!("{listed:?}, expected {expected:?}"),
+        )
+    })
+}
+
+/// The ids that `alarm list` names.
+pub fn alarms(world: &World) -> Outcome<Vec<u64>> {
+    let response: pb::AlarmResponse = world.insist(grpc::ALARM, &pb::AlarmRequest::default())?;
+    Ok(response
+        .alarms
+        .iter()
+        .map(|alarm| alarm.member_id)
+        .collect())
+}
+
+pub fn is_quarantined<T>(read: &Result<T, Failure>) -> bool {
+    read.as_ref().is_err_and(|why| why.message() == QUARANTINED)
+}
+
+pub fn has_right_canary(keys: &Keys) -> bool {
+    keys.get(CANARY)
+        .is_some_and(|value| value.starts_with(ADDRESS))
+}
+
+/// A member that is known to differ serves neither keys nor DNS records.
+pub fn serves_nothing(world: &World, member: usize) {
+    let dns = world.hosts[member].at.dns;
+    let refuses = retry_for(VERDICT_SPREADS, "it serves nothing", || {
+        require(world.keys(member, true).is_err(), "it serves keys")?;
+        match resolve(dns, "canary") {
+            Ok(Resolved::Addresses(found)) => Err(format!("its DNS answers {found:?}")),
+            Ok(Resolved::ServFail) | Err(_) => Ok(()),
+        }
+    });
+    if let Err(why) = refuses {
+        world
+            .journal
+            .violation(format!("m{member} is known to differ; {why}"));
+    }
+}
+
+/// After a verdict, a restore fails or has the right value. It may be of an earlier point.
+pub fn restores_no_wrong_data(world: &mut World) {
+    let checked = retry_for(VERDICT_SPREADS, "a restore fails or is right", || {
+        let is_right = world.with_trial_host(|world, host| {
+            if restore(world, host, &[host], &[]).is_err() {
+                return Ok(true);
+            }
+            world.start(host);
+            let keys = world.await_keys(host)?;
+            Ok(has_right_canary(&keys) || keys.is_empty())
+        })?;
+        require(
+            is_right,
+            "it exits 0 with the value of the quarantined member",
+        )
+    });
+    if let Err(why) = checked {
+        world.journal.violation(why);
+    }
+}
+
+/// Waits until the leader reports that the backups have this revision.
+pub fn await_backup(world: &mut World, revision: i64) -> Outcome {
+    retry("the backups have all writes", || {
+        let leader = world.leader()?;
+        if world.hosts[leader].runs_etcd {
+            let ours = world
+                .sound()
+                .into_iter()
+                .find(|m| !world.hosts[*m].runs_etcd);
+            world.try_to_lead(ours.expect("a member runs Quorate"))?;
+            return Err("etcd led".to_owned());
+        }
+        let [stored, age] = world.metrics(
+            leader,
+            [
+                "quorate_backup_restorable_revision",
+                "quorate_backup_restorable_age_seconds",
+            ],
+        )?;
+        let is_stored = stored >= revision as f64 && age == 0.0;
+        require(
+            is_stored,
+            format!("m{leader} reports revision {stored} of {revision}, age {age}"),
+        )
+    })
+}
+
+/// A new leader may begin a timeline at any moment, and until its first full backup a restore fails.
+fn restore_newest(world: &World, host: usize) -> Outcome {
+    retry("a restore", || restore(world, host, &[host], &[])).map(drop)
+}
+
+/// `backup restore` into the data directory of a host. Returns what it printed.
+pub fn restore(world: &World, host: usize, cluster: &[usize], point: &[&str]) -> Outcome<String> {
+    let from = format!("--from={}", world.backup_url());
+    restore_with(
+        world,
+        host,
+        cluster,
+        &[&["backup", "restore", &from], point].concat(),
+    )
+}
+
+/// Runs a restore command with the flags that describe the new member.
+pub fn restore_with(
+    world: &World,
+    host: usize,
+    cluster: &[usize],
+    command: &[&str],
+) -> Outcome<String> {
+    let host = &world.hosts[host];
+    let flags = [
+        format!("--name={}", host.name),
+        format!("--data-dir={}", host.data_dir().display()),
+        format!("--initial-advertise-peer-urls={}", host.peer_url()),
+        format!("--initial-cluster={}", world.cluster_of(cluster)),
+    ];
+    world.tool(&[command, &flags.each_ref().map(String::as_str)].concat())
+}
