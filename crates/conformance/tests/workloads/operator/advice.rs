@@ -61,10 +61,17 @@ pub fn start_or_follow(world: &mut World, member: usize) -> Outcome {
 }
 
 /// The first command in backticks that contains `word`, in the last line of the log that has one.
-pub fn command_in(log: &str, word: &str) -> Option<String> {
+fn command_in(log: &str, word: &str) -> Option<String> {
     log.lines().rev().find_map(|line| {
         let mut quoted = line.split('`').skip(1).step_by(2);
         quoted.find(|text| text.contains(word)).map(str::to_owned)
+    })
+}
+
+/// The `rejoin` command in the log of a quarantined member. It is logged once, with the verdict.
+pub fn await_command(world: &World, member: usize) -> Outcome<String> {
+    retry(&format!("m{member} recommends a command"), || {
+        command_in(&world.hosts[member].whole_log(), "quorate rejoin").ok_or("its log has none")
     })
 }
 

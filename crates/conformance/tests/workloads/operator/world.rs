@@ -158,7 +158,7 @@ impl Host {
         format!("https://{}", self.at.peer)
     }
 
-    fn whole_log(&self) -> String {
+    pub fn whole_log(&self) -> String {
         let bytes = std::fs::read(self.folder.join("log")).unwrap_or_default();
         String::from_utf8_lossy(&bytes).into_owned()
     }

@@ -103,9 +103,7 @@ pub fn await_verdict(model: &mut Model, dice: &mut Dice) -> Planned {
             )?;
             checks::serves_nothing(world, member);
             checks::restores_no_wrong_data(world);
-            let log = world.hosts[member].log();
-            let command = advice::command_in(&log, "quorate rejoin");
-            let command = command.ok_or(format!("the log of m{member} recommends no command"))?;
+            let command = advice::await_command(world, member)?;
             if restarts {
                 restart_quarantined(world, member)?;
             }
