@@ -115,18 +115,18 @@ impl Forwarder {
         };
         // It makes a list of members.
         let is_new = percent_decode_str(path).eq(*b"/new");
-        let mut own = match (path, asked.method.as_str()) {
-            _ if let Some(refusal) = asked.access.refusal(is_new) => Own::no_access(refusal),
+        let mut own = match (asked.access.refusal(is_new), path, asked.method.as_str()) {
+            (Some(refusal), ..) => Own::no_access(refusal),
             // A member with another list would allow the request that follows.
-            (_, "OPTIONS") if asked.access.is_restricted() => Own::new(200, "", ""),
-            ("/metrics", _) => Own::metrics(self.metrics.page(), &request.headers),
-            (_, method) if self.readonly && (method != "GET" || is_new) => Own::new(501, "", ""),
-            ("/v2/config/local/proxy", "GET") => {
+            (_, _, "OPTIONS") if asked.access.is_restricted() => Own::new(200, "", ""),
+            (_, "/metrics", _) => Own::metrics(self.metrics.page(), &request.headers),
+            (_, _, method) if self.readonly && (method != "GET" || is_new) => Own::new(501, "", ""),
+            (_, "/v2/config/local/proxy", "GET") => {
                 let urls = self.endpoints.available(Instant::now());
                 let urls: Vec<_> = urls.iter().map(ToString::to_string).collect();
                 Own::text(format!("{}\n", serde_json::json!({ "endpoints": urls })))
             }
-            ("/v2/config/local/proxy", _) => Own::only_get(),
+            (_, "/v2/config/local/proxy", _) => Own::only_get(),
             _ if request.headers.words(FORWARDED_FOR).count() >= HOPS_MAX => {
                 tracing::warn!("{CIRCLE}");
                 Own::error(508, CIRCLE)

@@ -195,17 +195,25 @@ impl World {
         let learners: Vec<u64> = learners.into_iter().filter(goes_on).collect();
         let dice = &mut self.dice.members;
         let draw = dice.below(10);
-        let (kind, id, is_promote) = match draw {
+        let (kind, id, is_promote) = match (lost, draw) {
             // A lost member makes room for another.
-            _ if let Some(lost) = lost => (ConfChangeType::ConfChangeRemoveNode, lost, false),
-            0..6 if !learners.is_empty() => (ConfChangeType::ConfChangeAddNode, learners[0], true),
-            6 if !learners.is_empty() => (ConfChangeType::ConfChangeRemoveNode, learners[0], false),
-            0..5 if voters.len() <= self.plan.members && self.machines.len() < MACHINES_MAX => (
-                ConfChangeType::ConfChangeAddLearnerNode,
-                self.buy_machine(),
-                false,
-            ),
-            7 => {
+            (Some(lost), _) => (ConfChangeType::ConfChangeRemoveNode, lost, false),
+            (_, 0..6) if !learners.is_empty() => {
+                (ConfChangeType::ConfChangeAddNode, learners[0], true)
+            }
+            (_, 6) if !learners.is_empty() => {
+                (ConfChangeType::ConfChangeRemoveNode, learners[0], false)
+            }
+            (_, 0..5)
+                if voters.len() <= self.plan.members && self.machines.len() < MACHINES_MAX =>
+            {
+                (
+                    ConfChangeType::ConfChangeAddLearnerNode,
+                    self.buy_machine(),
+                    false,
+                )
+            }
+            (_, 7) => {
                 let all: Vec<u64> = known.members.keys().copied().collect();
                 (
                     ConfChangeType::ConfChangeUpdateNode,
