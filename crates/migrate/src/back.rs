@@ -216,6 +216,14 @@ fn write_raft(
 ) -> Result<(), Fault> {
     let (view, empty) = (&member.view, v2::View::default());
     let (index, term) = view.applied();
+    let (entries, hard_state) = (&member.uncommitted, &member.hard_state);
+    assert_eq!(
+        hard_state.commit(),
+        index,
+        "all that is committed is applied"
+    );
+    assert!(hard_state.term() >= term, "the term does not go back");
+    assert!(version <= Some(target), "etcd refuses a newer cluster");
     let record = (index > 0).then(|| walpb::Snapshot {
         index: Some(index),
         term: Some(term),
@@ -223,6 +231,7 @@ fn write_raft(
     });
     if let Some(record) = &record {
         let has_v2 = target < Version::new(3, 6, 0);
+        assert!(has_v2 || view.v2().is_empty(), "no v2 key is dropped");
         let keys = if has_v2 { view.v2() } else { &empty };
         let version = version.map(|version| version.to_string());
         let snapshot = Snapshot {
@@ -235,7 +244,6 @@ fn write_raft(
         };
         etcd::snap::write(disk, &staging.data, &snapshot)?;
     }
-    let (entries, hard_state) = (&member.uncommitted, &member.hard_state);
     let (dir, record) = (&staging.log, record.as_ref());
     etcd::log::write(disk, dir, member.identity, record, entries, hard_state)
 }

@@ -45,7 +45,9 @@ pub fn backup(disk: &Arc<dyn Disk>, from: &Layout, to: &Layout, drawn: u32) -> R
         member_id,
         cluster_id: member_id.wrapping_add(1),
     };
-    assert!(ids.is_of_backup());
+    assert!(ids.is_of_backup(), "a start recognizes the backup");
+    assert_ne!(member_id, old, "the copy can't pass for the original");
+    assert_eq!(member_id as u32, old as u32, "the segments stay readable");
     let mut attempts = 0;
     loop {
         attempts += 1;
@@ -105,6 +107,7 @@ fn copy(disk: &Arc<dyn Disk>, from: &Layout, wal: &mut Wal, store: &Path) -> Res
         sync: true,
         ..Batch::default()
     })?;
+    assert_eq!(wal.last_index(), index, "the log ends with the store");
     (disk.sync_dir(store)).map_err(|error| Fault::sync_failed(store.display(), &error))
 }
 

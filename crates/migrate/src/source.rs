@@ -285,9 +285,13 @@ fn read(disk: &dyn Disk, layout: &Layout) -> Result<Option<Source>, Fault> {
         for index in part.view().applied().0 + 1..=to {
             part.follow(&log.entry(index)?)?;
         }
-        Ok::<_, Fault>(part.view())
+        let view = part.view();
+        assert_eq!(view.applied().0, to, "a view never goes back");
+        Ok::<_, Fault>(view)
     };
     let commit = commit.max(applied);
+    assert!(start.0 <= applied, "the data includes the snapshot");
+    assert!(commit <= log.last_index(), "committed entries are known");
     let (applied, committed) = (follow(applied)?, follow(commit)?);
     refuse_removed(log.identity, &committed)?;
     check_terms(&log, commit, term_of(commit))?;

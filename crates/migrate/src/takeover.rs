@@ -92,7 +92,9 @@ fn write_store(
         result?;
     }
     importer.adopt(&source.applied, source.is_before_3_4());
-    let (_, mut checkpoint) = importer.finish()?;
+    let (state, mut checkpoint) = importer.finish()?;
+    let applied = source.applied.applied();
+    assert_eq!(state.applied(), applied, "the new log continues the store");
     checkpoint.run(&mut catalog).map(drop)
 }
 
@@ -104,6 +106,11 @@ fn write_log(
 ) -> Result<(), Fault> {
     let mut wal = Wal::create(disk.clone(), dir, options, source.identity())?;
     let (base, applied) = (source.log_base(), source.applied.applied());
+    assert!(base <= applied.0, "the log reaches back to the store");
+    assert!(
+        (applied.0..=source.last_index()).contains(&source.hard_state.commit()),
+        "applied entries are committed, and committed ones are in the log"
+    );
     let marker = Marker {
         index: base,
         term: (source.log.term_and_bytes(base)).map_or(applied.1, |(term, _)| term),
@@ -119,6 +126,7 @@ fn write_log(
         marker: (base > 0).then_some(&marker),
         ..Batch::default()
     })?;
+    assert_eq!(wal.last_index(), base, "the entries follow the marker");
     let (mut entries, mut bytes) = (Vec::new(), 0);
     for index in base + 1..=source.last_index() {
         let entry = source.log.entry(index)?;
@@ -132,7 +140,7 @@ fn write_log(
             bytes = 0;
         }
     }
-    assert_eq!(wal.last_index(), source.last_index());
+    assert_eq!(wal.last_index(), source.last_index(), "no entry is lost");
     wal.append(&Batch {
         hard_state: Some(&source.hard_state),
         sync: true,

@@ -8,6 +8,8 @@ const FLOORS: &[(&str, usize)] = &[
     ("state", 22),
     ("replica", 22),
     ("http2", 20),
+    ("migrate", 20),
+    ("backup", 2),
 ];
 
 /// Assertions that a release build runs, and functions with a body. Tests do not count.
