@@ -6,13 +6,11 @@
 //! `difftest/against-3.5.py` leaves out the operations that cannot be compared. Each run has a new
 //! seed. `QUORATE_SEED` repeats a run, `QUORATE_OPS` makes it longer.
 //!
-//! If three replays do not show a difference again, it is printed as unconfirmed and does not fail
-//! the suite. Two such differences are known. None is a fault of ours:
-//!
-//! - A busy etcd reports late that a watch was compacted.
-//! - The reference may have crashed. It then counts revisions from 3, so "three before the start of
-//!   the episode" is revision 0, which means the newest.
+//! A difference that three replays do not show again fails the suite too, unless it was etcd whose
+//! response changed, or a short deadline of the tester passed. With `QUORATE_STRICT=1` these fail as
+//! well.
 
+use conformance::ctl::Answer;
 use conformance::need;
 use conformance::programs::{self, Program, repository};
 use conformance::suite::{note, number, seed};
@@ -162,6 +160,24 @@ fn the_leases_of_one_episode_leave_equal_hashes_for_the_next() {
     run(suite, command.arg(episodes.path()));
 }
 
+/// Both servers are ours, and the tester falsifies one response, which no replay shows again.
+#[test]
+fn a_race_fails_the_run_unless_it_is_the_references() {
+    let tools = need!("difftest races", Tools::find());
+    for (side, option, code) in [("B", None, 1), ("A", None, 0), ("A", Some("--strict"), 1)] {
+        let mut command = Command::new(&tools.python.path);
+        command.env("PYTHONDONTWRITEBYTECODE", "1");
+        command.arg(tools.tester.join("one-wrong-answer.py"));
+        command.args([side, "--features", "kv", "--ops", "30"]);
+        for spawn in ["--spawn-a", "--spawn-b"] {
+            command.arg(spawn).arg(&tools.ours.path);
+        }
+        let done = Answer::from(command.args(option).output().expect("Python starts"));
+        assert!(done.out.contains("UNCONFIRMED"), "{side}: {done:?}");
+        assert_eq!(done.code, code, "{side} {option:?}: {done:?}");
+    }
+}
+
 /// The programs and files of a run.
 struct Tools {
     tester: PathBuf,
@@ -200,6 +216,9 @@ impl Tools {
         command.arg("--ignore").arg(rules.join("quorate.rules"));
         if self.reference.name == "etcd-3.5.1" {
             command.arg("--ignore").arg(rules.join("etcd-3.5.1.rules"));
+        }
+        if number("QUORATE_STRICT", 0) != 0 {
+            command.arg("--strict");
         }
         command
     }
