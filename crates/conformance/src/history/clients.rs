@@ -46,6 +46,10 @@ pub(super) async fn work(shared: Arc<Shared>, mut dice: Dice) {
             tokio::time::sleep(Duration::from_millis(5)).await;
             continue;
         };
+        // The member may have been taken out of service while the client connected.
+        if !shared.serves(member) {
+            continue;
+        }
         let number = shared.call_begins(member, &mut dice);
         let request = shared.seen().ops[number].request.clone();
         let timeout = shared.workload.timeout;

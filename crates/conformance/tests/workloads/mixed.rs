@@ -127,14 +127,20 @@ fn members_of_etcd_3_5_are_replaced_in_place_and_come_back() {
 }
 
 #[test]
+fn members_of_etcd_3_4_are_replaced_in_place_and_come_back() {
+    replace_in_place("etcd-3.4", "3.4");
+}
+
+#[test]
 #[ignore = "needs etcd 3.6 and 3.7 in the peers' folders etcd-3.6 and etcd-3.7"]
 fn members_of_other_releases_are_replaced_in_place_and_come_back() {
-    for release in ["3.4", "3.6", "3.7"] {
+    for release in ["3.6", "3.7"] {
         replace_in_place(&format!("etcd-{release}"), release);
     }
 }
 
-/// Stops each member, and starts our program on its data directory. Then the same way back.
+/// Stops each member, and starts our program on its data directory. Then the same way back. No
+/// call may fail while a follower is replaced.
 fn replace_in_place(folder: &str, release: &str) {
     let suite = format!("in place of {folder}");
     let ours = need!(&suite, programs::quorate());
@@ -147,10 +153,13 @@ fn replace_in_place(folder: &str, release: &str) {
         http_get(mixed.cluster.address(0), "/version").is_ok_and(|r| r.body.contains(&version))
     });
     for (program, back) in [(&ours, None), (&theirs, Some(release))] {
+        // So each direction replaces a follower and a leader.
+        ok(mixed.witness.in_silence(|| mixed.cluster.lead(1)));
         for member in 0..3 {
             // The clients know of the stop, as those behind a balancer do.
             mixed.voters.retain(|voter| *voter != member);
             mixed.serve();
+            let term = mixed.term();
             let failed = mixed.witness.in_silence(|| mixed.witness.failed());
             let was_leader = ok(mixed.cluster.leader()) == member;
             ok(mixed.cluster.stop(member));
@@ -169,10 +178,14 @@ fn replace_in_place(folder: &str, release: &str) {
             mixed.serve();
             let failed = mixed.witness.in_silence(|| mixed.witness.failed()) - failed;
             let role = if was_leader { "leader" } else { "follower" };
-            mixed.compare(&format!(
-                "{role} {member} runs {}, {failed} calls failed",
+            let elections = mixed.term() - term;
+            let what = format!(
+                "{role} {member} runs {}, {elections} elections, {failed} calls failed",
                 program.name
-            ));
+            );
+            // A busy machine can cause an election at any time, and that fails calls too.
+            assert!(was_leader || elections > 0 || failed == 0, "{what}");
+            mixed.compare(&what);
         }
     }
     mixed.judge();
@@ -363,6 +376,15 @@ impl Mixed {
             });
         }
         self.check("thousands of entries later");
+    }
+
+    /// The highest term of a voter.
+    fn term(&self) -> u64 {
+        let terms = self.voters.iter().map(|voter| {
+            let status = admin::persist(RECOVERY, || admin::status(self.cluster.address(*voter)));
+            ok(status.map_err(|failure| failure.to_string())).raft_term
+        });
+        terms.max().expect("a cluster has voters")
     }
 
     /// Number of snapshots sent by members of etcd, counted in their logs.
