@@ -2,6 +2,8 @@
 //! must end with a message that names the problem and an exit code other than 0, and lose nothing.
 //! It must never start with less than it has acknowledged.
 
+mod released;
+
 use conformance::cluster::admin;
 use conformance::grpc::{self, Grpc, block_on};
 use conformance::need;
