@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# The long forms of the suites that .ci/run keeps short, for an idle machine and about two hours:
+# The long forms of the suites that .ci/run keeps short, for an idle machine and several hours:
 #
-#   scripts/long-tests.sh [v2] [v3] [lost] [overload] [large] [decoders] [simulator] [packages]      (default: all)
+#   scripts/long-tests.sh [v2] [v3] [lost] [overload] [accounting] [operator] [large] [decoders] [simulator] [packages]      (default: all)
 #
 # They test the release binary, with new seeds; `packages` builds the packages and runs all suites on their binary.
 # Each failure prints the seed that repeats it.
@@ -11,6 +11,8 @@ cd "$(dirname "$0")/.."
 scripts/install-peers.sh
 cargo build --release --workspace --locked
 export QUORATE_BIN="$PWD/target/release/quorate" QUORATE_PEERS="$PWD/target/peers" QUORATE_REQUIRE_ALL=1
+# The differential tester fails on every difference, also on one that a busy machine could explain.
+export QUORATE_STRICT=1
 
 # Runs the tests of program $1 whose names contain $2, and fails if there is none. $3 is a further option.
 suite() {
@@ -18,7 +20,7 @@ suite() {
     cargo test --locked --workspace --test "$1" "$2" -- --nocapture ${3:+"$3"}
 }
 
-[ $# -gt 0 ] || set -- v2 v3 lost overload large decoders simulator packages
+[ $# -gt 0 ] || set -- v2 v3 lost overload accounting operator large decoders simulator packages
 for part in "$@"; do
     case $part in
         v2)
@@ -37,9 +39,15 @@ for part in "$@"; do
             suite serial overload::a_member_starts_again --ignored
             QUORATE_KEYS=3000000 suite serial overload::large_effects
             ;;
+        accounting)
+            # Millions of small items; then each row on a member of its own.
+            QUORATE_ITEM_BYTES=64 QUORATE_MEMORY_MIB=256 suite serial accounting::
+            QUORATE_ALONE=1 suite serial accounting::
+            ;;
+        operator) QUORATE_SEEDS=100 suite workloads operator::any --ignored ;;
         large) suite serial large_store:: --ignored ;;
         decoders)
-            QUORATE_MUTATIONS=1000000 cargo test --locked -p go -p discovery -p http2 -p transport -p api -p config -p member -p proxy -p state changed_
+            QUORATE_MUTATIONS=1000000 cargo test --locked --workspace changed_
             scripts/fuzz.sh
             ;;
         simulator)

@@ -4,6 +4,7 @@
 #   scripts/package.sh [deb] [rpm]      (default: both)
 #
 # It builds the static binary first. QUORATE_BIN names a binary to take instead, and QUORATE_FAST=1 makes a larger .deb in less time.
+# Before the build it checks the dependencies for known vulnerabilities. QUORATE_SKIP_ADVISORIES=1 builds without that check.
 # The files of the packages are in packaging/, the lists of them in packaging/Cargo.toml and packaging/rpm/.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -13,7 +14,13 @@ kinds=${*:-deb rpm}
 peers=${QUORATE_PEERS:-$PWD/target/peers}
 out=${QUORATE_PACKAGES:-$PWD/target/packages}
 binary=${QUORATE_BIN:-$PWD/target/static/quorate}
-[[ -n ${QUORATE_BIN:-} ]] || scripts/build-static.sh
+if [[ -z ${QUORATE_BIN:-} ]]; then
+    if [[ -z ${QUORATE_SKIP_ADVISORIES:-} ]] && ! scripts/check-advisories.sh; then
+        echo 'package.sh: the dependencies have not passed the check for vulnerabilities; QUORATE_SKIP_ADVISORIES=1 builds without it' >&2
+        exit 1
+    fi
+    scripts/build-static.sh
+fi
 
 # The packages' content, in the folder that the tools run in.
 stage=$(mktemp -d)
