@@ -91,9 +91,23 @@ impl Digest {
         if let Some(keys) = &mut self.keys
             && keys.compacted == view.compact_revision()
         {
+            assert!(
+                view.revision() >= keys.revision,
+                "the view is older than the mark"
+            );
+            assert!(
+                keys.compacted <= keys.revision,
+                "the mark's revision is compacted"
+            );
             // Not `ReadView::hash_kv`: the hash that it keeps of a compaction is lost at a restart.
             let hashed = view.reader().hash_kv(keys.revision);
-            keys.hash = hashed.ok().map(|hashed| hashed.hash);
+            keys.hash = hashed.ok().map(|hashed| {
+                assert_eq!(
+                    hashed.compact_revision, keys.compacted,
+                    "another compaction"
+                );
+                hashed.hash
+            });
         }
         self
     }

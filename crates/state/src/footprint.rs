@@ -56,6 +56,10 @@ impl IndexSize {
             self.leased_keys += 1;
             self.leased_key_bytes += key.len() as u64;
         }
+        assert!(
+            self.leased_keys <= self.keys,
+            "a leased key is not counted as a key"
+        );
     }
 
     /// Common prefixes count in full: what they save depends on the order of insertion.

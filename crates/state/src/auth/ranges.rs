@@ -126,7 +126,10 @@ pub(super) fn covers<'r>(
         let mut from = &asked.begin[..];
         while let Ok(reached) = reach(from) {
             match reached {
-                Some(end) if affine(end, &asked.end).is_lt() => from = end,
+                Some(end) if affine(end, &asked.end).is_lt() => {
+                    assert!(affine(from, end).is_lt(), "the walk makes no progress");
+                    from = end;
+                }
                 reached => return reached.is_some(),
             }
         }
@@ -143,6 +146,10 @@ pub(super) fn covers<'r>(
 
 /// Joins overlapping and adjacent intervals. The result is ascending.
 fn join(mut sorted: Vec<Interval>) -> Vec<Interval> {
+    assert!(
+        sorted.iter().all(Interval::is_proper),
+        "an interval ends before it begins"
+    );
     sorted.sort_by(|a, b| affine(&a.begin, &b.begin));
     let mut joined: Vec<Interval> = Vec::new();
     for interval in sorted {

@@ -51,6 +51,7 @@ impl Loader {
         let room = self.room?;
         self.runs.pack();
         let needed = |keys: IndexSize| {
+            assert!(keys.keys <= self.records, "a key without a record");
             let old_versions = self.records - keys.keys;
             IndexSize {
                 old_versions,
@@ -135,7 +136,12 @@ impl Loader {
         self.runs.merged().for_each(|key, item| {
             tree.push(key, History::new(item.stamp));
             store.key_bytes += key.len() as u64;
-            oldest[(item.ordinal / 64) as usize] |= 1 << (item.ordinal % 64);
+            let (word, bit) = (
+                &mut oldest[(item.ordinal / 64) as usize],
+                1 << (item.ordinal % 64),
+            );
+            assert_eq!(*word & bit, 0, "a record is the oldest version of two keys");
+            *word |= bit;
             // Attach the key only if the lease exists: a revoked lease has deleted its keys, and an
             // unknown one keeps nothing.
             if item.lease != 0 && leases.get(item.lease).is_some() {
@@ -158,7 +164,12 @@ impl Loader {
 
 /// `oldest` has a bit for each record, which is set if the index has it already.
 fn add_later_versions(store: &mut Store, oldest: &[u64]) -> Result<(), Fault> {
-    let (index, old_versions, mut ordinal) = (&mut store.index, &mut store.old_versions, 0);
+    assert_eq!(
+        store.old_versions.len(),
+        0,
+        "the first pass adds only the oldest versions"
+    );
+    let (index, old_versions, mut ordinal) = (&mut store.index, &mut store.old_versions, 0_usize);
     store.segments.describe(|meta| {
         if oldest[ordinal / 64] >> (ordinal % 64) & 1 == 0 {
             index.alter(meta.key, |found| {
@@ -168,7 +179,13 @@ fn add_later_versions(store: &mut Store, oldest: &[u64]) -> Result<(), Fault> {
             });
         }
         ordinal += 1;
-    })
+    })?;
+    assert_eq!(
+        ordinal.div_ceil(64),
+        oldest.len(),
+        "both passes see the same records"
+    );
+    Ok(())
 }
 
 fn stamp_of(meta: &RecordMeta<'_>) -> Stamp {
