@@ -39,6 +39,19 @@ const FIRST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Waits for the first comparison of a member that has restarted, so that it serves no data that
 /// the others could have refuted.
 pub async fn before_serving(member: &Member) {
+    // The leader may be known before this member has connected to it.
+    let connected = async {
+        while member
+            .peers()
+            .iter()
+            .all(|id| member.connected_for(*id).is_none())
+        {
+            sleep(Duration::from_millis(2)).await;
+        }
+    };
+    if member.verdict() == Verdict::Unknown {
+        let _ = timeout(POLL, connected).await;
+    }
     let _ = timeout(FIRST_TIMEOUT, member.verify()).await;
     // The replica's status, by which clients are refused, follows the view.
     let is_refusing = || {
@@ -55,6 +68,12 @@ pub async fn before_serving(member: &Member) {
              is right; it serves no clients until the members that are down are started. If they \
              are lost, and this member's data is right, start it with \
              --feature-gates=InitialCorruptCheck=false"
+        );
+    }
+    if member.view.load().alarms().is_quarantined(member.member_id) {
+        tracing::error!(
+            "this member is quarantined and serves no clients; stop it, run \
+             `quorate rejoin --set-aside` with its options, and start it again"
         );
     }
     while is_doubtful() {
@@ -104,14 +123,16 @@ async fn schedule(member: &Arc<Member>, checks: &Checks) {
             member.verdicts.conclude(Standing::Unknown, 0);
             continue;
         }
-        let found = comparer.compare().await;
+        let is_keys_only = is_unsettled(member);
+        let found = comparer.compare(is_keys_only).await;
         last = Instant::now();
-        let is_settled = |found: &Findings| found.is_complete && found.renumbering.is_none();
+        let is_settled =
+            |found: &Findings| found.is_complete && found.renumbering.is_none() && !is_keys_only;
         compared = (found.as_ref())
             .filter(|(found, _)| is_settled(found) && found.standing != Standing::Unknown)
             .map(|(_, mark)| *mark);
         match found {
-            Some((found, _)) if found.standing == Standing::Agrees => {
+            Some((found, _)) if found.standing == Standing::Agrees && !is_keys_only => {
                 (owed, retry) = (found.renumbering.map(|_| last), POLL);
             }
             // An alarm says the rest.
@@ -140,12 +161,15 @@ fn has_etcd(member: &Member) -> bool {
 fn can_compare(member: &Member) -> bool {
     let view = member.view.load();
     !has_etcd(member)
-        && member.may_renumber_v2()
         && view.members().members.len() > 1
         && member.raft.has_leader()
         && !view.alarms().is_quarantined(member.member_id)
-        && !view.v2().is_unsettled()
-        && !view.auth().is_unsettled()
+}
+
+/// Whether members may differ in v2 indexes or the auth revision, as they do after a migration.
+fn is_unsettled(member: &Member) -> bool {
+    let view = member.view.load();
+    !member.may_renumber_v2() || view.v2().is_unsettled() || view.auth().is_unsettled()
 }
 
 /// Settles the v2 index when the last member without a v2 store has left, so that reads agree on it.
@@ -170,9 +194,9 @@ struct Comparer<'a> {
 
 impl Comparer<'_> {
     /// Compares all members, acts on the findings, and concludes the verdict. Also returns the mark.
-    async fn compare(&mut self) -> Option<(Findings, u64)> {
+    async fn compare(&mut self, is_keys_only: bool) -> Option<(Findings, u64)> {
         let member = self.member;
-        let Some((found, mark)) = self.collect().await else {
+        let Some((found, mark)) = self.collect(is_keys_only).await else {
             member.verdicts.conclude(Standing::Unknown, 0);
             return None;
         };
@@ -208,7 +232,7 @@ impl Comparer<'_> {
         if let Some(request) = found.renumbering {
             renumber(member, request).await;
         } else if found.is_complete && found.standing == Standing::Agrees {
-            if found.different.is_empty() {
+            if found.different.is_empty() && !is_keys_only {
                 let text = "compared v2 keys, users, leases and members on whole cluster";
                 tracing::info!(index = mark, keys = "same", "{text}");
             }
@@ -218,8 +242,15 @@ impl Comparer<'_> {
     }
 
     /// Gathers the digests at a new mark. The verdict does not wait for the slowest member.
-    async fn collect(&mut self) -> Option<(Findings, u64)> {
+    async fn collect(&mut self, is_keys_only: bool) -> Option<(Findings, u64)> {
         let member = self.member;
+        let comparable = |digest: Digest| match is_keys_only {
+            true => Digest {
+                keys: digest.keys,
+                ..Digest::default()
+            },
+            false => digest,
+        };
         let Ok(Reply::Applied(applied)) = member.propose(digest::mark()).await else {
             return None;
         };
@@ -244,9 +275,9 @@ impl Comparer<'_> {
         let own = timeout(limit, reads::digest_at(member, mark));
         let own = async { (own.await.ok().flatten(), begun.elapsed()) };
         let ((own, took), mut next) = tokio::join!(own, asked.next());
-        (all[0].digest, self.digest_took) = (Some(own?), took);
+        (all[0].digest, self.digest_took) = (Some(comparable(own?)), took);
         while let Some((at, digest)) = next {
-            all[at].digest = digest;
+            all[at].digest = digest.map(comparable);
             if digests::compare(mark, &all).standing != Standing::Agrees {
                 next = asked.next().await;
                 continue;

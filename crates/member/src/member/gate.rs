@@ -7,6 +7,8 @@ use tokio::sync::{Notify, watch};
 #[derive(Default)]
 pub struct RaftGate {
     is_open: watch::Sender<bool>,
+    /// Whether the peer thread has set up its links since.
+    is_linked: watch::Sender<bool>,
     called: Notify,
     /// The peer URLs of the last sender of this cluster that is not in the membership.
     stranger: watch::Sender<Vec<String>>,
@@ -23,10 +25,15 @@ impl RaftGate {
         let _ = self.is_open.subscribe().wait_for(|is_open| *is_open).await;
     }
 
-    /// Holds a raft request until the gate is open.
+    pub(crate) fn linked(&self) {
+        self.is_linked
+            .send_if_modified(|is_linked| !std::mem::replace(is_linked, true));
+    }
+
+    /// Holds a raft request until the gate is open, and the member knows its peers.
     pub(crate) async fn pass(&self) {
         self.called.notify_one();
-        self.until_open().await;
+        let _ = self.is_linked.subscribe().wait_for(|is| *is).await;
     }
 
     /// Waits until a raft request has arrived.

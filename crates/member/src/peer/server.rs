@@ -29,9 +29,10 @@ use transport::url::Url;
 
 use super::client::{PeerClient, proof};
 use super::copies::{CLUSTER_ID, SERVER_FROM, Wanted};
+use super::donation;
+use super::handlers;
 use super::rafthttp::{self, Body};
 use super::response::{Rejection, TEXT, refuse, with_type};
-use super::{donation, handlers};
 use crate::Member;
 
 mod starting;

@@ -88,6 +88,7 @@ impl RaftHttp {
         self.context.member.gate.until_open().await;
         loop {
             membership::keep_up(&self.context, known, &mut self.peers.borrow_mut());
+            self.context.member.gate.linked();
             self.context.member.links.members_changed.notified().await;
         }
     }
