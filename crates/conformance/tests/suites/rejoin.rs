@@ -216,6 +216,8 @@ fn a_run_that_ends_at_any_step_is_finished_by_the_next_for_the_owner_of_the_dire
     scene.several.wait_log(2, "quorate rejoin");
 
     let dir = scene.several.members[2].data_dir();
+    // The refused start has left its finding there, as root. The owner is then that of the parent.
+    std::fs::remove_dir_all(&dir).expect("removed");
     let home = dir.parent().expect("the member's folder");
     let mut owner = rustix::process::geteuid().as_raw();
     if owner == 0 {

@@ -49,7 +49,7 @@ fn what_etcd_has_restored_is_taken_over() {
         }
         assert_eq!(
             is["members"][0]["peerURLs"],
-            serde_json::json!(["http://localhost:2380"])
+            serde_json::json!([format!("http://{}", restored.peer_address())])
         );
         assert_eq!(is["members"].as_array().map(Vec::len), Some(1));
     }
@@ -105,7 +105,7 @@ fn backup_starts(
     assert_eq!(keys(&copy), expected, "{}", etcdctl.name);
     let members = admin::member_list(copy.socket()).expect("members");
     assert!(
-        members.len() == 1 && members[0].peer_ur_ls == ["http://localhost:2380"],
+        members.len() == 1 && members[0].peer_ur_ls == [format!("http://{}", copy.peer_address())],
         "{members:?}"
     );
     programs.ctl(copy.socket(), "put after backup");
