@@ -48,7 +48,7 @@ fn a_flipped_bit_in_a_member_of_etcd_is_found_when_the_last_one_has_migrated() {
     let ours = need!(SUITE, programs::quorate());
     let ctl = need!(SUITE, programs::peer("etcd-3.5.1", "etcdctl"));
     // A cluster of version 3.4 quarantines as well, once it has no member of etcd.
-    for release in ["etcd-3.5.1", "etcd-3.4.23"] {
+    for release in ["etcd-3.5.1", "etcd-3.4"] {
         let mut several = Several::new(&need!(SUITE, programs::etcd(release)), 3);
         several.found(&[]);
         several.insist(&ctl, 2, &["put", "k", "a value to flip"]);
