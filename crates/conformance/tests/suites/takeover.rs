@@ -153,6 +153,10 @@ impl Programs {
             &format!("{ROOT} role grant-permission role0 readwrite --prefix own/"),
         );
         self.ctl(server.socket(), "--user=user0:word put own/last x");
+        // A single etcd up to 3.5.4 responds before it writes the entry (its issue 14370). It has
+        // written it when it responds to the next one, which it rejects only on applying it.
+        let anonymous = Ctl::ours(&self.ours, server.socket().to_string());
+        assert_ne!(anonymous.run(&["put", "denied", "x"]).code, 0);
         server.kill();
         picture["revision"] = revision.into();
         picture
@@ -194,7 +198,10 @@ fn there_and_back(folder: &'static str, has_snapshots: bool, has_wal_dir: bool) 
     let again = |server: &mut Server, program: &Program, picture: &Value| {
         server.switch_to(program);
         server.start_again().unwrap_or_else(|why| panic!("{why}"));
-        assert_eq!(programs.picture(address), *picture, "{}", program.name);
+        let found = programs.picture(address);
+        for (part, expected) in picture.as_object().expect("an object") {
+            assert_eq!(found[part], *expected, "{part} of {}", program.name);
+        }
     };
 
     let picture = programs.kill_after_a_write(&mut server);
