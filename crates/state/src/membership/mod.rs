@@ -389,6 +389,7 @@ impl Membership {
 
     fn check_urls_unused(&self, id: u64, urls: &[String]) -> Result<(), Rejected> {
         let mut others = self.members.values().filter(|member| member.id != id);
+        let urls: BTreeSet<&String> = urls.iter().collect();
         let used = others.any(|member| member.peer_urls().iter().any(|url| urls.contains(url)));
         if used {
             Err(Rejected(&error::PEER_URL_EXIST))
