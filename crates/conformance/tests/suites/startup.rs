@@ -297,10 +297,17 @@ fn a_leftover_force_flag_does_no_harm() {
         (3, "k\nnew\n".to_owned())
     );
     scene.several.wait_log(0, "ignoring --force-new-cluster");
+    // The others are unreachable, as behind a network partition.
+    scene.several.kill(0);
+    (1..3).for_each(|member| scene.several.signal(member, Signal::STOP));
+    scene.spawn(0, &[FORCE]);
+    scene.several.wait_log(0, "behind a network partition");
+    (1..3).for_each(|member| scene.several.signal(member, Signal::CONT));
+    assert_eq!(scene.members(0), 3);
     // All restart, and this one is first.
     (0..3).for_each(|member| scene.several.kill(member));
     scene.spawn(0, &[FORCE]);
-    scene.several.wait_log(0, "was set at the last start too");
+    scene.several.wait_log(0, "they are removed unless");
     (1..3).for_each(|member| scene.spawn(member, &[]));
     assert_eq!(scene.members(0), 3);
     // The flag is new to this member.

@@ -93,6 +93,8 @@ pub(crate) struct Presence {
     pub voters: usize,
     /// Those that respond, without this member.
     pub present: usize,
+    /// Those that neither respond nor refuse the connection. They may run behind a network partition.
+    pub unreachable: usize,
     /// This process is not where the cluster expects its member: it runs on a copy of the directory.
     pub is_copy: bool,
 }
@@ -145,7 +147,7 @@ pub(crate) enum Refusal {
 }
 
 impl Presence {
-    fn is_quorum(self, more: usize) -> bool {
+    pub(super) fn is_quorum(self, more: usize) -> bool {
         2 * (self.present + more) > self.voters
     }
 }
@@ -191,6 +193,7 @@ fn force(stored: Stored, force: Force, replies: &Replies) -> Option<Decision> {
         None => Some(Decision::Force),
         // After a power cut, the other machines may boot much later.
         Some(is_after_reboot) if is_after_reboot || presence.is_quorum(1) => None,
+        Some(_) if presence.is_quorum(presence.unreachable) => None,
         Some(_) if replies.waited < FORCE_GRACE => Some(Decision::Wait(Question::Presence)),
         Some(_) => Some(Decision::Force),
     }
@@ -234,10 +237,11 @@ mod tests {
         let has = |word| words.split(' ').any(|found| found == word);
         let presence = words.split(' ').find_map(|word| {
             let (present, voters) = word.split_once("of")?;
-            let (present, voters) = (present.parse().ok()?, voters.parse().ok()?);
+            let (present, voters): (usize, usize) = (present.parse().ok()?, voters.parse().ok()?);
             Some(Presence {
                 voters,
                 present,
+                unreachable: usize::from(has("partitioned")) * (voters - 1 - present),
                 is_copy: has("copy"),
             })
         });
@@ -362,6 +366,10 @@ mod tests {
             ("leftover 0of3", Wait(Question::Presence)),
             ("leftover 0of3 late", Force),
             ("leftover rebooted 0of3 late", Wait(Question::History)),
+            ("leftover partitioned 0of3 late", Wait(Question::History)),
+            ("leftover partitioned 1of5 late", Wait(Question::History)),
+            ("leftover partitioned 0of2 late", Force),
+            ("force partitioned 0of3", Force),
             ("leftover 2of3 copy", Force),
             ("leftover fenced 0of3 late", Refuse(Refusal::Fenced)),
         ] {

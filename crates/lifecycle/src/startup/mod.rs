@@ -26,6 +26,7 @@ use replica::boot::{self, Booted};
 use replica::{MemberId, lost_log};
 use state::ReadView;
 use state::membership::{Member, id_to_hex};
+use storage::datadir::notes::Note;
 use storage::datadir::{DataDir, Layout, Permissions};
 use storage::disk::Disk;
 use storage::fault::Fault;
@@ -255,7 +256,7 @@ impl Starter<'_> {
             }
         }
         let booted = opened?;
-        log_ignored(facts);
+        log_ignored(config, facts);
         Ok((booted, repaired))
     }
 
@@ -313,22 +314,19 @@ impl Starter<'_> {
     }
 }
 
-fn log_ignored(facts: &Facts) {
+fn log_ignored(config: &Config, facts: &Facts) {
     let why = match (facts.options.force, facts.replies.presence) {
         (Force::Off, _) => return,
-        (_, None) => "this member is the only voter",
-        (
-            Force::Leftover {
-                is_after_reboot: true,
-            },
-            Some(Presence { present: 0, .. }),
-        ) => {
-            "it was set before the machine booted, and the other members may still be booting. If they are \
-             lost, restart this member once more"
+        (_, None) => "this member is the only voter".to_owned(),
+        (_, Some(presence)) if presence.is_quorum(1) => {
+            "the cluster has a quorum. To replace it anyway, stop the other members first"
+                .to_owned()
         }
-        (_, Some(_)) => {
-            "the cluster has a quorum. To replace it all the same, stop the other members first"
-        }
+        (_, Some(_)) => format!(
+            "it was set at the last start too, and the other members may be booting or behind a \
+             network partition. If they are lost, delete {} and restart this member with the flag",
+            Note::Forced.path(&crate::member_dir(config)).display()
+        ),
     };
     tracing::warn!("ignoring --force-new-cluster; remove it from the options. Reason: {why}");
 }

@@ -1,6 +1,7 @@
 //! Asks the other members the questions of the decision.
 
 use std::collections::BTreeSet;
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -8,6 +9,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use member::peer::client::{Coverage, PeerClient, RequestError};
 use state::membership::Member;
 use storage::wal::Identity;
+use transport::http_client::Error::Dial;
 
 use super::decision::{History, Presence};
 
@@ -21,6 +23,8 @@ const HISTORY_TIMEOUT: Duration = Duration::from_secs(4);
 pub(super) struct Survey {
     /// Peer URLs at which a member has responded, also one that is starting.
     present: BTreeSet<String>,
+    /// Peer URLs whose host has refused the connection.
+    closed: BTreeSet<String>,
     /// The member lists of those that run.
     pub lists: Vec<Vec<Member>>,
 }
@@ -40,6 +44,12 @@ impl Survey {
                         survey.lists.push(cluster.members)
                     }
                     Err(why) if why.is_starting(me.cluster_id) => {}
+                    Err(RequestError::Http(Dial(why)))
+                        if why.kind() == ErrorKind::ConnectionRefused =>
+                    {
+                        survey.closed.insert(url);
+                        continue;
+                    }
                     _ => continue,
                 }
                 survey.present.insert(url);
@@ -56,8 +66,16 @@ impl Survey {
             let mut urls = voter.peer_urls().iter();
             voter.id != me.member_id && urls.any(|url| self.present.contains(url))
         };
+        let is_unreachable = |voter: &&Member| {
+            let is_stopped = voter
+                .peer_urls()
+                .iter()
+                .all(|url| self.closed.contains(url));
+            voter.id != me.member_id && !is_present(voter) && !is_stopped
+        };
         Presence {
             voters: voters.clone().count(),
+            unreachable: voters.clone().filter(is_unreachable).count(),
             present: voters.filter(is_present).count(),
             is_copy: false,
         }
