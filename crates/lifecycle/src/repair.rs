@@ -112,6 +112,16 @@ impl Opener<'_> {
         Ok(copied.is_ok())
     }
 
+    /// Explains a failed repair if the member list was lost with the catalog.
+    pub(super) fn log_lost_member_list(&self) {
+        if repair::known_members(&*self.disk, &self.params).is_empty() {
+            tracing::error!(
+                "the stored member list is lost; if the cluster has members that --initial-cluster \
+                 lacks, add them there and restart, so that this member can copy their data"
+            );
+        }
+    }
+
     /// The peer URLs of the other members, by the catalog or else by the configuration.
     fn other_urls(&self) -> Vec<String> {
         let known = repair::known_members(&*self.disk, &self.params);

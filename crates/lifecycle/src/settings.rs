@@ -49,7 +49,8 @@ pub(super) fn boot_params(
         permissions: Permissions::Warn,
         past: beginning.past,
         initial_members: beginning.founders.clone(),
-        force_new_cluster: config.force_new_cluster,
+        // The startup decision sets it.
+        force_new_cluster: false,
         config: replica::Config {
             election_ticks: config.raft.election_ticks() as u64,
             tick_us,

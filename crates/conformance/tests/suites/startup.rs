@@ -208,6 +208,27 @@ fn a_founder_that_lost_its_directory_stays_down_until_it_rejoins() {
 }
 
 #[test]
+fn a_founder_is_recognized_by_its_peer_url_after_its_ids_have_changed() {
+    let mut scene = Scene::grown(need!(SUITE, programs::quorate()), 3);
+    let folder = tempfile::tempdir().expect("a folder");
+    let (file, cluster) = (scene.snapshot(&folder), scene.several.initial_cluster());
+    (0..3).for_each(|member| scene.several.kill(member));
+    (0..3).for_each(|member| scene.restore(member, &file, &cluster));
+    (0..3).for_each(|member| scene.spawn(member, &[]));
+    // The restore has changed the cluster id, and the first rejoin changes the member id too.
+    for _ in 0..2 {
+        (0..3).for_each(|member| scene.several.wait_ready(member));
+        scene.several.kill(0);
+        scene.several.wipe(0);
+        scene.ctl(1, "put k new");
+        scene.spawn(0, &[]);
+        assert_eq!(scene.several.wait_end(0), 1);
+        scene.follow_advice(0, &[]);
+        assert_eq!(scene.ctl(0, "get k"), "k\nnew\n");
+    }
+}
+
+#[test]
 fn a_founder_that_expects_peers_listens_before_its_first_client() {
     let mut scene = Scene::grown(need!(SUITE, programs::quorate()), 1);
     // A second URL that is not on loopback, and that is never dialed before the first one.

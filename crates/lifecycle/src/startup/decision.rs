@@ -80,6 +80,8 @@ pub(crate) struct Replies {
     pub history: Option<History>,
     /// Members that list this one, and that it does not know.
     pub former: Option<Presence>,
+    /// Their cluster id is not this member's.
+    pub former_has_other_id: bool,
     /// No member has given a copy of its store, or the copy did not help.
     pub repair_failed: bool,
     /// Time since the first question of the current wait.
@@ -204,10 +206,10 @@ fn run(stored: Stored, options: &Options, replies: &Replies) -> Decision {
         return Decision::Refuse(Refusal::Fenced);
     }
     if stored.is_sole_voter {
-        // Data that was restored on purpose outweighs the rest of a cluster without a quorum.
-        let is_refuted = replies
-            .former
-            .is_some_and(|former| stored.is_empty || former.is_quorum(0));
+        // Data that was restored on purpose outweighs a cluster with another id or without a quorum.
+        let is_refuted = replies.former.is_some_and(|former| {
+            stored.is_empty || former.is_quorum(0) && !replies.former_has_other_id
+        });
         return match () {
             () if is_refuted => Decision::Refuse(Refusal::FormerCluster),
             () if stored.is_empty && options.expects_peers && replies.waited < LISTEN => {
@@ -296,6 +298,7 @@ mod tests {
                 presence: presence.filter(|_| !has("former")),
                 history: pick(has, &histories),
                 former: presence.filter(|_| has("former")),
+                former_has_other_id: has("other-id"),
                 repair_failed: has("uncopied"),
                 waited: if has("late") {
                     FORCE_GRACE
@@ -347,6 +350,11 @@ mod tests {
             ),
             ("alone former 2of3", Refuse(Refusal::FormerCluster)),
             ("alone former 1of3", Run),
+            ("alone former other-id 2of3", Run),
+            (
+                "alone keyless former other-id 2of3",
+                Refuse(Refusal::FormerCluster),
+            ),
             ("alone fenced", Refuse(Refusal::Fenced)),
             // --force-new-cluster.
             ("force", Wait(Question::Presence)),

@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use config::{Config, InitialCheck};
+use futures_util::future::join_all;
 use member::Member;
 use member::cluster::corruption;
 use replica::{MemberId, lost_log};
 use state::membership::{self, id_to_hex};
+use storage::wal::Identity;
 use tokio::time::{sleep, timeout};
 
 use super::decision::{
@@ -33,7 +35,7 @@ pub(crate) struct Guard {
     pub(super) is_new: bool,
     /// The end of the time in which an empty start counts; see [`YOUNG`].
     pub(super) young_until: Option<Instant>,
-    /// The members of a cluster that lists this one, and that it does not know.
+    /// The other members of a cluster that lists this one, and that it does not know.
     pub(super) former: Vec<membership::Member>,
 }
 
@@ -113,8 +115,8 @@ impl Guard {
                 tracing::warn!(
                     "peer-urls" =
                         survey::other_urls(self.former.iter(), member.identity()).join(","),
-                    "members of an earlier cluster with the same id still list this one; stop them. \
-                     If they regain a quorum, this member stops"
+                    "members of an earlier cluster still list this one; stop them. If they have the \
+                     same cluster id and regain a quorum, this member stops"
                 );
             }
             sleep(STRANGER_PAUSE).await;
@@ -165,27 +167,39 @@ impl Guard {
         if !member.raft.reads_are_local() {
             return None;
         }
-        let me = member.identity();
-        let survey = Survey::take(&member.peer_client, me, urls).await;
+        let (client, me) = (&member.peer_client, member.identity());
+        let replies = join_all(urls.iter().map(|url| client.members(url, survey::TIMEOUT))).await;
+        let cluster = replies.into_iter().flatten().next()?;
         let view = member.view.load_full();
         let known = view.members();
-        let is_unknown = |id| known.get(id).is_none() && !known.removed.contains(&id);
-        let proves = |list: &&Vec<membership::Member>| {
-            list.iter()
-                .any(|one| one.id == me.member_id && !one.client_urls.is_empty())
-                && list.iter().any(|one| is_unknown(one.id))
+        let own_urls = known.get(me.member_id)?.peer_urls();
+        // A restore or a rejoin gives other ids than a bootstrap with the same options.
+        let listed = cluster.members.iter().find(|one| {
+            let has_my_url = one.peer_urls().iter().any(|url| own_urls.contains(url));
+            !one.client_urls.is_empty() && (one.id == me.member_id || has_my_url)
+        })?;
+        let listed = Identity {
+            cluster_id: cluster.id,
+            member_id: listed.id,
         };
-        self.former = survey.lists.iter().find(proves)?.clone();
-        Some(survey.presence(&self.former, me)).filter(|_| member.raft.reads_are_local())
+        let others = cluster
+            .members
+            .iter()
+            .filter(|one| one.id != listed.member_id);
+        let is_unknown = |id| known.get(id).is_none() && !known.removed.contains(&id);
+        if !others.clone().any(|one| is_unknown(one.id)) {
+            return None;
+        }
+        self.former = others.cloned().collect();
+        self.facts.replies.former_has_other_id = cluster.id != me.cluster_id;
+        let survey = Survey::take(client, listed, urls).await;
+        Some(survey.presence(&cluster.members, listed)).filter(|_| member.raft.reads_are_local())
     }
 
     fn refuse(&self, why: Refusal, member: &Member, config: &Config) -> String {
         let finding = match why {
             Refusal::FormerCluster => {
-                let others = self
-                    .former
-                    .iter()
-                    .filter(|other| other.id != member.member_id);
+                let others = self.former.iter();
                 let endpoints: Vec<_> =
                     others.flat_map(|other| other.client_urls.clone()).collect();
                 format!(
@@ -194,7 +208,7 @@ impl Guard {
                      `quorate rejoin --set-aside --endpoints={}` with the options of this member, and \
                      then start it as usual. {}",
                     id_to_hex(member.member_id),
-                    self.former.len(),
+                    self.former.len() + 1,
                     endpoints.join(","),
                     lost_log::WITHOUT_QUORUM
                 )

@@ -204,7 +204,6 @@ impl Starter<'_> {
             ports: self.ports,
             control: self.control,
         };
-        opener.params.force_new_cluster = false;
         let mut repaired = Vec::new();
         let mut opened = opener.open(&mut repaired)?;
         let fence = Fence::read(config).filter(|fence| fence.holds_for(me.member_id));
@@ -251,6 +250,10 @@ impl Starter<'_> {
                     return Err(StartError::Data(
                         fence.map(|fence| fence.refusal).unwrap_or_default(),
                     ));
+                }
+                (Decision::Refuse(Refusal::Corrupt), _) => {
+                    opener.log_lost_member_list();
+                    break;
                 }
                 _ => break,
             }

@@ -137,7 +137,15 @@ pub(super) async fn history(
             Ok(Coverage::Missing) => return Ok(History::Foreign),
             Ok(Coverage::Reached) => reached += 1,
             Ok(Coverage::Unconfirmed) => lacking += 1,
-            // etcd, an earlier release, or a member that does not know this one yet.
+            // No evidence for a fence: that member may be behind, or in the wrong cluster itself.
+            Err(why) if why.is_unknown_sender() => tracing::warn!(
+                "peer-urls" = urls.join(","),
+                error = %why,
+                "another member does not know this one. If the cluster was restored or replaced \
+                 without this member, stop it, run `quorate rejoin --set-aside` with its options, \
+                 and start it again"
+            ),
+            // etcd, or an earlier release.
             Err(why @ RequestError::Refused { .. }) if !why.is_starting(me.cluster_id) => {}
             Err(why) => silent.push(format!("{}: {why}", urls.join(","))),
         }

@@ -130,11 +130,15 @@ pub async fn run(member: Arc<Member>, checks: Checks) {
     tokio::join!(newest, compactions, all_data);
 }
 
-/// Waits for the next interval at whose end this member is the leader and has keys.
+/// Waits for the next interval at whose end this member is the leader, has keys, and is not
+/// quarantined.
 async fn until_leading(member: &Member, period: Duration) {
     loop {
         tokio::time::sleep(period).await;
-        if member.raft.get().is_leader && member.view.load().key_count() > 0 {
+        if member.raft.get().is_leader
+            && member.view.load().key_count() > 0
+            && !member.raft.is_quarantined()
+        {
             return;
         }
     }
@@ -164,8 +168,19 @@ async fn check_newest(member: &Arc<Member>) -> Result<(), crate::Error> {
         );
     }
     if let Some(first) = suspects.first() {
+        let is_complete = reported.iter().all(|(_, hash)| {
+            hash.is_some_and(|hash| hash.compact_revision == before.compact_revision)
+        });
         match corruption::compare_compaction(me, &before, &reported) {
-            Compared::Different(members) if members[..] != [ANY_MEMBER] => {
+            // etcd blames the follower, although the leader may be the one that is wrong.
+            Compared::Different(members) if members[..] == [ANY_MEMBER] && !is_complete => {
+                tracing::error!(
+                    "peer-ids" = show(&corruption::differing(&before, &reported)),
+                    "members have different keys, and too few respond to show which are right; \
+                     start the members that are down"
+                );
+            }
+            Compared::Different(members) => {
                 for different in members {
                     blame(member, different).await;
                 }
@@ -279,12 +294,13 @@ pub(super) async fn blame(member: &Member, corrupt: MemberId) -> bool {
     raised.is_ok()
 }
 
-/// Hashes of all other members up to a revision, by ascending id.
+/// Hashes of the other members up to a revision, by ascending id. Quarantined ones are left out.
 async fn peer_hashes(member: &Member, revision: i64) -> Vec<Reported> {
     let (me, peer_client) = (member.identity(), &member.peer_client);
     let (view, timeout) = (member.view.load_full(), member.settings().request_timeout);
     let members = view.members().members.values();
-    let others = members.filter(|other| other.id != me.member_id);
+    let others =
+        members.filter(|other| other.id != me.member_id && !view.alarms().is_quarantined(other.id));
     let asked = others.map(async |other| {
         let answer = peer_client
             .hash_kv(other.peer_urls(), me.cluster_id, revision, timeout)

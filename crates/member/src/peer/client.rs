@@ -78,6 +78,9 @@ pub enum Coverage {
     Unconfirmed,
 }
 
+/// The response to a sender that is not in the member list, with status 403.
+pub(crate) const UNKNOWN_SENDER: &str = "the sender is no other member of this cluster";
+
 /// The response of a member that is starting, with status 503.
 pub(crate) fn starting(cluster_id: u64) -> String {
     format!("a member of cluster {} is starting", id_to_hex(cluster_id))
@@ -453,6 +456,12 @@ impl RequestError {
     /// Whether a member of this cluster has responded that it is starting.
     pub fn is_starting(&self, cluster_id: u64) -> bool {
         self.refused_with(StatusCode::SERVICE_UNAVAILABLE) == Some(&starting(cluster_id))
+    }
+
+    /// Whether the other member belongs to another cluster, or does not list this one.
+    pub fn is_unknown_sender(&self) -> bool {
+        self.refused_with(StatusCode::PRECONDITION_FAILED).is_some()
+            || self.refused_with(StatusCode::FORBIDDEN) == Some(UNKNOWN_SENDER)
     }
 
     /// The text of the answer, if the member rejected the request with status `wanted`.

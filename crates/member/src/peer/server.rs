@@ -27,7 +27,7 @@ use transport::timed::Timed;
 use transport::tls::{Acceptor, Address, TlsIdentity};
 use transport::url::Url;
 
-use super::client::{PeerClient, proof};
+use super::client::{PeerClient, UNKNOWN_SENDER, proof};
 use super::copies::{CLUSTER_ID, SERVER_FROM, Wanted};
 use super::donation;
 use super::handlers;
@@ -229,8 +229,7 @@ async fn identify(member: &Member, headers: &HeaderMap) -> Result<u64, Rejection
     let id = text(SERVER_FROM).and_then(id_from_hex);
     let id = id.filter(|id| *id != member.member_id);
     let Some(named) = id.and_then(|id| view.members().get(id)).cloned() else {
-        let text = "the sender is no other member of this cluster";
-        return Err(refuse(StatusCode::FORBIDDEN, text));
+        return Err(refuse(StatusCode::FORBIDDEN, UNKNOWN_SENDER));
     };
     drop(view);
     let number = text(proof::PROOF).unwrap_or_default();

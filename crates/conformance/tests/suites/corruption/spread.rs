@@ -169,3 +169,19 @@ fn members_that_disagree_at_a_start_serve_once_a_majority_has_decided() {
     wait_named(&several, &ctl);
     assert_eq!(several.insist(&ctl, 1, &["get", "k"]).out, "k\none\n");
 }
+
+#[test]
+fn a_leader_quarantines_no_follower_without_a_majority() {
+    let (mut several, ctl) = need!(SUITE, diverged());
+    start_all(&mut several, &BLIND);
+    (0..3).for_each(|member| stop(&mut several, member));
+    for member in [1, 2] {
+        several.start(member, &[NO_CHECK_AT_START, "--corrupt-check-time=1s"]);
+    }
+    conformance::wait::until(TIMEOUT, "the leader has compared", || {
+        (several.log(1) + &several.log(2)).contains("too few respond to show which are right")
+    });
+    assert_eq!(several.insist(&ctl, 1, &["alarm", "list"]).out, "");
+    several.start(0, &[]);
+    wait_named(&several, &ctl);
+}

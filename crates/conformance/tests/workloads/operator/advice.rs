@@ -8,8 +8,8 @@ use super::world::{LIMIT, Outcome, World, owned, require, retry};
 
 /// The manual's command for a member whose message names none.
 pub const REPLACE: &str = "quorate rejoin --set-aside";
-/// A member of another cluster keeps running, and logs this.
-const OTHER_CLUSTER: &str = "cluster ID mismatch";
+/// A member of another cluster keeps running, and logs one of these.
+const OTHER_CLUSTER: [&str; 2] = ["cluster ID mismatch", "does not know this one"];
 /// Time for which the operator watches such a member before acting.
 const WATCH: Duration = Duration::from_secs(3);
 /// Failures of `rejoin` that a busy machine or an election can cause.
@@ -37,8 +37,10 @@ pub fn await_start(world: &mut World, member: usize) -> Outcome<Start> {
             return Ok(Start::Refuses);
         }
         let read = world.keys(member, false);
-        let is_foreign =
-            || begun.elapsed() > WATCH && world.hosts[member].log().contains(OTHER_CLUSTER);
+        let is_foreign = || {
+            let log = world.hosts[member].log();
+            begun.elapsed() > WATCH && OTHER_CLUSTER.iter().any(|text| log.contains(text))
+        };
         match &read {
             Ok(_) => Ok(Start::Serves),
             Err(_) if checks::is_quarantined(&read) || is_foreign() => Ok(Start::Refuses),

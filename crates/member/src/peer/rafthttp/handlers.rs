@@ -114,7 +114,6 @@ impl Handlers {
         }
         let gate = &self.context.member.gate;
         if let Some((from, urls)) = headers::sender(request.headers())
-            && text_of(request.headers(), &CLUSTER_ID) == id_to_hex(self.context.own.cluster_id)
             && self.is_unknown(from)
         {
             gate.note_stranger(urls.iter().map(Url::to_string).collect());

@@ -116,6 +116,12 @@ fn repair_beside(world: &mut World, member: usize, diverged: usize) -> Outcome {
         return Ok(());
     }
     world.stop(member)?;
+    if world.hosts[member]
+        .log()
+        .contains("--initial-cluster lacks")
+    {
+        world.hosts[member].initial_cluster = world.members.iter().copied().collect();
+    }
     world.stop(diverged)?;
     world.bring_up(&[member])?;
     world.bring_up(&[diverged])
