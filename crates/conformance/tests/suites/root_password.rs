@@ -118,3 +118,16 @@ fn a_password_that_cannot_be_used_stops_the_start() {
         );
     }
 }
+
+#[test]
+fn a_root_user_without_a_password_gets_the_configured_one() {
+    let ours = need!(SUITE, programs::quorate());
+    let mut several = Several::new(&ours, 1);
+    several.found(&[]);
+    let socket = several.members[0].socket();
+    let added = Ctl::ours(&ours, socket.to_string()).run(&["user", "add", "root", "--no-password"]);
+    assert_eq!(added.code, 0, "{added:?}");
+    several.kill(0);
+    several.start(0, &["--root-password", PASSWORD]);
+    is_closed(&ours, socket, PASSWORD);
+}

@@ -90,7 +90,15 @@ async fn try_to_enable(member: &Member, password: &str) -> Result<bool, String> 
     let hash = hash.await.map_err(|why| why.to_string())?;
     let hashed_password = STANDARD.encode(hash.ok_or("the password is too long")?);
     let (name, none) = (|| ROOT.to_owned(), pb::InternalRaftRequest::default);
-    let set_password = match view.auth().user(ROOT) {
+    let root = view.auth().user(ROOT);
+    // A user that was added with `--no-password` can't be given one.
+    let delete_user =
+        root.is_some_and(|root| root.has_no_password())
+            .then(|| pb::InternalRaftRequest {
+                auth_user_delete: Some(pb::AuthUserDeleteRequest { name: name() }),
+                ..none()
+            });
+    let set_password = match root.filter(|_| delete_user.is_none()) {
         None => pb::InternalRaftRequest {
             auth_user_add: Some(pb::AuthUserAddRequest {
                 name: name(),
@@ -124,7 +132,10 @@ async fn try_to_enable(member: &Member, password: &str) -> Result<bool, String> 
         auth_enable: Some(pb::AuthEnableRequest {}),
         ..none()
     };
-    for step in [set_password, add_role, grant_role, enable] {
+    for step in delete_user
+        .into_iter()
+        .chain([set_password, add_role, grant_role, enable])
+    {
         if let Reply::Applied(applied) = member.propose(step).await.map_err(|why| why.text)?
             && let Err(rejected) = applied.outcome
             && ![error::USER_ALREADY_EXIST, error::ROLE_ALREADY_EXIST].contains(rejected.0)
