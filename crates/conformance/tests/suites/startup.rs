@@ -335,6 +335,12 @@ fn a_leftover_force_flag_does_no_harm() {
     scene.several.kill(2);
     scene.start(2, &[FORCE]);
     assert_eq!(scene.members(2), 3);
+    // A new address does not make the directory a copy.
+    scene.several.kill(2);
+    [scene.several.members[2].peer] = free_ports();
+    scene.spawn(2, &[FORCE]);
+    scene.several.wait_log(2, "etcdctl member update");
+    assert!(!scene.several.log(2).contains("removes all other members"));
 }
 
 #[test]

@@ -66,9 +66,11 @@ pub(crate) struct Options {
 pub(crate) enum Force {
     Off,
     New,
-    /// The last start had it too, with the same peer URLs.
+    /// The last start had it too, with the same peer URLs or in the same directory.
     Leftover {
         is_after_reboot: bool,
+        /// The directory is not a copy, even if the member's address has changed.
+        is_in_place: bool,
     },
 }
 
@@ -184,13 +186,22 @@ fn force(stored: Stored, force: Force, replies: &Replies) -> Option<Decision> {
         Force::Off => return None,
         Force::New => None,
         Force::Leftover { .. } if stored.is_fenced || stored.is_sole_voter => return None,
-        Force::Leftover { is_after_reboot } => Some(is_after_reboot),
+        Force::Leftover {
+            is_after_reboot, ..
+        } => Some(is_after_reboot),
     };
     let Some(presence) = replies.presence else {
         return Some(Decision::Wait(Question::Presence));
     };
+    let is_in_place = matches!(
+        force,
+        Force::Leftover {
+            is_in_place: true,
+            ..
+        }
+    );
     match leftover {
-        _ if presence.is_copy => Some(Decision::Force),
+        _ if presence.is_copy && !is_in_place => Some(Decision::Force),
         _ if presence.is_quorum(0) => None,
         None => Some(Decision::Force),
         // After a power cut, the other machines may boot much later.
@@ -274,6 +285,7 @@ mod tests {
         ];
         let leftover = Force::Leftover {
             is_after_reboot: has("rebooted"),
+            is_in_place: has("in-place"),
         };
         let priors = [
             ("new", PriorMembership::Nothing),
@@ -379,6 +391,7 @@ mod tests {
             ("leftover partitioned 0of2 late", Force),
             ("force partitioned 0of3", Force),
             ("leftover 2of3 copy", Force),
+            ("leftover in-place 2of3 copy shared", Run),
             ("leftover fenced 0of3 late", Refuse(Refusal::Fenced)),
         ] {
             assert_eq!(decide(&facts(words)), expected, "{words}");

@@ -322,7 +322,8 @@ fn log_ignored(config: &Config, facts: &Facts) {
         (Force::Off, _) => return,
         (_, None) => "this member is the only voter".to_owned(),
         (_, Some(presence)) if presence.is_quorum(1) => {
-            "the cluster has a quorum. To replace it anyway, stop the other members first"
+            "the cluster has a quorum. To replace it anyway, stop the other members first. \
+             If this is a snapshot of a volume, delete its file member/forced"
                 .to_owned()
         }
         (_, Some(_)) => format!(

@@ -2,6 +2,7 @@
 //!
 //! `docs/formats/notes.md` has their formats.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
 use config::Config;
@@ -78,11 +79,19 @@ impl Fence {
     }
 }
 
-/// The start of the note, and its last line, which changes at each boot of the machine.
-fn forced_now(config: &Config) -> (String, String) {
-    let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
+/// The lines of the note: version, peer URLs, boot id, and the inode, which differs in a copy.
+fn forced_now(config: &Config) -> [String; 4] {
+    let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    let inode = crate::member_dir(config)
+        .metadata()
+        .map_or(0, |dir| dir.ino());
     let urls = show_list(&config.urls.advertise_peer);
-    (format!("{VERSION}\n{urls}\n"), boot.unwrap_or_default())
+    [
+        VERSION.to_owned(),
+        urls,
+        boot.trim().to_owned(),
+        inode.to_string(),
+    ]
 }
 
 /// The meaning of `--force-new-cluster` at this start.
@@ -91,25 +100,24 @@ pub(super) fn force(config: &Config) -> Force {
         return Force::Off;
     }
     let last = Note::Forced.read(&OsDisk, &crate::member_dir(config));
-    let (start, boot) = forced_now(config);
-    match last
-        .ok()
-        .flatten()
-        .as_deref()
-        .and_then(|last| last.strip_prefix(&start))
-    {
-        Some(last_boot) => Force::Leftover {
-            is_after_reboot: last_boot != boot,
+    let last = last.ok().flatten().unwrap_or_default();
+    let mut lines = last.lines();
+    let [is_known, has_same_urls, is_same_boot, is_in_place] =
+        forced_now(config).map(|line| lines.next() == Some(line.as_str()));
+    match is_known && (has_same_urls || is_in_place) {
+        true => Force::Leftover {
+            is_after_reboot: !is_same_boot,
+            is_in_place,
         },
-        None => Force::New,
+        false => Force::New,
     }
 }
 
 /// Records whether this start has `--force-new-cluster`.
 pub(super) fn record_force(config: &Config) {
-    let (dir, (start, boot)) = (crate::member_dir(config), forced_now(config));
+    let dir = crate::member_dir(config);
     let recorded = match config.force_new_cluster {
-        true => Note::Forced.write(&OsDisk, &dir, &(start + &boot)),
+        true => Note::Forced.write(&OsDisk, &dir, &(forced_now(config).join("\n") + "\n")),
         false => Note::Forced.remove(&OsDisk, &dir),
     };
     if let Err(why) = recorded {
