@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use client::Credentials;
 use config::Config;
-use member::{Member, Verdict};
+use member::Member;
 use services::{Given, Host, Limits, Mistake, Ports, Server, Settings, Source};
 use tokio::sync::{Mutex, mpsc};
 use transport::{Protocols, Transport};
@@ -76,10 +76,7 @@ impl ByName {
             credentials,
         )?;
         let weak = Arc::downgrade(member);
-        let is_wrong = move || {
-            weak.upgrade()
-                .is_none_or(|m| m.verdict() == Verdict::Differs)
-        };
+        let is_wrong = move || weak.upgrade().is_none_or(|m| m.verdict().is_suspect());
         let host = Host {
             limits: Limits::within(member.settings().memory.limit()),
             boundary: member.metrics.services.clone(),

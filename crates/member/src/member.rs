@@ -262,7 +262,7 @@ impl Member {
             links: Arc::new(PeerQueues::new(parts.member_id)),
             programs: Programs::load(parts.settings.member_dir.clone()),
             marks: Marks::default(),
-            verdicts: Verdicts::default(),
+            verdicts: Verdicts::load(parts.settings.member_dir.clone()),
             gate: RaftGate::default(),
             peer_client: parts.peer_client,
             internal_calls: InternalCalls::default(),

@@ -1,9 +1,9 @@
 //! The verdict on this member's data. Everything that copies or serves the data follows it.
 //!
-//! | consumer | `Agrees` | `Unknown` | disputed | `Differs` |
+//! | consumer | `Agrees` | `Unknown` | `Disputed` | `Differs` |
 //! |---|---|---|---|---|
 //! | clients, after a start | served | served | wait | refused |
-//! | DNS, the catalog, backups | served | served | served | refused |
+//! | DNS, the catalog, backups | served | served | refused | refused |
 //! | a snapshot for a peer | sent | sent | refused | refused |
 //! | a copy for a repair | sent | sent after a delay | refused | refused |
 //!
@@ -25,8 +25,17 @@ pub enum Verdict {
     Agrees { index: u64 },
     /// No comparison was conclusive: too few members responded, or they can't be compared.
     Unknown,
-    /// The data is known to differ. It must not be served or copied.
+    /// Another voter had other data, and no majority has decided which is right.
+    Disputed,
+    /// The data is known to differ from that of a majority.
     Differs,
+}
+
+impl Verdict {
+    /// Whether the data must be neither copied nor published.
+    pub fn is_suspect(self) -> bool {
+        matches!(self, Verdict::Disputed | Verdict::Differs)
+    }
 }
 
 /// The reason why a member gives no copy of its store to another one.
@@ -36,7 +45,8 @@ pub(crate) enum NoCopy {
     Differs,
     #[error(
         "the data of this member differs from that of another one, and no majority shows which is \
-         right; compare their keys, and stop the member whose data is wrong"
+         right. Start the members that are down. If they are lost or corrupt, stop the member whose \
+         data is wrong, and restart the other one once with --feature-gates=InitialCorruptCheck=false"
     )]
     Disputed,
 }
@@ -59,6 +69,7 @@ impl Member {
         match self.verdicts.last() {
             Some((Standing::Agrees, index)) => Verdict::Agrees { index },
             Some((Standing::Differs, _)) => Verdict::Differs,
+            Some((Standing::Disputed, _)) => Verdict::Disputed,
             _ => Verdict::Unknown,
         }
     }
@@ -70,7 +81,7 @@ impl Member {
             Verdict::Agrees { index } if index < applied => Verdict::Unknown,
             verdict => verdict,
         };
-        if current() == Verdict::Unknown {
+        if matches!(current(), Verdict::Unknown | Verdict::Disputed) {
             let _ = tokio::time::timeout(self.verify_timeout(), self.verdicts.next()).await;
         }
         current()
@@ -81,12 +92,7 @@ impl Member {
         3 * self.settings().request_timeout
     }
 
-    /// Whether another voter has other data, and no majority has decided which is right.
-    pub fn is_disputed(&self) -> bool {
-        matches!(self.verdicts.last(), Some((Standing::Disputed, _))) && !self.is_sole_voter()
-    }
-
-    fn is_sole_voter(&self) -> bool {
+    pub(crate) fn is_sole_voter(&self) -> bool {
         let view = self.view.load();
         let voters = view.members().members.values().filter(|m| !m.is_learner);
         voters.map(|voter| voter.id).eq([self.member_id])
@@ -112,7 +118,7 @@ impl Member {
             // There is no other data. An alarm may be left from a member that was removed.
             _ if self.is_sole_voter() => Ok(true),
             Verdict::Differs => Err(NoCopy::Differs),
-            _ if is_possible && self.is_disputed() => Err(NoCopy::Disputed),
+            Verdict::Disputed => Err(NoCopy::Disputed),
             Verdict::Agrees { .. } if is_possible => Ok(true),
             _ => Ok(witnesses().count() == 0),
         }

@@ -23,6 +23,7 @@ use state::membership::id_to_hex;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::corruption::{blame, show};
+use crate::verdict::NoCopy;
 use crate::{Member, Verdict, reads};
 
 /// Interval at which the leader looks whether the v2 index can be settled.
@@ -49,7 +50,7 @@ pub async fn before_serving(member: &Member) {
             sleep(Duration::from_millis(2)).await;
         }
     };
-    if member.verdict() == Verdict::Unknown {
+    if matches!(member.verdict(), Verdict::Unknown | Verdict::Disputed) {
         let _ = timeout(POLL, connected).await;
     }
     let _ = timeout(FIRST_TIMEOUT, member.verify()).await;
@@ -60,15 +61,10 @@ pub async fn before_serving(member: &Member) {
     };
     let is_doubtful = || match member.verdict() {
         Verdict::Differs => !is_refusing(),
-        _ => member.is_disputed(),
+        verdict => verdict == Verdict::Disputed,
     };
-    if member.is_disputed() {
-        tracing::error!(
-            "the data of this member differs from that of another one, and no majority shows which \
-             is right; it serves no clients until the members that are down are started. If they \
-             are lost, and this member's data is right, start it with \
-             --feature-gates=InitialCorruptCheck=false"
-        );
+    if member.verdict() == Verdict::Disputed {
+        tracing::error!("serving no clients: {}", NoCopy::Disputed);
     }
     if member.view.load().alarms().is_quarantined(member.member_id) {
         tracing::error!(
@@ -100,7 +96,15 @@ async fn schedule(member: &Arc<Member>, checks: &Checks) {
     // The time of the next attempt, while this member has no conclusive comparison of its own.
     let mut owed = (checks.initial_corrupt != InitialCheck::Off).then(|| Instant::now() + POLL);
     let (mut retry, mut last, mut compared) = (POLL, Instant::now(), None);
+    // The operator vouches for this member's data.
+    if checks.initial_corrupt == InitialCheck::Off {
+        member.verdicts.forget();
+    }
     loop {
+        // No comparison could end the dispute. One follows when the last member of etcd has left.
+        if member.verdicts.is_disputed() && (member.is_sole_voter() || has_etcd(member)) {
+            member.verdicts.forget();
+        }
         let poll = period.map_or(POLL, |period| period.min(POLL));
         let is_requested = timeout(poll, member.verdicts.requested()).await.is_ok();
         if has_etcd(member) && period.is_some() {
@@ -142,7 +146,7 @@ async fn schedule(member: &Arc<Member>, checks: &Checks) {
             _ if owed.is_some() || member.verdicts.last().is_some() => {
                 owed = Some(last + retry);
                 // Clients may be waiting for the end of a dispute.
-                retry = (2 * retry).min(if member.is_disputed() {
+                retry = (2 * retry).min(if member.verdicts.is_disputed() {
                     2 * POLL
                 } else {
                     RETRY_MAX
@@ -223,6 +227,9 @@ impl Comparer<'_> {
             for different in members {
                 is_alarmed &= blame(member, *different).await;
             }
+        }
+        if found.standing == Standing::Disputed && !member.verdicts.is_disputed() {
+            tracing::error!(index = mark, "{}", NoCopy::Disputed);
         }
         // From here on the alarm holds the verdict, so that `alarm disarm` ends it.
         match found.standing {

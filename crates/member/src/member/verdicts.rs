@@ -1,11 +1,15 @@
 //! Hands the results of comparisons from `cluster::comparison` to their consumers.
 
+use std::path::PathBuf;
+
 use replica::digests::Standing;
+use storage::datadir::notes::Note;
+use storage::disk::OsDisk;
 use tokio::sync::{Notify, watch};
 
 /// The result of the last comparison, and the requests for another one.
-#[derive(Default)]
 pub(crate) struct Verdicts {
+    member_dir: PathBuf,
     rounds: watch::Sender<Rounds>,
     wanted: Notify,
 }
@@ -19,6 +23,20 @@ struct Rounds {
 }
 
 impl Verdicts {
+    /// A dispute outlives the process. A note that can't be read counts as one.
+    pub(crate) fn load(member_dir: PathBuf) -> Verdicts {
+        let is_disputed = !matches!(Note::Disputed.read(&OsDisk, &member_dir), Ok(None));
+        let found = is_disputed.then_some((Standing::Disputed, 0));
+        Verdicts {
+            member_dir,
+            rounds: watch::Sender::new(Rounds {
+                found,
+                ..Rounds::default()
+            }),
+            wanted: Notify::new(),
+        }
+    }
+
     pub(crate) fn last(&self) -> Option<(Standing, u64)> {
         self.rounds.borrow().found
     }
@@ -49,18 +67,34 @@ impl Verdicts {
 
     /// Ends the wait for the current comparison, and drops the result of earlier ones.
     pub(crate) fn forget(&self) {
-        (self.rounds).send_modify(|rounds| (rounds.concluded, rounds.found) = (rounds.begun, None));
+        self.set(None);
     }
 
     /// Ends the wait for the current comparison. It may conclude again when more members respond.
     pub(crate) fn conclude(&self, standing: Standing, index: u64) {
-        self.rounds.send_modify(|rounds| {
-            rounds.concluded = rounds.begun;
-            // A dispute ends when the other member is stopped; a confirmation stays true.
-            let is_confirmed = matches!(rounds.found, Some((Standing::Agrees, _)));
-            if standing != Standing::Unknown || !is_confirmed {
-                rounds.found = (standing != Standing::Unknown).then_some((standing, index));
-            }
+        self.set(match standing {
+            // Silence changes no result. The member that has stopped may be the one that is right.
+            Standing::Unknown => self.last(),
+            _ => Some((standing, index)),
         });
+    }
+
+    pub(crate) fn is_disputed(&self) -> bool {
+        matches!(self.last(), Some((Standing::Disputed, _)))
+    }
+
+    /// Blocks for a sync when a dispute begins or ends.
+    fn set(&self, found: Option<(Standing, u64)>) {
+        let was_disputed = self.is_disputed();
+        (self.rounds)
+            .send_modify(|rounds| (rounds.concluded, rounds.found) = (rounds.begun, found));
+        let stored = match (was_disputed, self.is_disputed()) {
+            (false, true) => Note::Disputed.write(&OsDisk, &self.member_dir, "1\n"),
+            (true, false) => Note::Disputed.remove(&OsDisk, &self.member_dir),
+            _ => Ok(()),
+        };
+        if let Err(why) = stored {
+            tracing::warn!(error = %why, "cannot record the result of a comparison");
+        }
     }
 }

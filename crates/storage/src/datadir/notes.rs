@@ -16,6 +16,8 @@ pub enum Note {
     Fence,
     /// The last start had `--force-new-cluster`.
     Forced,
+    /// Another member had different data, and no majority has decided which is right.
+    Disputed,
 }
 
 impl Note {
@@ -25,6 +27,7 @@ impl Note {
         match self {
             Note::Fence => "fenced",
             Note::Forced => "forced",
+            Note::Disputed => "disputed",
         }
     }
 

@@ -97,7 +97,13 @@ fn a_repair_takes_no_copy_while_the_other_members_differ() {
     several.start(0, &[]);
     assert_eq!(several.wait_end(0), 1);
     several.wait_log(0, "stop the member whose data is wrong");
+    // The dispute outlasts the other member, and a restart.
+    (1..3).for_each(|member| stop(&mut several, member));
+    several.start(2, &[]);
+    several.start(0, &[]);
+    assert_eq!(several.wait_end(0), 1);
     stop(&mut several, 2);
+    several.start(1, &BLIND);
     several.start(0, &[]);
     assert_eq!(several.insist(&ctl, 0, &["get", "k"]).out, "k\none\n");
     several.start(2, &[]);

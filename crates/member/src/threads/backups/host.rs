@@ -86,13 +86,13 @@ impl Host for Surroundings<'_> {
 
     fn differs(&self) -> bool {
         let member = self.member.upgrade();
-        member.is_some_and(|member| member.verdict() == crate::Verdict::Differs)
+        member.is_some_and(|member| member.verdict().is_suspect())
     }
 
     fn compare(&self) -> Verdict {
         match self.in_core(async |member| member.verify().await) {
             Ok(crate::Verdict::Agrees { .. }) => Verdict::Agrees,
-            Ok(crate::Verdict::Differs) => Verdict::Differs,
+            Ok(crate::Verdict::Differs | crate::Verdict::Disputed) => Verdict::Differs,
             Ok(crate::Verdict::Unknown) | Err(_) => Verdict::Unknown,
         }
     }

@@ -15,6 +15,8 @@ use crate::operator::world::{Outcome, World, require, retry};
 
 /// Starts of a wiped member by its supervisor, before the operator looks.
 const RESTARTS: usize = 8;
+/// Ends a dispute in favour of the member that starts with it.
+const TRUST: &str = "--feature-gates=InitialCorruptCheck=false";
 
 pub fn wipe(model: &mut Model, dice: &mut Dice) -> Planned {
     let member = model.victim(dice);
@@ -123,6 +125,14 @@ fn repair_beside(world: &mut World, member: usize, diverged: usize) -> Outcome {
         world.hosts[member].initial_cluster = world.members.iter().copied().collect();
     }
     world.stop(diverged)?;
+    if world.hosts[member].log().contains(TRUST) {
+        for donor in world.sound() {
+            world.stop(donor)?;
+            world.hosts[donor].flags = vec![TRUST];
+            world.start(donor);
+            world.hosts[donor].flags.clear();
+        }
+    }
     world.bring_up(&[member])?;
     world.bring_up(&[diverged])
 }
