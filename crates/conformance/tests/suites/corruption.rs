@@ -423,16 +423,26 @@ fn are_left_alone(ours: &Kind, etcd: &Kind, ctl: &Program) -> Several {
         let stop = AtomicBool::new(false);
         std::thread::scope(|scope| {
             let writing = scope.spawn(|| grpc::block_on(write(&members, &stop)));
-            for through in members.iter().cycle().take(7) {
-                std::thread::sleep(Duration::from_millis(500));
-                let request = pb::CompactionRequest {
-                    revision: admin::revision(*through).expect("a revision") - 5,
-                    physical: false,
-                };
-                admin::call::<_, pb::CompactionResponse>(*through, grpc::COMPACT, &request)
-                    .expect("a compaction");
-            }
+            let compacting = scope.spawn(|| {
+                for through in members.iter().cycle().take(7) {
+                    let revision = || admin::revision(*through).expect("a revision");
+                    let before = revision();
+                    std::thread::sleep(Duration::from_millis(500));
+                    // After a compaction at revision 0, etcd raises a false alarm.
+                    conformance::wait::until(several::TIMEOUT, "more writes", || {
+                        revision() > before + 5
+                    });
+                    let request = pb::CompactionRequest {
+                        revision: revision() - 5,
+                        physical: false,
+                    };
+                    admin::call::<_, pb::CompactionResponse>(*through, grpc::COMPACT, &request)
+                        .expect("a compaction");
+                }
+            });
+            let compacted = compacting.join();
             stop.store(true, Ordering::Relaxed);
+            compacted.expect("no panic");
             let written = writing.join().expect("no panic");
             written.expect("all writes succeed");
         });
