@@ -11,7 +11,9 @@ use replica::lost_log::PriorMembership;
 /// dial it at least every 500 ms.
 pub(super) const LISTEN: Duration = Duration::from_secs(1);
 /// Time for which a member with a leftover `--force-new-cluster` waits for the others.
-pub(super) const FORCE_GRACE: Duration = Duration::from_secs(20);
+const FORCE_GRACE: Duration = Duration::from_secs(20);
+/// The same with a new flag, if the others may just be slow.
+const NEW_FORCE_GRACE: Duration = Duration::from_secs(10);
 /// Time for a majority that lacks this member's last entry to elect a leader, which then decides.
 const ELECTION_GRACE: Duration = Duration::from_secs(5);
 /// Time after an empty start in which any former member refutes it, even one without a quorum.
@@ -150,6 +152,16 @@ pub(crate) enum Refusal {
     FormerCluster,
 }
 
+impl Force {
+    /// Longest wait for the other members before they are removed.
+    pub(super) fn grace(self) -> Duration {
+        match self {
+            Force::New => NEW_FORCE_GRACE,
+            _ => FORCE_GRACE,
+        }
+    }
+}
+
 impl Presence {
     pub(super) fn is_quorum(self, more: usize) -> bool {
         2 * (self.present + more) > self.voters
@@ -200,15 +212,16 @@ fn force(stored: Stored, force: Force, replies: &Replies) -> Option<Decision> {
             ..
         }
     );
+    let may_have_quorum = presence.is_quorum(presence.unreachable);
     match leftover {
         _ if presence.is_copy && !is_in_place => Some(Decision::Force),
         _ if presence.is_quorum(0) => None,
-        None => Some(Decision::Force),
+        None if !may_have_quorum => Some(Decision::Force),
         // After a power cut, the other machines may boot much later.
         Some(is_after_reboot) if is_after_reboot || presence.is_quorum(1) => None,
-        Some(_) if presence.is_quorum(presence.unreachable) => None,
-        Some(_) if replies.waited < FORCE_GRACE => Some(Decision::Wait(Question::Presence)),
-        Some(_) => Some(Decision::Force),
+        Some(_) if may_have_quorum => None,
+        _ if replies.waited < force.grace() => Some(Decision::Wait(Question::Presence)),
+        _ => Some(Decision::Force),
     }
 }
 
@@ -389,7 +402,8 @@ mod tests {
             ("leftover partitioned 0of3 late", Wait(Question::History)),
             ("leftover partitioned 1of5 late", Wait(Question::History)),
             ("leftover partitioned 0of2 late", Force),
-            ("force partitioned 0of3", Force),
+            ("force partitioned 0of3", Wait(Question::Presence)),
+            ("force partitioned 0of3 late", Force),
             ("leftover 2of3 copy", Force),
             ("leftover in-place 2of3 copy shared", Run),
             ("leftover fenced 0of3 late", Refuse(Refusal::Fenced)),

@@ -38,8 +38,8 @@ use super::repair::Opener;
 use super::settings::boot_params;
 use super::{Control, StartError};
 use decision::{
-    Decision, Directory, FORCE_GRACE, Facts, Force, Options, Presence, Question, Refusal, Replies,
-    Stored, decide,
+    Decision, Directory, Facts, Force, Options, Presence, Question, Refusal, Replies, Stored,
+    decide,
 };
 pub(super) use guard::Guard;
 pub(super) use notes::Fence;
@@ -232,9 +232,10 @@ impl Starter<'_> {
                     facts.replies.waited = begun.elapsed();
                     if !is_repeated && decide(facts) == Decision::Wait(Question::Presence) {
                         tracing::warn!(
-                            "--force-new-cluster was set at the last start too, and the other members do not \
-                             respond; they are removed unless they do so within {FORCE_GRACE:?}. If the flag is a \
-                             leftover, stop this member now and remove it"
+                            "--force-new-cluster is set, and the other members do not \
+                             respond; they are removed unless they do so within {:?}. If the flag is a \
+                             leftover, stop this member now and remove it",
+                            facts.options.force.grace()
                         );
                     }
                 }
