@@ -4,7 +4,7 @@ use std::error::Error;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use backup::Listed;
+use backup::{Listed, StoreError};
 use bytes::Bytes;
 use contain::Boundary;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as S3};
@@ -234,23 +234,25 @@ impl Bucket {
     fn run<T>(
         &self,
         request: impl AsyncFnOnce(&Client) -> object_store::Result<T>,
-    ) -> Result<T, String> {
+    ) -> Result<T, StoreError> {
         let client = lock(&self.client).clone();
         let runtime = self.runtime.as_ref().expect("until the drop");
         let outcome = match self.boundary.run(|| runtime.block_on(request(&client))) {
             Ok(outcome) => outcome.map_err(|failure| client.explain(&failure)),
             Err(why) => Err(panicked(&why, &client.secrets)),
         };
-        outcome.map_err(|why| {
-            match Client::new(self.cloud, &self.name, &self.access, &self.boundary) {
-                Ok(renewed) => *lock(&self.client) = Arc::new(renewed),
-                Err(unusable) => {
-                    let why = why.trim_end_matches('.');
-                    return format!("{why}. New credentials can't be used: {unusable}");
+        outcome
+            .map_err(|why| {
+                match Client::new(self.cloud, &self.name, &self.access, &self.boundary) {
+                    Ok(renewed) => *lock(&self.client) = Arc::new(renewed),
+                    Err(unusable) => {
+                        let why = why.trim_end_matches('.');
+                        return format!("{why}. New credentials can't be used: {unusable}");
+                    }
                 }
-            }
-            why
-        })
+                why
+            })
+            .map_err(StoreError::other)
     }
 
     fn path(&self, name: &str) -> Path {
@@ -268,13 +270,18 @@ impl Drop for Bucket {
 }
 
 impl Place for Bucket {
-    fn list(&self, visit: Visit<'_>) -> Result<(), String> {
+    fn list(&self, visit: Visit<'_>) -> Result<(), StoreError> {
         let folder = Some(format!("{}/", self.prefix)).filter(|folder| folder != "/");
         let (folder, mut options) = (folder.as_deref(), PaginatedListOptions::default());
+        // Not every Azure server can start a listing at a name.
+        let mut can_skip = !matches!(self.cloud, Cloud::Azure);
         for _ in 0..PAGES_MAX {
             let page = self
                 .run(async |client| client.store.list_paginated(folder, options.clone()).await)?;
+            let (offset, mut skip_to) = (options.offset.take(), None);
             for object in page.result.objects {
+                // A server that ignores the offset starts over, and is then listed in full.
+                can_skip &= offset.as_deref() <= Some(object.location.as_ref());
                 let name = object
                     .location
                     .as_ref()
@@ -283,7 +290,7 @@ impl Place for Bucket {
                     size: object.size,
                     written_ms: object.last_modified.timestamp_millis().max(0) as u64,
                 };
-                visit(name.unwrap_or_default(), listed)?;
+                skip_to = visit(name.unwrap_or_default(), listed)?;
             }
             let Some(token) = page.page_token.filter(|token| !token.is_empty()) else {
                 return Ok(());
@@ -291,16 +298,31 @@ impl Place for Bucket {
             if token.len() > validate::VALUE_BYTES_MAX
                 || options.page_token.as_ref() == Some(&token)
             {
-                return Err("the server does not lead to the next page; check it, and any cache in front of it".to_owned());
+                return Err(StoreError::other(
+                    "the server does not lead to the next page; check it, and any cache in front of it",
+                ));
             }
-            options.page_token = Some(token);
+            let skip_to = skip_to.filter(|_| can_skip);
+            options.offset = skip_to.map(|name| format!("{}{name}", folder.unwrap_or_default()));
+            options.page_token = options.offset.is_none().then_some(token);
         }
-        Err(format!(
+        Err(StoreError::other(format!(
             "there is no end after {PAGES_MAX} pages; check the server, and give the backups a folder of their own"
-        ))
+        )))
     }
 
-    fn get(&self, name: &str, size: u64) -> Result<Option<Bytes>, String> {
+    /// Only lists, because an append-only bucket would keep a test object.
+    fn check_access(&self) -> Result<(), StoreError> {
+        let prefix = self.path("v1-line").to_string();
+        let options = PaginatedListOptions {
+            max_keys: Some(1),
+            ..PaginatedListOptions::default()
+        };
+        self.run(async |client| client.store.list_paginated(Some(&prefix), options).await)
+            .map(drop)
+    }
+
+    fn get(&self, name: &str, size: u64) -> Result<Option<Bytes>, StoreError> {
         let (path, mut options) = (self.path(name), GetOptions::default());
         options.extensions.insert(Expected(size as usize));
         self.run(
@@ -311,7 +333,7 @@ impl Place for Bucket {
         )
     }
 
-    fn put(&self, name: &str, bytes: Bytes) -> Result<(), String> {
+    fn put(&self, name: &str, bytes: Bytes) -> Result<(), StoreError> {
         self.run(async |client| {
             client
                 .store
@@ -321,7 +343,7 @@ impl Place for Bucket {
         })
     }
 
-    fn remove(&self, name: &str) -> Result<(), String> {
+    fn remove(&self, name: &str) -> Result<(), StoreError> {
         self.run(
             async |client| match client.store.delete(&self.path(name)).await {
                 Err(object_store::Error::NotFound { .. }) => Ok(()),

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use backup::{Listed, Object};
+use backup::{Listed, Object, StoreError};
 use bytes::Bytes;
 
 use crate::{Place, Visit};
@@ -73,7 +73,7 @@ impl Folder {
         Ok(())
     }
 
-    fn explain(&self, why: io::Error) -> String {
+    fn explain(&self, why: io::Error) -> StoreError {
         let advice = match why.kind() {
             _ if !self.is_written => "",
             ErrorKind::NotFound => "; create or mount the folder above it",
@@ -83,7 +83,7 @@ impl Folder {
             }
             _ => "",
         };
-        format!("{why}{advice}")
+        StoreError::other(format!("{why}{advice}"))
     }
 
     fn walk(&self, below: &str, visit: Visit<'_>) -> io::Result<()> {
@@ -118,6 +118,25 @@ impl Folder {
         Ok(())
     }
 
+    /// Creates and removes an empty file in the root, and in the directory of the newest timeline.
+    fn probe(&self) -> io::Result<()> {
+        self.prepare(&self.root)?;
+        let entries = fs::read_dir(&self.root)?.flatten();
+        let lines =
+            entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("v1-line"));
+        let newest = lines
+            .map(|entry| entry.path())
+            .filter(|path| path.is_dir())
+            .max();
+        for dir in std::iter::once(&self.root).chain(&newest) {
+            let path = dir.join(format!("probe-{}{UNFINISHED}", std::process::id()));
+            found(fs::remove_file(&path))?;
+            File::create_new(&path)?;
+            found(fs::remove_file(&path))?;
+        }
+        Ok(())
+    }
+
     fn write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
         let path = self.root.join(name);
         let (dir, unfinished) = (path.parent(), self.root.join(format!("{name}{UNFINISHED}")));
@@ -138,7 +157,7 @@ impl Folder {
 }
 
 impl Place for Folder {
-    fn list(&self, visit: Visit<'_>) -> Result<(), String> {
+    fn list(&self, visit: Visit<'_>) -> Result<(), StoreError> {
         let created = match self.is_written {
             true => self.prepare(&self.root),
             false => Ok(()),
@@ -147,7 +166,11 @@ impl Place for Folder {
         listed.map_err(|why| self.explain(why))
     }
 
-    fn get(&self, name: &str, size: u64) -> Result<Option<Bytes>, String> {
+    fn check_access(&self) -> Result<(), StoreError> {
+        self.probe().map_err(|why| self.explain(why))
+    }
+
+    fn get(&self, name: &str, size: u64) -> Result<Option<Bytes>, StoreError> {
         let read = File::open(self.root.join(name)).and_then(|file| {
             let mut bytes = Vec::with_capacity(file.metadata()?.len().min(size) as usize + 1);
             file.take(size + 1).read_to_end(&mut bytes)?;
@@ -156,11 +179,11 @@ impl Place for Folder {
         found(read).map_err(|why| self.explain(why))
     }
 
-    fn put(&self, name: &str, bytes: Bytes) -> Result<(), String> {
+    fn put(&self, name: &str, bytes: Bytes) -> Result<(), StoreError> {
         self.write(name, &bytes).map_err(|why| self.explain(why))
     }
 
-    fn remove(&self, name: &str) -> Result<(), String> {
+    fn remove(&self, name: &str) -> Result<(), StoreError> {
         let removed = found(fs::remove_file(self.root.join(name)));
         removed.map(drop).map_err(|why| self.explain(why))
     }

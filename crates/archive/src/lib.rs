@@ -19,7 +19,7 @@ mod wire;
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use backup::Visit;
+use backup::{StoreError, Visit};
 use bytes::Bytes;
 use machine::text_file;
 
@@ -30,14 +30,17 @@ pub use store::{Archive, Listing};
 
 /// A folder or a bucket. Names are below its URL; errors are for the operator.
 trait Place: Send + Sync {
-    fn list(&self, visit: Visit<'_>) -> Result<(), String>;
+    fn list(&self, visit: Visit<'_>) -> Result<(), StoreError>;
+
+    /// See [`backup::Store::check_access`].
+    fn check_access(&self) -> Result<(), StoreError>;
 
     /// `None`: there is no such object. It need not read more than `size` bytes and one.
-    fn get(&self, name: &str, size: u64) -> Result<Option<Bytes>, String>;
+    fn get(&self, name: &str, size: u64) -> Result<Option<Bytes>, StoreError>;
 
-    fn put(&self, name: &str, bytes: Bytes) -> Result<(), String>;
+    fn put(&self, name: &str, bytes: Bytes) -> Result<(), StoreError>;
 
-    fn remove(&self, name: &str) -> Result<(), String>;
+    fn remove(&self, name: &str) -> Result<(), StoreError>;
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -5,7 +5,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::sync::{Arc, Mutex};
 
-use backup::{Contents, Inventory, Kind, Line, OBJECT_BYTES, Object, Store, Unreadable};
+use backup::{
+    Contents, Inventory, Kind, Line, OBJECT_BYTES, Object, Scope, Store, StoreError, Unreadable,
+};
 use bytes::Bytes;
 use contain::Boundary;
 
@@ -165,11 +167,11 @@ impl Archive {
     ///
     /// # Errors
     /// All have failed.
-    pub fn listing(&self) -> Result<Listing, String> {
+    pub fn listing(&self, scope: Scope) -> Result<Listing, String> {
         let (mut all, mut copies) = (Inventory::default(), Vec::new());
         let (mut unreachable, mut reasons) = (Vec::new(), Vec::new());
         for (number, copy) in self.0.places.iter().enumerate() {
-            let listed = self.0.list(copy);
+            let listed = self.0.list(copy, scope).map_err(String::from);
             match &listed {
                 Ok(inventory) => all.merge(inventory),
                 Err(why) => {
@@ -196,11 +198,15 @@ fn objects_max(memory_limit: u64) -> usize {
 
 impl Shared {
     /// A listing that shows damage is repeated, because it may have run beside a clean-up.
-    fn list(&self, (location, place): &(Location, Arc<dyn Place>)) -> Result<Inventory, String> {
+    fn list(
+        &self,
+        (location, place): &(Location, Arc<dyn Place>),
+        scope: Scope,
+    ) -> Result<Inventory, StoreError> {
         let objects_max = self.objects_max.load(Ordering::Relaxed);
         let once = || {
-            let listed = Inventory::collect(objects_max, |visit| place.list(visit));
-            listed.map_err(|why| format!("{location} can't be listed: {why}"))
+            let listed = Inventory::collect(objects_max, scope, |visit| place.list(visit));
+            listed.map_err(|why| why.context(format!("{location} can't be listed")))
         };
         let sound = Some(once()?).filter(Inventory::is_sound);
         sound.map_or_else(once, Ok)
@@ -229,8 +235,8 @@ impl Shared {
                     failure = Unreadable::Damaged(why);
                 }
                 Err(why) => {
-                    let why = format!("{location}: {object} can't be read: {why}");
-                    failures.push((number, why.clone()));
+                    let why = why.context(format!("{location}: {object} can't be read"));
+                    failures.push((number, why.to_string()));
                     failure = Unreadable::Store(why);
                 }
             }
@@ -249,10 +255,16 @@ impl Shared {
 }
 
 impl Store for Archive {
-    fn list(&self) -> Result<Inventory, String> {
+    fn check_access(&self) -> Result<(), StoreError> {
+        let (location, place) = &self.0.places[0];
+        let checked = place.check_access();
+        checked.map_err(|why| why.context(format!("{location} can't be used")))
+    }
+
+    fn list_scope(&self, scope: Scope) -> Result<Inventory, StoreError> {
         match &self.0.places[..] {
-            [only] => self.0.list(only),
-            _ => self.listing().map(|listing| listing.all),
+            [only] => self.0.list(only, scope),
+            _ => Ok(self.listing(scope).map_err(StoreError::other)?.all),
         }
     }
 
@@ -273,14 +285,14 @@ impl Store for Archive {
                 .as_ref()
                 .and_then(|lane| lane.recv().ok());
             read.unwrap_or_else(|| {
-                Err(Unreadable::Store(
-                    "the thread that reads has failed".to_owned(),
-                ))
+                Err(Unreadable::Store(StoreError::other(
+                    "the thread that reads has failed",
+                )))
             })
         }))
     }
 
-    fn put(&self, line: Line, kind: Kind, mut content: Bytes) -> Result<Object, String> {
+    fn put(&self, line: Line, kind: Kind, mut content: Bytes) -> Result<Object, StoreError> {
         if self.encrypts() {
             let is_base = matches!(kind, Kind::Base { .. } | Kind::Part { .. });
             let passing = lock(&self.0.passing).as_ref().map(|key| key.recipient);
@@ -291,12 +303,12 @@ impl Store for Archive {
         let object = Object::of(line, kind, &content, self.encrypts());
         let (location, place) = &self.0.places[0];
         let put = place.put(&object.to_string(), content).map(|()| object);
-        put.map_err(|why| format!("{location} can't be written: {why}"))
+        put.map_err(|why| why.context(format!("{location} can't be written")))
     }
 
-    fn remove(&self, object: &Object) -> Result<(), String> {
+    fn remove(&self, object: &Object) -> Result<(), StoreError> {
         let (location, place) = &self.0.places[0];
         let removed = place.remove(&object.to_string());
-        removed.map_err(|why| format!("old objects can't be removed from {location}: {why}"))
+        removed.map_err(|why| why.context(format!("old objects can't be removed from {location}")))
     }
 }

@@ -204,7 +204,7 @@ fn the_metadata_address_is_asked_only_if_that_is_allowed() {
         ("AZURE_CREDENTIAL_TYPE", "managed_identity"),
     ];
     let archive = writer("az://b", &[&variables[..], &more].concat(), false).unwrap();
-    assert!(archive.list().unwrap_err().contains("not allowed"));
+    assert!(archive.list().unwrap_err().message.contains("not allowed"));
     assert_eq!(*asked.lock().unwrap(), "");
 
     assert!(writer("s3://b", &variables, true).unwrap().list().is_err());
@@ -282,7 +282,7 @@ fn any_sign_in_a_setting_or_a_folder_ends_in_an_error() {
                     .and_then(|at| Archive::writer(at, &access(&variables, false), Vec::new()));
                 if let Ok(archive) = opened {
                     assert!(archive.list().is_err());
-                    let why = archive.put(LINE, KIND, "x".into()).unwrap_err();
+                    let why = archive.put(LINE, KIND, "x".into()).unwrap_err().message;
                     answered += u32::from(why.contains("403"));
                 }
             }
@@ -303,7 +303,8 @@ fn the_metadata_address_may_end_a_line_but_not_send_a_page() {
         let why = writer("s3://b", &variables, true)
             .unwrap()
             .list()
-            .unwrap_err();
+            .unwrap_err()
+            .message;
         (why, asked.lock().unwrap().clone())
     };
     assert!(list("role\n").1.contains("/security-credentials/role HTTP"));
@@ -338,7 +339,8 @@ fn each_cloud_gets_its_request_and_no_error_shows_a_credential() {
         let why = writer(url, &variables, false)
             .unwrap()
             .put(LINE, KIND, "x".into())
-            .unwrap_err();
+            .unwrap_err()
+            .message;
         assert!(
             why.contains("403") && why.contains("Denied") && !why.contains("secret"),
             "{why}"
@@ -366,7 +368,8 @@ fn a_proxy_is_asked_only_for_tunnels_and_no_error_shows_its_password() {
         let why = writer("s3://b", &variables, false)
             .unwrap()
             .list()
-            .unwrap_err();
+            .unwrap_err()
+            .message;
         assert!(!why.contains("secret"), "{why}");
         why
     };
@@ -406,7 +409,7 @@ fn an_answer_that_is_no_listing_or_has_no_end_is_an_error() {
         ("200 OK", endless, "does not lead to the next page"),
     ] {
         let (url, seen) = mock(status, body);
-        let why = reader(&url, &["s3://b/p"]).list().unwrap_err();
+        let why = reader(&url, &["s3://b/p"]).list().unwrap_err().message;
         assert!(why.contains(cause), "{why}");
         let seen = seen.lock().unwrap();
         assert!(seen.contains("prefix=p%2F"), "{seen}");
@@ -451,7 +454,7 @@ fn each_copy_is_listed_once_and_one_that_fails_is_named() {
     let places = ["s3://b", dir.path().to_str().unwrap(), "/dev/null"];
     let member = writer(places[1], &[], false).unwrap();
     member.put(LINE, KIND, "x".into()).unwrap();
-    let Listing { all, copies } = reader(&url, &places).listing().unwrap();
+    let Listing { all, copies } = reader(&url, &places).listing(backup::Scope::All).unwrap();
     let lines = copies
         .iter()
         .map(|(_, own)| Some(own.as_ref().ok()?.lines.len()));

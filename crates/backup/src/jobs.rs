@@ -90,7 +90,7 @@ impl Upload {
             piece,
             run,
             finding: self.findings.last().map_or(0, |finding| finding.index),
-            outcome: outcome.map(|()| joined.is_some()),
+            outcome: outcome.map(|()| joined.is_some()).map_err(String::from),
         }
     }
 }
@@ -207,7 +207,7 @@ impl Task {
         let outcome = match self.work {
             Work::Survey => {
                 // After that, an index in the listing that the member lacks is of another history.
-                let listed = store.list();
+                let listed = store.list().map_err(String::from);
                 Outcome::Surveyed(listed.and_then(|listed| host.catch_up().map(|()| listed)))
             }
             Work::Base(job) => Outcome::Based(job.at, job.run(store, host)),
@@ -215,7 +215,8 @@ impl Task {
             Work::Hashes(line, at, view) => {
                 let content = record(&view.detached(), host, false);
                 let content = content.map_err(|fault| fault.finding().to_owned());
-                let stored = content.and_then(|content| store.put(line, Kind::Hashes(at), content));
+                let stored =
+                    content.and_then(|content| Ok(store.put(line, Kind::Hashes(at), content)?));
                 Outcome::Hashed(stored.map(drop))
             }
             Work::Prove {
@@ -225,7 +226,11 @@ impl Task {
             } => Outcome::Proven(prove(store, host, line, first, record)),
             Work::Remove(objects) => {
                 let mut wanted = objects.iter().take_while(|_| host.goes_on());
-                Outcome::Tidied(wanted.try_for_each(|object| store.remove(object)))
+                Outcome::Tidied(
+                    wanted
+                        .try_for_each(|object| store.remove(object))
+                        .map_err(String::from),
+                )
             }
         };
         Done {
@@ -280,7 +285,7 @@ impl BaseJob {
         };
         // A put that fails may still take effect, so from here on the parts stay.
         let stored = store.put(self.line, head, content);
-        stored.map(drop).map_err(NoBase::Other)
+        stored.map(drop).map_err(|why| NoBase::Other(why.message))
     }
 
     /// Uploads all rows, as long as `check` allows. Adds each stored part to `parts`.
@@ -298,7 +303,7 @@ impl BaseJob {
             let content = compress(&[&rows]);
             rows.clear();
             let stored = store.put(self.line, Kind::Part { index, id, number }, content);
-            parts.push(stored.map_err(NoBase::Other)?);
+            parts.push(stored.map_err(|why| NoBase::Other(why.message))?);
             Ok(())
         };
         let read = view.all_rows(|bucket, key, value| {
@@ -330,7 +335,7 @@ fn remove_replaced(store: &dyn Store, history: &mut History) -> Result<(), Strin
         for read in store.read(objects.clone()) {
             match read {
                 Ok(_) | Err(Unreadable::Locked) => {}
-                Err(Unreadable::Store(why)) => return Err(why),
+                Err(Unreadable::Store(why)) => return Err(why.message),
                 Err(Unreadable::Missing | Unreadable::Damaged(_)) => is_whole = false,
             }
         }

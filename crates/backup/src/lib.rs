@@ -30,12 +30,12 @@ mod verify;
 pub use content::Hashes;
 pub use inventory::{Base, History, Inventory, Jump, Listed, Span};
 pub use jobs::{Done, Host, Task, Upload, Uploaded, Verdict};
-pub use listing::{OBJECT_BYTES, Omitted, Visit};
+pub use listing::{OBJECT_BYTES, Omitted, Scope, Visit};
 pub use name::{Finding, Kind, Line, Object, Piece, Point};
 pub use plan::{Occurrence, Plan, Refusal, ShowTime, Target, Wish, plan};
 pub use replay::{Failure, Problem, Progress, Restored, Site, restore, try_key};
 pub use retention::Retention;
-pub use store::{Contents, Store, Unreadable};
+pub use store::{Contents, Store, StoreError, StoreErrorKind, Unreadable};
 pub use uploader::{Note, Now, Options, Sizes, Status, Uploader};
 pub use verify::{Report, Verified, verify};
 

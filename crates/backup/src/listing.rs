@@ -6,13 +6,22 @@
 use std::collections::BTreeMap;
 
 use crate::retention::covered;
-use crate::{Inventory, Kind, Line, Listed, Object};
+use crate::{Inventory, Kind, Line, Listed, Object, StoreError};
 
 /// Memory for one object of an inventory, with its share of the tree.
 pub const OBJECT_BYTES: u64 = 256;
 
 /// Takes a row of a listing. An error ends the listing.
-pub type Visit<'a> = &'a mut dyn FnMut(&str, Listed) -> Result<(), String>;
+///
+/// `Some(name)` is a hint that the rows between this one and `name` are not needed. A backend that lists in
+/// name order should continue after `name`; any backend may ignore it.
+pub type Visit<'a> = &'a mut dyn FnMut(&str, Listed) -> Result<Option<String>, StoreError>;
+
+/// The objects that a listing must include.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    All,
+}
 
 /// The part of a listing that an inventory lacks.
 #[derive(Clone, Debug, Default)]
@@ -45,8 +54,9 @@ impl Inventory {
     /// Those of `list` and of [`Inventory::add`].
     pub fn collect(
         objects_max: usize,
-        list: impl Fn(Visit<'_>) -> Result<(), String>,
-    ) -> Result<Inventory, String> {
+        Scope::All: Scope,
+        list: impl Fn(Visit<'_>) -> Result<(), StoreError>,
+    ) -> Result<Inventory, StoreError> {
         let pass = |cover| {
             let mut collector = Collector {
                 inventory: Inventory::default(),
@@ -55,7 +65,13 @@ impl Inventory {
                 cover,
                 has_guessed: false,
             };
-            list(&mut |name, listed| collector.add(name, listed)).map(|()| collector)
+            list(&mut |name, listed| {
+                collector
+                    .add(name, listed)
+                    .map(|()| None)
+                    .map_err(StoreError::other)
+            })
+            .map(|()| collector)
         };
         let first = pass(None)?;
         if !first.has_guessed {

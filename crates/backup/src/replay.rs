@@ -303,7 +303,7 @@ pub(crate) fn content_of(
         Unreadable::Missing => broken(format!("{object} is missing")),
         Unreadable::Damaged(why) => damaged(object, why),
         Unreadable::Locked => Failure::Locked,
-        Unreadable::Store(why) => Failure::Store(why),
+        Unreadable::Store(why) => Failure::Store(why.message),
     })
 }
 
@@ -422,7 +422,10 @@ impl Restored {
                 bad.push(*object);
                 // The uploader may have joined it with others meanwhile.
                 if is_missing {
-                    let mut lines = store.list().map_err(Failure::Store)?.lines;
+                    let mut lines = store
+                        .list()
+                        .map_err(|why| Failure::Store(why.message))?
+                        .lines;
                     *history = lines.remove(&self.line).unwrap_or_default();
                 }
                 history.objects.retain(|object, _| !bad.contains(object));

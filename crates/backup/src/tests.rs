@@ -181,8 +181,10 @@ fn an_inventory_keeps_its_bound_in_any_order_and_loses_only_the_oldest_points() 
                 size: 0,
                 written_ms: 0,
             };
-            let inventory = Inventory::collect(objects_max, |visit| {
-                names.iter().try_for_each(|name| visit(name, listed))
+            let inventory = Inventory::collect(objects_max, crate::Scope::All, |visit| {
+                names
+                    .iter()
+                    .try_for_each(|name| visit(name, listed).map(drop))
             });
             let inventory = inventory.unwrap();
             let history = &inventory.lines[&LINE];

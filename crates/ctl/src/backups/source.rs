@@ -152,7 +152,7 @@ impl Source {
         };
         let has_identity = !identities.is_empty();
         let archive = Archive::reader(copies, &access, identities)?;
-        let listing = archive.listing()?;
+        let listing = archive.listing(backup::Scope::All)?;
         let lines: Vec<_> = listing.all.lines.keys().collect();
         let are_rivals = |pair: &&[&Line]| pair[0].number == pair[1].number && urls.len() > 1;
         if let Some(pair) = lines.windows(2).find(are_rivals) {

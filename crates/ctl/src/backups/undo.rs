@@ -214,7 +214,7 @@ fn restore(
             .into());
         }
         std::thread::sleep(Duration::from_millis(500));
-        source.inventory = source.archive.list()?;
+        source.inventory = source.archive.list().map_err(String::from)?;
     }
     let plan = source.plan(wish)?;
     Ok(source.restore(&plan, Arc::new(OsDiskUnsynced), &scratch.dir, 0)?)

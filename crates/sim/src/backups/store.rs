@@ -3,7 +3,9 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
-use backup::{Contents, Inventory, Kind, Line, Listed, Object, Store, Unreadable};
+use backup::{
+    Contents, Inventory, Kind, Line, Listed, Object, Scope, Store, StoreError, Unreadable,
+};
 use bytes::Bytes;
 
 use crate::dice::Dice;
@@ -81,36 +83,40 @@ impl FaultyStore {
         per_mille > 0 && self.dice.borrow_mut().chance(per_mille)
     }
 
-    fn request(&self) -> Result<(), String> {
+    fn request(&self) -> Result<(), StoreError> {
         self.requests.set(self.requests.get() + 1);
         match self.is_gone.get() || self.goes_wrong() {
-            true => Err("the store fails".to_owned()),
+            true => Err(StoreError::other("the store fails")),
             false => Ok(()),
         }
     }
 
-    fn write(&self, write: Write) -> Result<(), String> {
+    fn write(&self, write: Write) -> Result<(), StoreError> {
         self.request()?;
         if self.goes_wrong() {
             let due = self.now_ms.get() + self.dice.borrow_mut().below(LINGER_MS);
             self.lingering.borrow_mut().push((due, write.clone()));
             if self.dice.borrow_mut().chance(500) {
-                return Err("the request lags".to_owned());
+                return Err(StoreError::other("the request lags"));
             }
         }
         self.perform(write);
         match self.goes_wrong() {
-            true => Err("the answer is lost".to_owned()),
+            true => Err(StoreError::other("the answer is lost")),
             false => Ok(()),
         }
     }
 }
 
 impl Store for FaultyStore {
-    fn list(&self) -> Result<Inventory, String> {
+    fn check_access(&self) -> Result<(), StoreError> {
+        self.request()
+    }
+
+    fn list_scope(&self, scope: Scope) -> Result<Inventory, StoreError> {
         self.request()?;
         self.listings.set(self.listings.get() + 1);
-        Inventory::collect(self.objects_max.get(), |visit| {
+        Inventory::collect(self.objects_max.get(), scope, |visit| {
             for (object, (bytes, written_ms)) in &*self.objects.borrow() {
                 let (size, written_ms) = (bytes.len() as u64, *written_ms);
                 visit(&object.to_string(), Listed { size, written_ms })?;
@@ -129,14 +135,14 @@ impl Store for FaultyStore {
         }))
     }
 
-    fn put(&self, line: Line, kind: Kind, content: Bytes) -> Result<Object, String> {
+    fn put(&self, line: Line, kind: Kind, content: Bytes) -> Result<Object, StoreError> {
         let object = Object::of(line, kind, &content, false);
         self.write((object, Some(content))).map(|()| object)
     }
 
-    fn remove(&self, object: &Object) -> Result<(), String> {
+    fn remove(&self, object: &Object) -> Result<(), StoreError> {
         if self.refuses_removals.get() {
-            return Err("403 Forbidden".to_owned());
+            return Err(StoreError::other("403 Forbidden"));
         }
         self.write((*object, None))
     }
