@@ -7,7 +7,7 @@
 //! No member stores anything about backups. A new leader lists the repository, and finds its line by
 //! comparing the newest entry there with its own.
 
-mod course;
+mod cursor;
 mod findings;
 mod tasks;
 
@@ -18,7 +18,7 @@ use state::ReadView;
 
 use crate::tail::Tail;
 use crate::{Finding, Line, Piece, Point, Problem, Retention, Upload, Uploaded};
-use course::Course;
+use cursor::Cursor;
 use findings::Findings;
 
 /// Time between two uploads of the log. With the request itself, a change waits at most a second.
@@ -145,7 +145,7 @@ pub struct Uploader {
     leads: Option<(u64, u64)>,
     /// Counts the changes that make running jobs pointless.
     epoch: u64,
-    course: Option<Course>,
+    cursor: Option<Cursor>,
     uploads: Lane,
     tasks: Lane,
     schedule: tasks::Schedule,
@@ -182,7 +182,7 @@ impl Uploader {
             view,
             leads: None,
             epoch: 0,
-            course: None,
+            cursor: None,
             uploads: Lane::default(),
             tasks: Lane::default(),
             schedule: tasks::Schedule::default(),
@@ -227,8 +227,8 @@ impl Uploader {
         }
         assert_eq!(view.applied().0, self.tail.last.index);
         self.view = view;
-        if let (Some(course), Some(finding)) = (&mut self.course, self.findings.last())
-            && course.suspect(finding)
+        if let (Some(cursor), Some(finding)) = (&mut self.cursor, self.findings.last())
+            && cursor.suspect(finding)
         {
             self.behind_since.get_or_insert(now.mono_ms);
             self.flush_to = self.tail.last.index;
@@ -241,7 +241,7 @@ impl Uploader {
         if term != self.leads.map(|(term, _)| term) {
             self.leads = term.map(|term| (term, now.mono_ms));
             self.behind_since = term.map(|_| now.mono_ms);
-            self.change_course(None);
+            self.set_cursor(None);
             self.reminded = None;
             for lane in [&mut self.uploads, &mut self.tasks] {
                 (lane.not_before, lane.failures, lane.trouble) = (0, 0, None);
@@ -254,9 +254,9 @@ impl Uploader {
         }
     }
 
-    fn change_course(&mut self, course: Option<Course>) {
+    fn set_cursor(&mut self, cursor: Option<Cursor>) {
         self.epoch += 1;
-        self.course = course;
+        self.cursor = cursor;
         self.schedule = tasks::Schedule::default();
     }
 
@@ -278,25 +278,25 @@ impl Uploader {
         if self.leads.is_none() || self.uploads.failures > 1 {
             return true;
         }
-        let Some(course) = &self.course else {
+        let Some(cursor) = &self.cursor else {
             return self.tasks.failures > 0;
         };
-        course.sent.index >= self.flush_to && (course.is_whole() || self.tasks.failures > 0)
+        cursor.sent.index >= self.flush_to && (cursor.is_whole() || self.tasks.failures > 0)
     }
 
     /// The next piece of the log, if one is due.
     pub fn next_upload(&mut self, now: Now) -> Option<Upload> {
         let (lane, sizes) = (&mut self.uploads, self.options.sizes);
-        let course = self.course.as_mut().filter(|_| !lane.is_busy)?;
+        let cursor = self.cursor.as_mut().filter(|_| !lane.is_busy)?;
         assert!(self.leads.is_some(), "only a leader uploads");
-        if course.sent.index < self.tail.start.index {
-            let was_whole = course.is_whole();
-            course.skip(&self.tail);
-            if was_whole && !course.is_whole() {
-                self.notes.push(Note::Gap(course.restorable));
+        if cursor.sent.index < self.tail.start.index {
+            let was_whole = cursor.is_whole();
+            cursor.skip(&self.tail);
+            if was_whole && !cursor.is_whole() {
+                self.notes.push(Note::Gap(cursor.restorable));
             }
         }
-        let sent = course.sent.index;
+        let sent = cursor.sent.index;
         self.tail.trim(|_, last| last.index <= sent);
         let is_large = self.tail.bytes >= sizes.piece_bytes.min(sizes.tail_bytes / 4);
         let is_wanted = self.tail.changed.max(self.flush_to) > sent || is_large;
@@ -312,18 +312,18 @@ impl Uploader {
         }
         Some(Upload {
             epoch: self.epoch,
-            line: course.line,
+            line: cursor.line,
             piece: Piece {
                 first: sent + 1,
                 first_ms: cut.first_ms,
                 last: cut.last,
-                follows: course.sent.mark,
-                begins: course.begins,
+                follows: cursor.sent.mark,
+                begins: cursor.begins,
             },
             cut,
-            run: std::mem::take(&mut course.run),
+            run: std::mem::take(&mut cursor.run),
             sizes,
-            findings: self.findings.after(course.stored_finding),
+            findings: self.findings.after(cursor.stored_finding),
         })
     }
 
@@ -331,15 +331,15 @@ impl Uploader {
     pub fn uploaded(&mut self, uploaded: Uploaded, now: Now) {
         self.uploads.is_busy = false;
         let is_current = uploaded.epoch == self.epoch;
-        let Some(course) = self.course.as_mut().filter(|_| is_current) else {
+        let Some(cursor) = self.cursor.as_mut().filter(|_| is_current) else {
             return;
         };
-        let next = course.sent.index + 1;
+        let next = cursor.sent.index + 1;
         assert_eq!(uploaded.piece.first, next, "pieces leave no gap");
-        course.run = uploaded.run;
+        cursor.run = uploaded.run;
         if let Ok(is_joined) = uploaded.outcome {
-            course.logged(uploaded.piece.last);
-            course.stored_finding = course.stored_finding.max(uploaded.finding);
+            cursor.logged(uploaded.piece.last);
+            cursor.stored_finding = cursor.stored_finding.max(uploaded.finding);
             self.schedule.uploaded(now);
             if is_joined {
                 self.schedule.tidy_soon(now);
@@ -353,8 +353,8 @@ impl Uploader {
 
     /// Follows the point that can be restored.
     fn advanced(&mut self) {
-        let course = self.course.as_ref().filter(|course| !course.is_suspect());
-        let Some(restorable) = course.and_then(|course| course.restorable) else {
+        let cursor = self.cursor.as_ref().filter(|cursor| !cursor.is_suspect());
+        let Some(restorable) = cursor.and_then(|cursor| cursor.restorable) else {
             return;
         };
         if restorable.index >= self.tail.changed {
@@ -422,19 +422,19 @@ impl Uploader {
         let Some((_, since)) = self.leads else {
             return self.counts.clone();
         };
-        let course = self.course.as_ref();
-        let proven = course.and_then(|course| course.proven_ms);
+        let cursor = self.cursor.as_ref();
+        let proven = cursor.and_then(|cursor| cursor.proven_ms);
         let unproven_ms = now.mono_ms.saturating_sub(proven.unwrap_or(since));
         Status {
             is_uploading: true,
-            line: course.map(|course| course.line),
-            restorable: course.and_then(|course| course.restorable),
-            base: course.and_then(|course| course.base),
+            line: cursor.map(|cursor| cursor.line),
+            restorable: cursor.and_then(|cursor| cursor.restorable),
+            base: cursor.and_then(|cursor| cursor.base),
             behind_ms: self.behind_ms(now),
             unproven_ms: unproven_ms * u64::from(self.options.proves),
             is_proven: proven.is_some(),
             trouble: (self.trouble().or(self.schedule.unprovable.as_ref())).cloned(),
-            damage: course.and_then(|course| course.damage.clone()),
+            damage: cursor.and_then(|cursor| cursor.damage.clone()),
             base_overdue_ms: (self.schedule.overdue.as_ref())
                 .map_or(0, |(since, _)| now.mono_ms.saturating_sub(*since).max(1)),
             objects: self.schedule.objects,

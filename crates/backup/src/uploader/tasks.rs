@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use state::ReadView;
 
-use super::course::{Course, line_of};
+use super::cursor::{Cursor, line_of};
 use super::{Note, Now, Uploader};
 use crate::jobs::{BaseJob, NoBase, Outcome, Work};
 use crate::{
@@ -122,37 +122,37 @@ impl Uploader {
 
     fn next_work(&mut self, now: Now) -> Option<Work> {
         let (schedule, options) = (&mut self.schedule, &self.options);
-        let course = self.course.as_ref();
+        let cursor = self.cursor.as_ref();
         let survey_at = schedule.survey_at.max(schedule.survey_not_before);
-        let Some(course) = course.filter(|_| now.mono_ms < survey_at) else {
-            schedule.expected = course.and_then(|course| course.restorable);
+        let Some(cursor) = cursor.filter(|_| now.mono_ms < survey_at) else {
+            schedule.expected = cursor.and_then(|cursor| cursor.restorable);
             return Some(Work::Survey);
         };
         // First, because the store may be full.
         if !schedule.surplus.is_empty() {
             return Some(Work::Remove(std::mem::take(&mut schedule.surplus)));
         }
-        let (line, at, view) = (course.line, self.tail.last, self.view.clone());
-        let base = course.base.map_or(0, |base| base.index);
+        let (line, at, view) = (cursor.line, self.tail.last, self.view.clone());
+        let base = cursor.base.map_or(0, |base| base.index);
         let is_older = |since: u64, age| now.mono_ms.saturating_sub(since) >= age;
-        let is_unproven = |age| options.proves && course.proven_ms.is_none_or(|t| is_older(t, age));
+        let is_unproven = |age| options.proves && cursor.proven_ms.is_none_or(|t| is_older(t, age));
         let wants_proof =
             is_unproven(options.interval_ms) && now.mono_ms >= schedule.proof_not_before;
         let is_changed = self.tail.changed > base;
         let log_bytes = self.tail.total_bytes - schedule.based.1;
         let is_long = log_bytes >= options.sizes.base_after_bytes.max(2 * view.live_bytes());
-        let wants_base = !course.is_whole()
-            || course.base_recipients != options.recipients
+        let wants_base = !cursor.is_whole()
+            || cursor.base_recipients != options.recipients
             || is_changed && (is_long || is_older(schedule.based.0, options.interval_ms))
-            || wants_proof && !schedule.is_fresh && (is_changed || course.proven < base);
+            || wants_proof && !schedule.is_fresh && (is_changed || cursor.proven < base);
         schedule.overdue.take_if(|_| !wants_base);
         let is_provable = schedule.is_fresh && now.mono_ms >= schedule.proof_not_before;
-        if course.is_whole() && (is_provable || wants_proof && !wants_base) {
+        if cursor.is_whole() && (is_provable || wants_proof && !wants_base) {
             let (index, time_ms) = (base, now.wall_ms);
             return Some(Work::Prove {
                 line,
                 first: schedule.sound_from,
-                record: (course.proven < base).then_some(Kind::Proof { index, time_ms }),
+                record: (cursor.proven < base).then_some(Kind::Proof { index, time_ms }),
             });
         }
         if wants_base && now.mono_ms >= schedule.base_not_before {
@@ -173,11 +173,11 @@ impl Uploader {
         let pause = schedule.hashed.1.saturating_sub(schedule.based.0);
         let pause = pause.clamp(HASHES_AFTER_MS.0, HASHES_AFTER_MS.1);
         let is_unhashed = self.tail.changed > schedule.hashed.0.max(base);
-        if is_unhashed && course.is_whole() && is_older(schedule.hashed.1, pause) {
+        if is_unhashed && cursor.is_whole() && is_older(schedule.hashed.1, pause) {
             (schedule.hashed, self.flush_to) = ((at.index, now.mono_ms), at.index);
             schedule.to_hash = Some((at, view));
         }
-        let stored = course.restorable.map_or(0, |point| point.index);
+        let stored = cursor.restorable.map_or(0, |point| point.index);
         let (at, view) = schedule.to_hash.take_if(|(at, _)| at.index <= stored)?;
         Some(Work::Hashes(line, at, view))
     }
@@ -219,30 +219,30 @@ impl Uploader {
     }
 
     fn surveyed(&mut self, inventory: &Inventory, now: Now) -> Result<(), String> {
-        let own = self.course.as_ref().map(|course| course.line);
+        let own = self.cursor.as_ref().map(|cursor| cursor.line);
         let line = line_of(inventory, &mut self.tail, own, self.options.cluster_id);
         let line = line.inspect_err(|_| {
-            self.change_course(None);
+            self.set_cursor(None);
             self.behind_since.get_or_insert(now.mono_ms);
         })?;
         let (history, none) = (inventory.lines.get(&line), History::default());
         let (is_new, history) = (history.is_none(), history.unwrap_or(&none));
         let restorable = history.restorable();
         if own != Some(line) {
-            let mut course = Course::new(line, history, &self.tail, now);
+            let mut cursor = Cursor::new(line, history, &self.tail, now);
             let finding = self.findings.last().max(history.findings().next());
             if let Some(finding) = finding {
-                course.suspect(finding);
+                cursor.suspect(finding);
             }
             self.notes.push(match is_new {
                 true => Note::Began(line),
                 false => Note::Continued(line),
             });
-            let finding = finding.filter(|_| course.is_suspect());
+            let finding = finding.filter(|_| cursor.is_suspect());
             self.notes.extend(finding.map(Note::Suspect));
-            let is_gap = !is_new && !course.is_whole() && !course.is_suspect();
-            let base = course.base;
-            self.change_course(Some(course));
+            let is_gap = !is_new && !cursor.is_whole() && !cursor.is_suspect();
+            let base = cursor.base;
+            self.set_cursor(Some(cursor));
             let based = base.map_or(now.mono_ms, |base| now.at(base.time_ms));
             self.schedule.based = (based, self.tail.total_bytes);
             self.schedule.hashed = (restorable.map_or(0, |point| point.index), now.mono_ms);
@@ -256,8 +256,8 @@ impl Uploader {
             }
         } else if restorable.is_none() && inventory.omitted.horizon.is_some() {
             // The log since the last base has more objects than an inventory holds.
-            let course = self.course.as_mut().expect("it has its own line");
-            course.lost(None, self.tail.last.index);
+            let cursor = self.cursor.as_mut().expect("it has its own line");
+            cursor.lost(None, self.tail.last.index);
         } else if restorable.map(|p| p.index) < self.schedule.expected.map(|p| p.index) {
             let what = "objects have vanished from the store".to_owned();
             let problem = (history.problems().into_iter()).find(|p| p.good == restorable);
@@ -285,10 +285,10 @@ impl Uploader {
 
     /// Replaces what the store has lost by a new base.
     fn damaged(&mut self, problem: Problem, now: Now) {
-        let course = self.course.as_mut().expect("a result of this epoch");
-        course.lost(problem.good, self.tail.last.index);
-        (course.damage, course.proven) = (Some(problem.clone()), 0);
-        course.proven_ms = course.proven_ms.filter(|_| !self.options.proves);
+        let cursor = self.cursor.as_mut().expect("a result of this epoch");
+        cursor.lost(problem.good, self.tail.last.index);
+        (cursor.damage, cursor.proven) = (Some(problem.clone()), 0);
+        cursor.proven_ms = cursor.proven_ms.filter(|_| !self.options.proves);
         self.schedule.sound_from = self.tail.last.index;
         self.counts.damages += 1;
         let good = problem.good;
@@ -297,16 +297,16 @@ impl Uploader {
     }
 
     fn based(&mut self, at: Point, is_stored: bool, now: Now) {
-        let (schedule, course) = (&mut self.schedule, self.course.as_mut());
+        let (schedule, cursor) = (&mut self.schedule, self.cursor.as_mut());
         // A store that is slower than the writes must not get one base after the other.
         schedule.base_not_before = now.mono_ms + (now.mono_ms - schedule.began);
-        let Some(course) = course.filter(|_| is_stored) else {
+        let Some(cursor) = cursor.filter(|_| is_stored) else {
             return;
         };
-        course.based(at);
+        cursor.based(at);
         (schedule.overdue, schedule.unreadable_pause_ms) = (None, 0);
-        course.base_recipients = self.options.recipients;
-        course.damage.take_if(|_| !self.options.proves);
+        cursor.base_recipients = self.options.recipients;
+        cursor.damage.take_if(|_| !self.options.proves);
         (schedule.based, schedule.is_fresh) =
             ((schedule.began, schedule.basing.0), schedule.basing.1);
         schedule.hashed = (at.index, schedule.began);
@@ -318,18 +318,18 @@ impl Uploader {
     }
 
     fn proven(&mut self, outcome: Result<Vec<Problem>, String>, now: Now) {
-        let course = self.course.as_mut().expect("a result of this epoch");
+        let cursor = self.cursor.as_mut().expect("a result of this epoch");
         let schedule = &mut self.schedule;
         schedule.unprovable = None;
         match outcome.map(|problems| problems.into_iter().next()) {
             Ok(None) => {
-                course.proven = course.base.map_or(0, |base| base.index);
-                (course.proven_ms, course.damage) = (Some(schedule.began), None);
+                cursor.proven = cursor.base.map_or(0, |base| base.index);
+                (cursor.proven_ms, cursor.damage) = (Some(schedule.began), None);
                 schedule.is_fresh = false;
                 self.notes.push(Note::Proven);
             }
             Ok(Some(problem)) => {
-                if course.damage.is_some() {
+                if cursor.damage.is_some() {
                     schedule.proof_not_before = now.mono_ms + PROOF_PAUSE_MS;
                 }
                 schedule.is_fresh = false;

@@ -5,7 +5,7 @@ use crate::tail::Tail;
 use crate::{Finding, History, Inventory, Line, Now, Point, Problem};
 
 /// The line that a leader writes.
-pub(super) struct Course {
+pub(super) struct Cursor {
     pub(super) line: Line,
     /// The store has the entries after the index `floor`, up to `sent`.
     pub(super) sent: Point,
@@ -72,13 +72,13 @@ pub(super) fn line_of(
     Ok(found.map_or(new, |(_, (line, _))| line))
 }
 
-impl Course {
+impl Cursor {
     /// Goes on where `history` ends, if the tail reaches back that far.
-    pub(super) fn new(line: Line, history: &History, tail: &Tail, now: Now) -> Course {
+    pub(super) fn new(line: Line, history: &History, tail: &Tail, now: Now) -> Cursor {
         let base = history.bases().pop();
         let (restorable, proof) = (history.restorable(), history.proof());
         let finding = history.findings().next().map_or(0, |found| found.index);
-        let mut course = Course {
+        let mut cursor = Cursor {
             line,
             sent: tail.last,
             floor: tail.last.index,
@@ -99,12 +99,12 @@ impl Course {
         {
             Some(end) => {
                 let is_reached = restorable.is_some_and(|point| point.index >= end.index);
-                (course.sent, course.begins) = (end, false);
-                course.floor = if is_reached { 0 } else { end.index };
+                (cursor.sent, cursor.begins) = (end, false);
+                cursor.floor = if is_reached { 0 } else { end.index };
             }
-            None => course.skip(tail),
+            None => cursor.skip(tail),
         }
-        course
+        cursor
     }
 
     /// Whether the log leads on from the newest base, and that can be trusted.
