@@ -95,6 +95,7 @@ impl Inventory {
         self.nested = self.nested.take().or_else(|| copy.nested.clone());
         self.omitted.count = self.omitted.count.max(copy.omitted.count);
         self.omitted.horizon = self.omitted.horizon.max(copy.omitted.horizon);
+        self.omitted.log_before.extend(&copy.omitted.log_before);
     }
 
     /// Number of objects in the store, with those that were omitted.
@@ -242,6 +243,13 @@ impl History {
         spans
     }
 
+    /// The oldest and the newest point that can be restored. There may be gaps between them.
+    pub(crate) fn extent(&self) -> Option<Span> {
+        let spans = self.spans();
+        let (from, to) = (spans.first()?.from, spans.last()?.to);
+        Some(Span { from, to })
+    }
+
     /// The newest point that can be restored.
     #[must_use]
     pub fn restorable(&self) -> Option<Point> {
@@ -269,7 +277,7 @@ impl History {
             Kind::Base { at, .. } | Kind::Hashes(at) => Some(at.time_ms),
             Kind::Log(piece) => Some(piece.first_ms),
             Kind::Proof { time_ms, .. } => Some(time_ms),
-            Kind::Part { .. } | Kind::Finding(_) => None,
+            _ => None,
         });
         let written = self.objects.values().map(|listed| listed.written_ms);
         named.min().or(written.min())
@@ -282,6 +290,24 @@ impl History {
             Kind::Proof { index, time_ms } => Some((index, time_ms)),
             _ => None,
         })
+    }
+
+    /// Whether the cluster is known to have continued after the newest restorable point.
+    #[must_use]
+    pub fn is_stale(&self) -> bool {
+        self.restorable().is_some_and(|end| {
+            let mut objects = self.objects.keys();
+            objects.any(|object| matches!(object.kind, Kind::Stale { term, .. } if term > end.term))
+        })
+    }
+
+    /// The index of the newest [`Kind::Expired`], or 0.
+    pub(crate) fn expired(&self) -> u64 {
+        let newest = self
+            .objects
+            .keys()
+            .rfind(|o| matches!(o.kind, Kind::Expired { .. }));
+        newest.map_or(0, |object| object.kind.index())
     }
 
     /// Newest first. The name is enough, so a cut object counts too.
@@ -393,6 +419,8 @@ impl History {
         {
             holes.push((end + 1, tip.index));
         }
+        let expired = self.expired();
+        holes.retain(|(_, last)| *last > expired);
         holes
     }
 }

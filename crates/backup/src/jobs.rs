@@ -7,11 +7,13 @@ use bytes::Bytes;
 use state::ReadView;
 use storage::fault::Fault;
 
+use crate::cleanup::{Cleaned, Cleanup};
 use crate::content::{self, Record, compress};
 use crate::tail::Cut;
+use crate::written::{Survey, Written};
 use crate::{
-    Finding, Hashes, History, Inventory, Kind, Line, Object, Piece, Point, Problem, Report, Sizes,
-    Store, Unreadable,
+    Finding, Hashes, History, Inventory, Kind, Line, Object, Piece, Point, Problem, Report, Scope,
+    Sizes, Store, StoreError, StoreErrorKind, Unreadable,
 };
 
 /// The last small pieces. They go into the store again as one, so that a restore needs few requests. A
@@ -41,8 +43,9 @@ pub struct Uploaded {
     pub(crate) run: Run,
     /// Index of the last finding that went with it; 0 without one.
     pub(crate) finding: u64,
-    /// Whether smaller pieces are now surplus.
-    pub(crate) outcome: Result<bool, String>,
+    /// Smaller pieces are surplus once this one is stored.
+    pub(crate) is_joined: bool,
+    pub(crate) outcome: Result<Object, StoreError>,
 }
 
 impl Upload {
@@ -72,17 +75,19 @@ impl Upload {
             }
             None => (piece, frame.clone()),
         };
-        let put = |kind, content| store.put(self.line, kind, content).map(drop);
+        let put = |kind, content| store.put(self.line, kind, content);
         let mut findings = self.findings.iter();
         let outcome = findings
-            .try_for_each(|finding| put(Kind::Finding(*finding), compress(&[b""])))
+            .try_for_each(|finding| put(Kind::Finding(*finding), compress(&[b""])).map(drop))
             .and_then(|()| put(Kind::Log(named), content));
         match outcome {
-            Ok(()) if is_full => run = Run::default(),
-            Ok(()) => {
+            Ok(_) if is_full => run = Run::default(),
+            Ok(_) => {
                 run.first.get_or_insert(piece);
                 run.frames.push(frame);
             }
+            // The new entries may still fit on their own.
+            Err(ref why) if why.kind == StoreErrorKind::Full => run = Run::default(),
             Err(_) => {}
         }
         Uploaded {
@@ -90,7 +95,8 @@ impl Upload {
             piece,
             run,
             finding: self.findings.last().map_or(0, |finding| finding.index),
-            outcome: outcome.map(|()| joined.is_some()).map_err(String::from),
+            is_joined: joined.is_some(),
+            outcome,
         }
     }
 }
@@ -140,7 +146,13 @@ pub struct Task {
 }
 
 pub(crate) enum Work {
-    Survey,
+    /// A follower's check of its access.
+    Check {
+        lists: bool,
+    },
+    /// Stores an object without content.
+    Mark(Line, Kind),
+    Survey(Scope, Written),
     Base(BaseJob),
     Hashes(Line, Point, Arc<ReadView>),
     Prove {
@@ -149,8 +161,9 @@ pub(crate) enum Work {
         first: u64,
         /// The object that says so afterwards.
         record: Option<Kind>,
+        written: Written,
     },
-    Remove(Vec<Object>),
+    Remove(Cleanup),
 }
 
 pub(crate) struct BaseJob {
@@ -167,7 +180,24 @@ pub(crate) struct BaseJob {
 pub(crate) enum NoBase {
     /// The member can't read its own data. An early retry would fail in the same way.
     Unreadable(Fault),
+    Store(StoreError),
     Other(String),
+}
+
+/// A full backup that was not stored.
+pub(crate) struct FailedBase {
+    pub(crate) why: NoBase,
+    /// If its parts could not be deleted: their index and ID, and the reason.
+    pub(crate) leftover: Option<((u64, u32), StoreErrorKind)>,
+}
+
+impl From<NoBase> for FailedBase {
+    fn from(why: NoBase) -> FailedBase {
+        FailedBase {
+            why,
+            leftover: None,
+        }
+    }
 }
 
 impl NoBase {
@@ -178,6 +208,11 @@ impl NoBase {
                  the key and compact, or rebuild the data from an earlier base and the log with `quorate backup restore`",
                 fault.finding()
             ),
+            NoBase::Store(why) if why.kind == StoreErrorKind::Full => format!(
+                "a full backup does not fit: {why}. Add space, or lower --backup-keep-daily and --backup-keep-weekly; at least \
+                 three full backups must fit"
+            ),
+            NoBase::Store(why) => why.to_string(),
             NoBase::Other(why) => why.clone(),
         }
     }
@@ -190,11 +225,14 @@ pub struct Done {
 }
 
 pub(crate) enum Outcome {
-    Surveyed(Result<Inventory, String>),
-    Based(Point, Result<(), NoBase>),
+    Checked(Result<Option<Inventory>, StoreError>),
+    /// The next check shows whether it has worked.
+    Marked,
+    Surveyed(Result<Survey, String>),
+    Based(Point, Result<Vec<Object>, FailedBase>),
     Proven(Result<Vec<Problem>, String>),
     Hashed(Result<(), String>),
-    Tidied(Result<(), String>),
+    Tidied(Result<Cleaned, StoreError>),
 }
 
 const UNWANTED: &str = "this member uploads no more";
@@ -205,9 +243,17 @@ impl Task {
     /// Makes any number of requests.
     pub fn run(self, store: &dyn Store, host: &dyn Host) -> Done {
         let outcome = match self.work {
-            Work::Survey => {
+            Work::Check { lists } => {
+                let list = |()| lists.then(|| store.list_scope(Scope::RECENT)).transpose();
+                Outcome::Checked(store.check_access().and_then(list))
+            }
+            Work::Mark(line, kind) => {
+                let _ = store.put(line, kind, compress(&[b""]));
+                Outcome::Marked
+            }
+            Work::Survey(scope, written) => {
                 // After that, an index in the listing that the member lacks is of another history.
-                let listed = store.list().map_err(String::from);
+                let listed = written.survey(store, scope).map_err(String::from);
                 Outcome::Surveyed(listed.and_then(|listed| host.catch_up().map(|()| listed)))
             }
             Work::Base(job) => Outcome::Based(job.at, job.run(store, host)),
@@ -223,15 +269,9 @@ impl Task {
                 line,
                 first,
                 record,
-            } => Outcome::Proven(prove(store, host, line, first, record)),
-            Work::Remove(objects) => {
-                let mut wanted = objects.iter().take_while(|_| host.goes_on());
-                Outcome::Tidied(
-                    wanted
-                        .try_for_each(|object| store.remove(object))
-                        .map_err(String::from),
-                )
-            }
+                written,
+            } => Outcome::Proven(prove(store, host, line, first, record, written)),
+            Work::Remove(cleanup) => Outcome::Tidied(cleanup.run(store, host)),
         };
         Done {
             epoch: self.epoch,
@@ -250,7 +290,8 @@ fn record(view: &ReadView, host: &dyn Host, is_agreed: bool) -> Result<Bytes, Fa
 }
 
 impl BaseJob {
-    fn run(&self, store: &dyn Store, host: &dyn Host) -> Result<(), NoBase> {
+    /// Returns the stored objects.
+    fn run(&self, store: &dyn Store, host: &dyn Host) -> Result<Vec<Object>, FailedBase> {
         let (at, view) = (self.at, self.view.detached());
         assert_eq!(view.applied().0, at.index, "the name is that of the rows");
         // At once, because a wrong value of the view may soon be overwritten and compacted.
@@ -273,9 +314,13 @@ impl BaseJob {
             let content = record(&view, host, verdict == Verdict::Agrees);
             check().and(content.map_err(NoBase::Unreadable))
         });
-        // Without a head they only take room. If the store fails, retention removes the rest.
-        let content =
-            content.inspect_err(|_| _ = parts.iter().try_for_each(|p| store.remove(p)))?;
+        // Without a head, the parts only take the space that the log needs.
+        let abandon = |why| {
+            let removed = parts.iter().try_for_each(|part| store.remove(part));
+            let leftover = removed.err().map(|error| ((at.index, self.id), error.kind));
+            FailedBase { why, leftover }
+        };
+        let content = content.map_err(abandon)?;
         let head = Kind::Base {
             at,
             id: self.id,
@@ -283,9 +328,12 @@ impl BaseJob {
             keys: view.readable_key_count(),
             recipients: self.recipients,
         };
-        // A put that fails may still take effect, so from here on the parts stay.
-        let stored = store.put(self.line, head, content);
-        stored.map(drop).map_err(|why| NoBase::Other(why.message))
+        match store.put(self.line, head, content) {
+            Ok(head) => Ok([parts, vec![head]].concat()),
+            Err(why) if why.kind == StoreErrorKind::Full => Err(abandon(NoBase::Store(why))),
+            // The request may still take effect, so the parts stay.
+            Err(why) => Err(NoBase::Store(why).into()),
+        }
     }
 
     /// Uploads all rows, as long as `check` allows. Adds each stored part to `parts`.
@@ -303,7 +351,7 @@ impl BaseJob {
             let content = compress(&[&rows]);
             rows.clear();
             let stored = store.put(self.line, Kind::Part { index, id, number }, content);
-            parts.push(stored.map_err(|why| NoBase::Other(why.message))?);
+            parts.push(stored.map_err(NoBase::Store)?);
             Ok(())
         };
         let read = view.all_rows(|bucket, key, value| {
@@ -342,11 +390,14 @@ fn remove_replaced(store: &dyn Store, history: &mut History) -> Result<(), Strin
         has_whole |= is_whole;
         damaged.extend(objects.into_iter().filter(|_| !is_whole));
     }
-    for object in damaged.iter().filter(|_| has_whole) {
-        store.remove(object)?;
-        history.objects.remove(object);
+    damaged.retain(|_| has_whole);
+    history
+        .objects
+        .retain(|object, _| !damaged.contains(object));
+    match damaged.iter().try_for_each(|object| store.remove(object)) {
+        Err(why) if !why.is_refusal() => Err(why.message),
+        _ => Ok(()),
     }
-    Ok(())
 }
 
 /// Verifies the last two bases, and so the log between them.
@@ -356,8 +407,10 @@ fn prove(
     line: Line,
     first: u64,
     record: Option<Kind>,
+    written: Written,
 ) -> Result<Vec<Problem>, String> {
-    let mut history = store.list()?.lines.remove(&line).unwrap_or_default();
+    let mut inventory = written.survey(store, Scope::RECENT)?.inventory;
+    let mut history = inventory.lines.remove(&line).unwrap_or_default();
     remove_replaced(store, &mut history)?;
     let bases = history.bases();
     let older = bases.get(bases.len().saturating_sub(2));

@@ -11,6 +11,8 @@
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]
 
+mod cleanup;
+mod conflict;
 mod content;
 mod evidence;
 mod inventory;
@@ -26,7 +28,9 @@ mod tail;
 mod tests;
 mod uploader;
 mod verify;
+mod written;
 
+pub use conflict::Conflict;
 pub use content::Hashes;
 pub use inventory::{Base, History, Inventory, Jump, Listed, Span};
 pub use jobs::{Done, Host, Task, Upload, Uploaded, Verdict};

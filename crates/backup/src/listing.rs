@@ -2,14 +2,20 @@
 //!
 //! A store that refuses deletions gains 100,000 small pieces a day, all covered by joined ones. Those are
 //! left out first, which changes no decision. If that is not enough, the oldest objects are.
+//! [`Scope::Since`] also bounds the number of requests, by skipping the old log.
 
 use std::collections::BTreeMap;
 
+use crate::plan::is_reached;
 use crate::retention::covered;
-use crate::{Inventory, Kind, Line, Listed, Object, StoreError};
+use crate::{Inventory, Kind, Line, Listed, Object, StoreError, Target};
 
 /// Memory for one object of an inventory, with its share of the tree.
 pub const OBJECT_BYTES: u64 = 256;
+/// A timeline's old log is skipped once a listing has returned this many objects of it.
+const OLD_OBJECTS_MAX: usize = 2_000;
+/// Names sort by index only while it has twelve digits. This leaves a margin for the newer log.
+const SORTED_INDEX_MAX: u64 = 900_000_000_000;
 
 /// Takes a row of a listing. An error ends the listing.
 ///
@@ -21,6 +27,13 @@ pub type Visit<'a> = &'a mut dyn FnMut(&str, Listed) -> Result<Option<String>, S
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
     All,
+    /// The log and the hashes may be left out before the last two full backups that precede the target.
+    Since(Target),
+}
+
+impl Scope {
+    /// Enough to continue a timeline, and to test its newest backups.
+    pub const RECENT: Scope = Scope::Since(Target::Newest);
 }
 
 /// The part of a listing that an inventory lacks.
@@ -31,6 +44,25 @@ pub struct Omitted {
     pub(crate) covered: Vec<Object>,
     /// All objects up to this line and index are left out.
     pub horizon: Option<(Line, u64)>,
+    /// By timeline, the index before which the log and the hashes are out of [`Scope`]. `count`
+    /// lacks those that the backend has skipped.
+    pub log_before: BTreeMap<Line, u64>,
+}
+
+impl Omitted {
+    fn is_out_of_scope(&self, object: &Object) -> bool {
+        let start = self.log_before.get(&object.line);
+        start.is_some_and(|start| is_log_before(object, *start))
+    }
+
+    /// Whether the object is too old to be in the inventory.
+    pub(crate) fn excludes(&self, object: &Object) -> bool {
+        self.is_out_of_scope(object) || Some(age_of(object)) <= self.horizon
+    }
+}
+
+fn is_log_before(object: &Object, index: u64) -> bool {
+    matches!(object.kind, Kind::Log(_) | Kind::Hashes(_)) && object.kind.last_index() < index
 }
 
 /// The last index of pieces, by their line and first index. None covers another.
@@ -40,6 +72,9 @@ struct Collector {
     inventory: Inventory,
     objects_max: usize,
     count: usize,
+    scope: Scope,
+    /// By timeline: the index at which the scope starts, and the number of older objects so far.
+    starts: BTreeMap<Line, (u64, usize)>,
     /// From the first pass. `None` during that.
     cover: Option<Cover>,
     /// The first pass has dropped pieces in the hope that they are covered.
@@ -54,7 +89,7 @@ impl Inventory {
     /// Those of `list` and of [`Inventory::add`].
     pub fn collect(
         objects_max: usize,
-        Scope::All: Scope,
+        scope: Scope,
         list: impl Fn(Visit<'_>) -> Result<(), StoreError>,
     ) -> Result<Inventory, StoreError> {
         let pass = |cover| {
@@ -62,16 +97,13 @@ impl Inventory {
                 inventory: Inventory::default(),
                 objects_max,
                 count: 0,
+                scope,
+                starts: BTreeMap::new(),
                 cover,
                 has_guessed: false,
             };
-            list(&mut |name, listed| {
-                collector
-                    .add(name, listed)
-                    .map(|()| None)
-                    .map_err(StoreError::other)
-            })
-            .map(|()| collector)
+            list(&mut |name, listed| collector.visit(name, listed).map_err(StoreError::other))
+                .map(|()| collector)
         };
         let first = pass(None)?;
         if !first.has_guessed {
@@ -83,17 +115,63 @@ impl Inventory {
 
 /// The place of an object in the order in which retention removes them.
 fn age_of(object: &Object) -> (Line, u64) {
-    match object.kind {
-        Kind::Log(piece) => (object.line, piece.last.index),
-        kind => (object.line, kind.index()),
-    }
+    (object.line, object.kind.last_index())
 }
 
 impl Collector {
-    fn add(&mut self, name: &str, listed: Listed) -> Result<(), String> {
+    /// See [`Visit`].
+    fn visit(&mut self, name: &str, listed: Listed) -> Result<Option<String>, String> {
         let Some(object) = Object::parse(name) else {
-            return self.inventory.add(name, listed);
+            return self.inventory.add(name, listed).map(|()| None);
         };
+        let omitted = &mut self.inventory.omitted;
+        if omitted.is_out_of_scope(&object) {
+            omitted.count += 1;
+            let kind = if matches!(object.kind, Kind::Log(_)) {
+                "log"
+            } else {
+                "hashes"
+            };
+            let (line, start) = (object.line, omitted.log_before[&object.line]);
+            return Ok((start < SORTED_INDEX_MAX).then(|| format!("{line}/{kind}-{start:012}")));
+        }
+        self.add(object, listed)?;
+        if let (Scope::Since(target), Kind::Log(_) | Kind::Hashes(_)) = (self.scope, object.kind) {
+            self.narrow(&object, target);
+        }
+        Ok(None)
+    }
+
+    /// Counts the old log of a timeline, and drops all of it if there is too much. In name order,
+    /// all heads precede the log. In another order the scope starts earlier than it could.
+    fn narrow(&mut self, object: &Object, target: Target) {
+        let Inventory { lines, omitted, .. } = &mut self.inventory;
+        let history = lines.get_mut(&object.line).expect("it was added");
+        let (start, old) = self.starts.entry(object.line).or_insert_with(|| {
+            let heads = history.objects.keys().map_while(|head| match head.kind {
+                Kind::Base { at, .. } if is_reached(target, &at) => Some(at.index),
+                _ => None,
+            });
+            (
+                Vec::from_iter(heads).into_iter().nth_back(1).unwrap_or(0),
+                0,
+            )
+        });
+        *old += usize::from(is_log_before(object, *start));
+        if *old > OLD_OBJECTS_MAX.min(self.objects_max / 8) {
+            let before = history.objects.len();
+            history
+                .objects
+                .retain(|object, _| !is_log_before(object, *start));
+            let dropped = before - history.objects.len();
+            self.count -= dropped;
+            omitted.count += dropped as u64;
+            omitted.log_before.insert(object.line, *start);
+            *old = 0;
+        }
+    }
+
+    fn add(&mut self, object: Object, listed: Listed) -> Result<(), String> {
         let is_covered = self.is_covered(&object);
         let history = self.inventory.lines.entry(object.line).or_default();
         if is_covered {

@@ -35,7 +35,9 @@ impl Line {
         crc32c::crc32c(self.to_string().as_bytes())
     }
 
-    pub(crate) fn parse(text: &str) -> Option<Line> {
+    /// Reads the name of a timeline's directory.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Line> {
         let mut words = text.strip_prefix("v1-line")?.split('-');
         Some(Line {
             number: words.next()?.parse().ok()?,
@@ -138,6 +140,15 @@ pub enum Kind {
         index: u64,
         time_ms: u64,
     },
+    /// Retention has given up the log up to `index`, but could not delete all of it.
+    Expired {
+        index: u64,
+    },
+    /// A follower at `index` found no upload of `term` here.
+    Stale {
+        index: u64,
+        term: u64,
+    },
     /// Written before the log that has its alarm. [`crate::History::findings`] needs it to be the last kind.
     Finding(Finding),
 }
@@ -154,11 +165,22 @@ pub struct Object {
 }
 
 impl Kind {
+    /// The last index of the log that it concerns.
+    pub(crate) fn last_index(&self) -> u64 {
+        match self {
+            Kind::Log(piece) => piece.last.index,
+            kind => kind.index(),
+        }
+    }
+
     /// The first index of the log that it concerns.
     pub(crate) fn index(&self) -> u64 {
         match *self {
             Kind::Base { at, .. } | Kind::Hashes(at) => at.index,
-            Kind::Part { index, .. } | Kind::Proof { index, .. } => index,
+            Kind::Part { index, .. }
+            | Kind::Proof { index, .. }
+            | Kind::Expired { index }
+            | Kind::Stale { index, .. } => index,
             Kind::Log(piece) => piece.first,
             Kind::Finding(finding) => finding.index,
         }
@@ -237,6 +259,8 @@ impl Object {
             }
             ("hashes", _, Some((at, []))) => Kind::Hashes(point(at)),
             ("proof", &[index, time_ms], _) => Kind::Proof { index, time_ms },
+            ("expired", &[index], _) => Kind::Expired { index },
+            ("stale", &[index, term], _) => Kind::Stale { index, term },
             ("finding", &[index, high, low], _) => Kind::Finding(Finding {
                 index,
                 member: high << 32 | low,
@@ -278,6 +302,8 @@ impl fmt::Display for Object {
             }
             Kind::Hashes(at) => write!(f, "hashes-{}", point(at)),
             Kind::Proof { index, time_ms } => write!(f, "proof-{index:012}-{time_ms}"),
+            Kind::Expired { index } => write!(f, "expired-{index:012}"),
+            Kind::Stale { index, term } => write!(f, "stale-{index:012}-{term}"),
             Kind::Finding(Finding { index, member }) => {
                 write!(f, "finding-{index:012}-{}-{}", member >> 32, *member as u32)
             }

@@ -1,6 +1,6 @@
 //! Finds the line, the base and the pieces that a restore needs, or says what can be had instead.
 
-use crate::{Base, History, Inventory, JUMP_MS, Jump, Line, Object, Point, Problem, Span};
+use crate::{Base, Conflict, History, Inventory, Jump, Line, Object, Point, Problem, Span};
 
 /// A time that is printed in whole seconds, rounded up, still names its point.
 const ROUNDING_MS: u64 = 1_000;
@@ -47,6 +47,14 @@ pub struct Plan {
     pub(crate) history: History,
 }
 
+impl Plan {
+    /// Lets the restore fall back on older full backups than those of a [`crate::Scope::Since`].
+    pub fn widen(&mut self, mut all: Inventory) {
+        let history = all.lines.remove(&self.line).unwrap_or_default();
+        self.history.objects.extend(history.objects);
+    }
+}
+
 /// Reasons why a wish can't be granted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
@@ -60,6 +68,8 @@ pub enum Refusal {
     /// The first line is the newer one, and has no base for the point; this may be its damage.
     Newer(Line, Option<String>, Line),
     Twice(Jump),
+    /// The cluster continued after this point, the newest one here.
+    Stale(Point),
     Broken(Problem),
 }
 
@@ -139,6 +149,11 @@ impl Refusal {
                 after.text(time),
                 time(*to_ms)
             ),
+            Refusal::Stale(end) => format!(
+                "these backups are stale: the cluster continued under a leader whose uploads are not here. If each machine has \
+                 its own backup directory, give all of them with --from. Otherwise the newest point is {}",
+                offer(end)
+            ),
             Refusal::Broken(problem) => problem.text(time),
         }
     }
@@ -156,7 +171,7 @@ pub fn plan(inventory: &Inventory, wish: Wish) -> Result<Plan, Refusal> {
     lines.dedup_by(|second, first| {
         second.0.number == first.0.number && first.1.restorable().is_some()
     });
-    let line = choose(&lines, wish.target).map_err(|why| match (why, wish.line) {
+    let line = choose(inventory, &lines, wish.target).map_err(|why| match (why, wish.line) {
         (Refusal::Empty(_), number) => {
             let mut problems = lines.iter().flat_map(|(_, history)| history.problems());
             let none = number.map_or(Refusal::Empty(inventory.nested.clone()), Refusal::NoLine);
@@ -178,7 +193,7 @@ pub fn plan(inventory: &Inventory, wish: Wish) -> Result<Plan, Refusal> {
 }
 
 /// Whether the target is at or after the point.
-fn is_reached(target: Target, point: &Point) -> bool {
+pub(crate) fn is_reached(target: Target, point: &Point) -> bool {
     match target {
         Target::Newest => true,
         Target::Time(time_ms) => point.time_ms <= time_ms,
@@ -197,29 +212,28 @@ fn is_passed(target: Target, point: &Point) -> bool {
     }
 }
 
-fn choose(lines: &[(&Line, &History)], target: Target) -> Result<Line, Refusal> {
-    let extent = |(line, history): &(&Line, &History)| {
-        let spans = history.spans();
-        let (from, to) = (spans.first()?.from, spans.last()?.to);
-        Some((**line, Span { from, to }))
-    };
+fn choose(
+    inventory: &Inventory,
+    lines: &[(&Line, &History)],
+    target: Target,
+) -> Result<Line, Refusal> {
+    let extent = |(line, history): &(&Line, &History)| Some((**line, history.extent()?));
     let lines: Vec<(Line, Span)> = lines.iter().filter_map(extent).collect();
     let oldest = lines.first().ok_or(Refusal::Empty(None))?;
     let begun = (lines.iter()).filter(|(_, span)| is_reached(target, &span.from));
     let begun: Vec<_> = begun.collect();
     let newest = *begun.last().unwrap_or(&oldest);
-    let is_at_once = |span: &Span| span.to.time_ms > newest.1.from.time_ms + JUMP_MS;
     let mut fitting = begun.clone();
-    fitting.retain(|(line, span)| match target {
-        Target::Newest => {
-            // A cluster that lost its disks starts empty. Its data is not what the operator wants.
-            let has_more =
-                line.cluster_id == newest.0.cluster_id && span.to.revision > newest.1.to.revision;
-            let is_last = begun.iter().rev().take(2).any(|(last, _)| last == line);
-            *line == newest.0 || is_at_once(span) || has_more && is_last
+    fitting.retain(|(line, span)| {
+        let conflict = inventory.conflict(*newest, (*line, span.to));
+        match (target, conflict) {
+            (Target::Revision(_) | Target::Index(_), _) => !is_passed(target, &span.to),
+            // A cluster with the same ID may have been idle since its last upload.
+            (Target::Time(_), Some(Conflict::Concurrent)) => {
+                line.cluster_id == newest.0.cluster_id || !is_passed(target, &span.to)
+            }
+            (_, conflict) => *line == newest.0 || conflict.is_some(),
         }
-        Target::Time(_) => *line == newest.0 || is_at_once(span) && !is_passed(target, &span.to),
-        Target::Revision(_) | Target::Index(_) => !is_passed(target, &span.to),
     });
     match fitting[..] {
         [] => Ok(newest.0),
@@ -266,6 +280,7 @@ fn within(line: Line, history: &History, wish: Wish) -> Result<Plan, Refusal> {
         let is_cut_short = next.is_none() && history.tip().is_some_and(|t| t.index > until.index);
         match damage_after(Some(until)) {
             Some(problem) if is_cut_short => return Err(Refusal::Broken(problem)),
+            _ if next.is_none() && history.is_stale() => return Err(Refusal::Stale(until)),
             // An idle cluster uploads nothing, so its last point holds for all later times.
             _ if next.is_none() && matches!(target, Target::Newest | Target::Time(_)) => {}
             _ => return Err(outside(Some(until), next)),

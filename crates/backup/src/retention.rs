@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::{Base, DAY_MS, HOUR_MS, History, Inventory, Kind, Object};
+use crate::cleanup::Cleanup;
+use crate::{Base, DAY_MS, HOUR_MS, History, Inventory, Kind, Line, Object};
 
 /// The ages that a restore must reach. The last two bases of each line, and the log after them, stay in any case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,19 +23,32 @@ impl Retention {
         weeks: 0,
     };
 
-    /// The objects to remove, in an order that may be broken off anywhere.
-    #[must_use]
-    pub fn surplus(&self, inventory: &Inventory, now_ms: u64) -> Vec<Object> {
+    /// The deletions of the leader that writes `own`.
+    pub(crate) fn cleanup(&self, inventory: &Inventory, own: Line, now_ms: u64) -> Cleanup {
         let listed = inventory.lines.values().flat_map(|h| h.objects.values());
         let written_ms = listed.map(|listed| listed.written_ms).max();
         // The store's clock limits the harm of ours. A full store still gets room.
         let now_ms = now_ms.min(written_ms.unwrap_or_default().saturating_add(DAY_MS));
-        let histories = inventory.lines.values();
-        let surplus = histories.flat_map(|h| self.of(h, now_ms));
-        surplus.chain(inventory.omitted.covered.clone()).collect()
+        let mut cleanup = Cleanup {
+            is_partial: inventory.omitted.count > 0,
+            ..Cleanup::default()
+        };
+        for (line, history) in managed(inventory, own) {
+            let (surplus, expired) = self.of(history, now_ms);
+            cleanup.objects.extend(surplus);
+            let covered = inventory.omitted.covered.iter();
+            cleanup
+                .objects
+                .extend(covered.filter(|object| object.line == line));
+            if expired > history.expired() {
+                cleanup.expired.insert(line, expired);
+            }
+        }
+        cleanup
     }
 
-    fn of(&self, history: &History, now_ms: u64) -> Vec<Object> {
+    /// The surplus objects, and the index up to which the log has expired.
+    fn of(&self, history: &History, now_ms: u64) -> (Vec<Object>, u64) {
         let bases = history.bases();
         // By the clock that makes it younger, unless that one was far ahead.
         let age = |base: &Base| {
@@ -57,6 +71,8 @@ impl Retention {
 
         // For each base: whether its parts are needed, and when the last one was written.
         let mut parts: BTreeMap<(u64, u32), (Option<bool>, u64)> = BTreeMap::new();
+        let (marked, end) = (history.expired(), history.restorable().unwrap_or_default());
+        let expired = if anchor > 0 { floor } else { marked.min(floor) };
         let proof = history.proof().unwrap_or_default();
         let (mut surplus, covered) = (Vec::new(), covered(history));
         for (object, listed) in &history.objects {
@@ -73,11 +89,11 @@ impl Retention {
                     *written_ms = listed.written_ms.max(*written_ms);
                     false
                 }
-                Kind::Log(piece) => {
-                    piece.last.index <= floor && anchor > 0 || covered.contains(object)
-                }
+                Kind::Log(piece) => piece.last.index <= expired || covered.contains(object),
                 Kind::Hashes(at) => at.index < floor,
                 Kind::Proof { index, time_ms } => (index, time_ms) < proof,
+                Kind::Expired { index } => index < marked,
+                Kind::Stale { term, .. } => term <= end.term,
                 // It stays as long as a base that it may concern.
                 Kind::Finding(finding) => {
                     (bases.first()).is_some_and(|oldest| oldest.at.index >= finding.index)
@@ -93,8 +109,26 @@ impl Retention {
             let (is_needed, written_ms) = parts[&(index, id)];
             !is_needed.unwrap_or(now_ms < written_ms.saturating_add(HOUR_MS))
         }));
-        surplus
+        (surplus, expired)
     }
+}
+
+/// The timelines in which the writer of `own` may delete: that one, and those that it was restored
+/// from, unless they were written after the restore. Any other may be a running cluster's, or the
+/// only copy of data that this cluster has lost.
+fn managed(inventory: &Inventory, own: Line) -> Vec<(Line, &History)> {
+    let mut managed = Vec::from_iter(inventory.lines.get(&own).map(|history| (own, history)));
+    for (&line, history) in inventory.lines.range(..own).rev() {
+        if let Some(&(heir, later)) = managed.last()
+            && line.cluster_id != heir.cluster_id
+            && line.is_kin(heir.cluster_id)
+            && let (Some(extent), Some(end)) = (later.extent(), history.tip())
+            && inventory.conflict((heir, extent), (line, end)).is_none()
+        {
+            managed.push((line, history));
+        }
+    }
+    managed
 }
 
 /// Pieces whose entries are all in one other piece. The order is total, so two members that clean up at

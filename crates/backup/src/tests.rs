@@ -48,6 +48,18 @@ fn names_of_version_1_keep_their_meaning() {
 }
 
 #[test]
+fn names_of_markers_keep_their_meaning() {
+    let with = |marker: &str| {
+        let name = format!("v1-line0001-00000000000000aa/{marker}-9-7.zst");
+        let mut inventory = inventory_of(NAMES.into_iter().chain([name.as_str()])).unwrap();
+        inventory.lines.pop_first().unwrap().1
+    };
+    assert_eq!(with("expired-000000000004").expired(), 4);
+    assert!(with("stale-000000000013-3").is_stale());
+    assert!(!with("stale-000000000013-2").is_stale());
+}
+
+#[test]
 fn a_cut_object_is_one_problem() {
     for name in NAMES {
         let mut inventory = inventory_of(NAMES.into_iter()).unwrap();
@@ -100,7 +112,13 @@ fn changed_listings_never_make_retention_lose_the_newest_point() {
             ends.map(|end| end.map(|point| point.index)).collect()
         };
         let before = ends(&inventory);
-        for object in retention.surplus(&inventory, 1_800_000_000_000 + 99 * DAY_MS) {
+        let cleanup = |line: &_| {
+            retention
+                .cleanup(&inventory, *line, 1_800_000_000_000 + 99 * DAY_MS)
+                .objects
+        };
+        let surplus: Vec<_> = inventory.lines.keys().flat_map(cleanup).collect();
+        for object in surplus {
             inventory
                 .lines
                 .get_mut(&object.line)

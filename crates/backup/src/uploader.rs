@@ -4,12 +4,17 @@
 //! [`Uploader::next_upload`], the other for [`Uploader::next_task`], about ten times a second; each returns
 //! its result before it asks again.
 //!
-//! No member stores anything about backups. A new leader lists the repository, and finds its line by
-//! comparing the newest entry there with its own.
+//! A new leader lists the repository, and finds its timeline by comparing the newest entry there with
+//! its own log. The module `states` has the state diagram.
 
 mod cursor;
 mod findings;
+mod schedule;
+mod standby;
+mod states;
+mod survey;
 mod tasks;
+mod timeline;
 
 use std::sync::Arc;
 
@@ -17,12 +22,16 @@ use proto::raftpb::Entry;
 use state::ReadView;
 
 use crate::tail::Tail;
-use crate::{Finding, Line, Piece, Point, Problem, Retention, Upload, Uploaded};
-use cursor::Cursor;
+use crate::{
+    Conflict, Finding, Line, Piece, Point, Problem, Retention, StoreErrorKind, Upload, Uploaded,
+};
 use findings::Findings;
+use schedule::Schedule;
+use standby::Standby;
+use states::{Leadership, State};
 
-/// Time between two uploads of the log. With the request itself, a change waits at most a second.
-const UPLOAD_EVERY_MS: u64 = 800;
+/// Longest delay of the log that a full backup or hashes wait for, whatever the upload interval.
+const EXPEDITED_MS: u64 = 800;
 /// The longest pause after a failure.
 const PAUSE_MS_MAX: u64 = 8_000;
 /// A follower keeps entries of this age only up to [`Sizes::piece_bytes`].
@@ -49,6 +58,12 @@ pub struct Options {
     pub recipients: u32,
     /// Time between two bases, and between two proofs.
     pub interval_ms: u64,
+    /// Time between two uploads of the log, unless much of it is waiting.
+    pub upload_interval_ms: u64,
+    /// The repository is a directory, so the same URL may name a different one on each machine.
+    pub is_directory: bool,
+    /// The timeline of this member's last [`Note::Began`] or [`Note::Continued`], if that is known.
+    pub previous_line: Option<Line>,
     pub proves: bool,
     pub retention: Retention,
     pub sizes: Sizes,
@@ -94,6 +109,12 @@ pub enum Note {
     Proven,
     Damaged(Problem),
     Failed(String),
+    /// A follower could not take over the uploads.
+    Unusable(String),
+    /// The store refuses to delete surplus objects.
+    Undeletable(String),
+    /// Another timeline, and its newest point.
+    Conflict(Conflict, Line, Point),
     Recovered,
     /// A change has waited this long, although nothing has failed.
     Slow(u64),
@@ -120,6 +141,10 @@ pub struct Status {
     pub base_overdue_ms: u64,
     /// Number of objects at the last listing.
     pub objects: u64,
+    /// Surplus objects that the last cleanup had to leave.
+    pub undeletable: u64,
+    /// Number of other timelines with a [`Conflict`].
+    pub conflicts: u64,
     pub failures: u64,
     pub damages: u64,
     pub bases: u64,
@@ -134,6 +159,15 @@ struct Lane {
     trouble: Option<String>,
 }
 
+impl Lane {
+    /// Shortens the upload interval once, but not the pause after a failure.
+    fn expedite(&mut self, now: Now) {
+        if self.failures == 0 {
+            self.not_before = self.not_before.min(now.mono_ms + EXPEDITED_MS);
+        }
+    }
+}
+
 /// The backups of one member.
 pub struct Uploader {
     options: Options,
@@ -141,14 +175,12 @@ pub struct Uploader {
     /// The data at the end of the tail.
     view: Arc<ReadView>,
     findings: Findings,
-    /// The term that this member leads, and since when.
-    leads: Option<(u64, u64)>,
+    state: State,
     /// Counts the changes that make running jobs pointless.
     epoch: u64,
-    cursor: Option<Cursor>,
     uploads: Lane,
     tasks: Lane,
-    schedule: tasks::Schedule,
+    schedule: Schedule,
     /// Time of the oldest change that can't be restored yet.
     behind_since: Option<u64>,
     /// Entries up to this index are uploaded even if they change nothing.
@@ -180,12 +212,11 @@ impl Uploader {
             findings,
             tail: Tail::new(point_of(&view, now), 0),
             view,
-            leads: None,
+            state: State::Follower(Standby::default()),
             epoch: 0,
-            cursor: None,
             uploads: Lane::default(),
             tasks: Lane::default(),
-            schedule: tasks::Schedule::default(),
+            schedule: Schedule::default(),
             behind_since: None,
             flush_to: 0,
             reminded: None,
@@ -211,7 +242,7 @@ impl Uploader {
             let is_change = view.differs_from(&self.view);
             self.findings.of_entries(&self.view, entries);
             let jump = self.tail.push(entries, view.revision(), is_change, now);
-            if self.leads.is_some() {
+            if self.state.leadership().is_some() {
                 self.notes.truncate(64);
                 self.notes.extend(jump.map(Note::ClockWentBack));
                 if is_change {
@@ -223,25 +254,31 @@ impl Uploader {
         } else if view.applied().0 != self.tail.last.index {
             self.tail = Tail::new(point_of(&view, now), self.tail.total_bytes);
             self.findings.of_view(&view);
-            self.behind_since = self.behind_since.or(self.leads.map(|_| now.mono_ms));
+            self.behind_since = self
+                .behind_since
+                .or(self.state.leadership().map(|_| now.mono_ms));
         }
         assert_eq!(view.applied().0, self.tail.last.index);
         self.view = view;
-        if let (Some(cursor), Some(finding)) = (&mut self.cursor, self.findings.last())
+        if let (Some(cursor), Some(finding)) = (self.state.cursor_mut(), self.findings.last())
             && cursor.suspect(finding)
         {
             self.behind_since.get_or_insert(now.mono_ms);
             self.flush_to = self.tail.last.index;
+            self.uploads.expedite(now);
             self.notes.push(Note::Suspect(finding));
         }
     }
 
     /// Says which term this member leads, if any.
     pub fn lead(&mut self, term: Option<u64>, now: Now) {
-        if term != self.leads.map(|(term, _)| term) {
-            self.leads = term.map(|term| (term, now.mono_ms));
-            self.behind_since = term.map(|_| now.mono_ms);
-            self.set_cursor(None);
+        if term != self.state.leadership().map(|leadership| leadership.term) {
+            let since_ms = now.mono_ms;
+            self.enter(match term {
+                Some(term) => State::Listing(Leadership { term, since_ms }),
+                None => State::Follower(Standby::default()),
+            });
+            self.behind_since = term.map(|_| since_ms);
             self.reminded = None;
             for lane in [&mut self.uploads, &mut self.tasks] {
                 (lane.not_before, lane.failures, lane.trouble) = (0, 0, None);
@@ -249,15 +286,23 @@ impl Uploader {
         }
         if term.is_none() {
             let most = self.options.sizes.piece_bytes;
-            let is_stale = |last: &Point| last.time_ms.abs_diff(now.wall_ms) > STALE_MS;
+            let is_stale = |last: &Point| {
+                last.time_ms.abs_diff(now.wall_ms) > STALE_MS + self.options.upload_interval_ms
+            };
             self.tail.trim(|bytes, last| bytes > most && is_stale(last));
         }
     }
 
-    fn set_cursor(&mut self, cursor: Option<Cursor>) {
+    fn enter(&mut self, state: State) {
+        if let State::Uploading(leadership, cursor) = &state {
+            let term = self.state.leadership().map(|listed| listed.term);
+            assert_eq!(term, Some(leadership.term), "a listing precedes uploads");
+            assert_eq!(cursor.line.cluster_id, self.options.cluster_id);
+            assert!(cursor.sent.index <= self.tail.last.index, "the log is ours");
+        }
         self.epoch += 1;
-        self.cursor = cursor;
-        self.schedule = tasks::Schedule::default();
+        self.state = state;
+        self.schedule = Schedule::default();
     }
 
     /// Changes whenever running jobs become pointless.
@@ -275,24 +320,23 @@ impl Uploader {
     /// Whether there is no reason to wait after [`Uploader::flush`]: all is there, or the store fails.
     #[must_use]
     pub fn is_flushed(&self) -> bool {
-        if self.leads.is_none() || self.uploads.failures > 1 {
+        if self.state.leadership().is_none() || self.uploads.failures > 1 {
             return true;
         }
-        let Some(cursor) = &self.cursor else {
+        let Some(cursor) = self.state.cursor() else {
             return self.tasks.failures > 0;
         };
-        cursor.sent.index >= self.flush_to && (cursor.is_whole() || self.tasks.failures > 0)
+        cursor.sent.index >= self.flush_to && (cursor.is_streaming() || self.tasks.failures > 0)
     }
 
     /// The next piece of the log, if one is due.
     pub fn next_upload(&mut self, now: Now) -> Option<Upload> {
         let (lane, sizes) = (&mut self.uploads, self.options.sizes);
-        let cursor = self.cursor.as_mut().filter(|_| !lane.is_busy)?;
-        assert!(self.leads.is_some(), "only a leader uploads");
+        let cursor = self.state.cursor_mut().filter(|_| !lane.is_busy)?;
         if cursor.sent.index < self.tail.start.index {
-            let was_whole = cursor.is_whole();
+            let was_streaming = cursor.is_streaming();
             cursor.skip(&self.tail);
-            if was_whole && !cursor.is_whole() {
+            if was_streaming && !cursor.is_streaming() {
                 self.notes.push(Note::Gap(cursor.restorable));
             }
         }
@@ -304,7 +348,7 @@ impl Uploader {
         if sent == self.tail.last.index || !is_wanted || !is_due {
             return None;
         }
-        (lane.is_busy, lane.not_before) = (true, now.mono_ms + UPLOAD_EVERY_MS);
+        (lane.is_busy, lane.not_before) = (true, now.mono_ms + self.options.upload_interval_ms);
         let cut = self.tail.cut(sent, sizes.piece_bytes);
         assert!(cut.last.index > sent, "a piece has entries");
         if cut.last.index < self.tail.last.index {
@@ -331,29 +375,35 @@ impl Uploader {
     pub fn uploaded(&mut self, uploaded: Uploaded, now: Now) {
         self.uploads.is_busy = false;
         let is_current = uploaded.epoch == self.epoch;
-        let Some(cursor) = self.cursor.as_mut().filter(|_| is_current) else {
+        let Some(cursor) = self.state.cursor_mut().filter(|_| is_current) else {
             return;
         };
         let next = cursor.sent.index + 1;
         assert_eq!(uploaded.piece.first, next, "pieces leave no gap");
         cursor.run = uploaded.run;
-        if let Ok(is_joined) = uploaded.outcome {
-            cursor.logged(uploaded.piece.last);
-            cursor.stored_finding = cursor.stored_finding.max(uploaded.finding);
-            self.schedule.uploaded(now);
-            if is_joined {
-                self.schedule.tidy_soon(now);
+        match &uploaded.outcome {
+            Ok(object) => {
+                cursor.logged(uploaded.piece.last);
+                cursor.written.push(*object);
+                cursor.stored_finding = cursor.stored_finding.max(uploaded.finding);
+                self.schedule.uploaded(now);
+                if uploaded.is_joined {
+                    self.schedule.tidy_soon(now);
+                }
+                self.advanced();
             }
-            self.advanced();
-        } else {
-            self.schedule.survey_at = 0;
+            // A listing would add to the load of a store that throttles.
+            Err(why) if why.kind == StoreErrorKind::Retryable => self.schedule.tidy_soon(now),
+            // A cleanup may free space, or the directory may have been emptied.
+            Err(_) => self.schedule.survey_at = 0,
         }
-        self.ended(|this| &mut this.uploads, uploaded.outcome.err(), now);
+        let failure = uploaded.outcome.err().map(String::from);
+        self.ended(|this| &mut this.uploads, failure, now);
     }
 
     /// Follows the point that can be restored.
     fn advanced(&mut self) {
-        let cursor = self.cursor.as_ref().filter(|cursor| !cursor.is_suspect());
+        let cursor = self.state.cursor().filter(|cursor| !cursor.is_suspect());
         let Some(restorable) = cursor.and_then(|cursor| cursor.restorable) else {
             return;
         };
@@ -388,7 +438,7 @@ impl Uploader {
             .trouble
             .as_ref()
             .or(self.tasks.trouble.as_ref());
-        lanes.or(overdue)
+        lanes.or(overdue).or(self.schedule.unlistable.as_ref())
     }
 
     fn behind_ms(&self, now: Now) -> u64 {
@@ -397,7 +447,7 @@ impl Uploader {
     }
 
     fn is_slow(&self, now: Now) -> bool {
-        self.behind_ms(now) >= REMIND_MS
+        self.behind_ms(now) >= REMIND_MS + self.options.upload_interval_ms
     }
 
     fn remind(&mut self, note: Note, now: Now) {
@@ -419,10 +469,17 @@ impl Uploader {
     /// For the metrics and the console.
     #[must_use]
     pub fn status(&self, now: Now) -> Status {
-        let Some((_, since)) = self.leads else {
-            return self.counts.clone();
+        let since = match &self.state {
+            State::Follower(standby) => {
+                let trouble = standby.trouble.clone();
+                return Status {
+                    trouble,
+                    ..self.counts.clone()
+                };
+            }
+            State::Listing(leadership) | State::Uploading(leadership, _) => leadership.since_ms,
         };
-        let cursor = self.cursor.as_ref();
+        let cursor = self.state.cursor();
         let proven = cursor.and_then(|cursor| cursor.proven_ms);
         let unproven_ms = now.mono_ms.saturating_sub(proven.unwrap_or(since));
         Status {
@@ -438,6 +495,8 @@ impl Uploader {
             base_overdue_ms: (self.schedule.overdue.as_ref())
                 .map_or(0, |(since, _)| now.mono_ms.saturating_sub(*since).max(1)),
             objects: self.schedule.objects,
+            undeletable: self.schedule.undeletable,
+            conflicts: self.schedule.conflicts.len() as u64,
             ..self.counts.clone()
         }
     }

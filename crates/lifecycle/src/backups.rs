@@ -1,5 +1,6 @@
 //! Checks the options of backups. It makes no request, so a store that is gone never stops a start.
 
+use std::ops::RangeInclusive;
 use std::path::{Path, absolute};
 use std::time::Duration;
 
@@ -8,6 +9,9 @@ use backup::Retention;
 use config::Config;
 use member::backups::Settings;
 use services::Mistake;
+
+const UPLOAD_INTERVALS: RangeInclusive<Duration> =
+    Duration::from_millis(100)..=Duration::from_secs(3_600);
 
 /// `None`: no backups are asked for.
 pub(super) fn settings(config: &Config) -> Result<Option<Settings>, Mistake> {
@@ -35,6 +39,13 @@ pub(super) fn settings(config: &Config) -> Result<Option<Settings>, Mistake> {
         .interval
         .filter(|time| *time >= Duration::from_secs(1));
     let interval = interval.ok_or(Mistake("backup-interval", "it must be at least 1s".into()))?;
+    let upload_interval = given
+        .upload_interval
+        .filter(|time| UPLOAD_INTERVALS.contains(time));
+    let upload_interval = upload_interval.ok_or(Mistake(
+        "backup-upload-interval",
+        "it must be between 100ms and 1h".into(),
+    ))?;
     let keep_log = (given.keep_log).ok_or(Mistake("backup-keep-log", "it is negative".into()))?;
     let access = Access {
         variables: given.variables.clone(),
@@ -44,6 +55,8 @@ pub(super) fn settings(config: &Config) -> Result<Option<Settings>, Mistake> {
     Ok(Some(Settings {
         archive: Archive::writer(location, &access, recipients).map_err(of_url)?,
         interval,
+        upload_interval,
+        member_dir: crate::member_dir(config),
         proves: given.verifies,
         retention: Retention {
             log_ms: keep_log.as_millis() as u64,

@@ -1,15 +1,18 @@
-//! Finds the line of a member's history, and follows what the repository has of it.
+//! Tracks what the repository has of the timeline that a leader writes.
 
+use super::states::Phase;
 use crate::jobs::Run;
 use crate::tail::Tail;
-use crate::{Finding, History, Inventory, Line, Now, Point, Problem};
+use crate::written::Written;
+use crate::{Finding, History, Line, Now, Point, Problem};
 
 /// The line that a leader writes.
 pub(super) struct Cursor {
     pub(super) line: Line,
-    /// The store has the entries after the index `floor`, up to `sent`.
+    /// The next upload starts after this point.
     pub(super) sent: Point,
-    pub(super) floor: u64,
+    phase: Phase,
+    pub(super) written: Written,
     /// See [`crate::Piece::begins`].
     pub(super) begins: bool,
     pub(super) run: Run,
@@ -26,52 +29,6 @@ pub(super) struct Cursor {
     pub(super) stored_finding: u64,
 }
 
-/// The line that has the history of `tail`, or a new one. `own` is the line that the member writes already.
-///
-/// # Errors
-/// The repository is another cluster's.
-pub(super) fn line_of(
-    inventory: &Inventory,
-    tail: &mut Tail,
-    own: Option<Line>,
-    cluster_id: u64,
-) -> Result<Line, String> {
-    let lines = &inventory.lines;
-    // Of two clusters that take the same number at once, one gives way.
-    let owner = lines.keys().next();
-    let is_rival = |line: &Line| lines.keys().any(|o| o.number == line.number && o < line);
-    if let Some(owner) = owner
-        && !(lines.keys()).any(|line| line.is_kin(cluster_id) && !is_rival(line))
-    {
-        return Err(format!(
-            "this place has the backups of cluster {:x}, and this is cluster {cluster_id:x}; nothing is uploaded. Give each \
-             cluster a folder of its own in --backup-url",
-            owner.cluster_id
-        ));
-    }
-    if let Some(own) = own.filter(|own| !is_rival(own))
-        && (lines.get(&own).and_then(History::tip)).is_none_or(|tip| tail.has(&tip) != Some(false))
-    {
-        return Ok(own);
-    }
-    let ours = (lines.iter()).filter(|(l, _)| l.cluster_id == cluster_id && !is_rival(l));
-    let tips = ours.map(|(line, history)| (*line, history.tip()));
-    let found = tips.rev().enumerate().find(|(newer, (_, tip))| {
-        let Some(tip) = tip else {
-            return *newer == 0;
-        };
-        // Beyond the tail nothing can be compared, and no log is joined: a base comes first.
-        let is_before = tip.term <= tail.start.term && tip.revision <= tail.start.revision;
-        tail.has(tip).unwrap_or(is_before && *newer == 0)
-    });
-    let number = lines.keys().map(|line| line.number).max().unwrap_or(0);
-    let new = Line {
-        number: number.saturating_add(1),
-        cluster_id,
-    };
-    Ok(found.map_or(new, |(_, (line, _))| line))
-}
-
 impl Cursor {
     /// Goes on where `history` ends, if the tail reaches back that far.
     pub(super) fn new(line: Line, history: &History, tail: &Tail, now: Now) -> Cursor {
@@ -81,7 +38,8 @@ impl Cursor {
         let mut cursor = Cursor {
             line,
             sent: tail.last,
-            floor: tail.last.index,
+            phase: Phase::Streaming,
+            written: Written::default(),
             begins: true,
             run: Run::default(),
             base_recipients: base.as_ref().map_or(0, |base| base.recipients),
@@ -93,6 +51,7 @@ impl Cursor {
             finding,
             stored_finding: finding,
         };
+        cursor.require_base(finding);
         match history
             .log_end()
             .filter(|end| end.index >= tail.start.index)
@@ -100,16 +59,45 @@ impl Cursor {
             Some(end) => {
                 let is_reached = restorable.is_some_and(|point| point.index >= end.index);
                 (cursor.sent, cursor.begins) = (end, false);
-                cursor.floor = if is_reached { 0 } else { end.index };
+                if !is_reached {
+                    cursor.require_base(end.index);
+                }
             }
             None => cursor.skip(tail),
         }
+        cursor.assert_invariants();
         cursor
     }
 
-    /// Whether the log leads on from the newest base, and that can be trusted.
-    pub(super) fn is_whole(&self) -> bool {
-        self.base.is_some_and(|base| base.index >= self.floor) && !self.is_suspect()
+    fn assert_invariants(&self) {
+        let base = self.base.map(|base| base.index);
+        let restorable = self.restorable.map(|point| point.index);
+        assert!(restorable >= base, "a full backup is restorable");
+        match self.phase {
+            Phase::NeedsBase { min_index } => {
+                assert!(base < Some(min_index), "the needed full backup is missing");
+                assert!(min_index >= self.finding, "it will follow the last alarm");
+            }
+            Phase::Streaming => {
+                assert!(base >= Some(self.finding), "a trusted full backup exists");
+                assert!(restorable >= Some(self.sent.index), "the log has no gap");
+            }
+        }
+    }
+
+    /// Enters [`Phase::NeedsBase`], unless a full backup at or after `index` exists.
+    fn require_base(&mut self, index: u64) {
+        let min_index = match self.phase {
+            Phase::NeedsBase { min_index } => min_index.max(index),
+            Phase::Streaming => self.finding.max(index),
+        };
+        if self.base.is_none_or(|base| base.index < min_index) {
+            self.phase = Phase::NeedsBase { min_index };
+        }
+    }
+
+    pub(super) fn is_streaming(&self) -> bool {
+        self.phase == Phase::Streaming
     }
 
     /// Whether the newest base is older than a finding.
@@ -121,6 +109,7 @@ impl Cursor {
     pub(super) fn suspect(&mut self, finding: Finding) -> bool {
         let is_new = finding.index > self.finding;
         self.finding = self.finding.max(finding.index);
+        self.require_base(self.finding);
         is_new && self.is_suspect()
     }
 
@@ -128,27 +117,40 @@ impl Cursor {
     pub(super) fn skip(&mut self, tail: &Tail) {
         let base = self.base.filter(|base| base.index >= tail.start.index);
         self.sent = base.unwrap_or(tail.last);
-        (self.floor, self.begins, self.run) = (self.sent.index, true, Run::default());
+        (self.begins, self.run) = (true, Run::default());
+        self.require_base(self.sent.index);
+        self.assert_invariants();
     }
 
     /// The store has the log up to `last`.
     pub(super) fn logged(&mut self, last: Point) {
         assert!(last.index > self.sent.index, "the stored log only grows");
         (self.sent, self.begins) = (last, false);
-        if self.is_whole() {
+        if self.is_streaming() {
             self.restorable = self.restorable.max(Some(last));
         }
+        self.assert_invariants();
     }
 
     pub(super) fn based(&mut self, at: Point) {
-        self.base = Some(at);
-        let logged = self.is_whole().then_some(self.sent);
+        // A restore test reads nothing before the previous full backup.
+        let previous = self.base.replace(at).map_or(0, |base| base.index);
+        self.written
+            .retain(|object| object.kind.last_index() >= previous);
+        if matches!(self.phase, Phase::NeedsBase { min_index } if at.index >= min_index) {
+            self.phase = Phase::Streaming;
+        }
+        let logged = self.is_streaming().then_some(self.sent);
         self.restorable = self.restorable.max(Some(at)).max(logged);
+        self.assert_invariants();
     }
 
     /// The store has lost what came after `good`. Only a base after `index` helps.
     pub(super) fn lost(&mut self, good: Option<Point>, index: u64) {
-        (self.base, self.restorable, self.floor) = (None, good, index);
+        (self.base, self.restorable) = (None, good);
+        self.written = Written::default();
+        self.require_base(index);
+        self.assert_invariants();
     }
 }
 

@@ -5,6 +5,7 @@ mod bucket;
 mod containment;
 mod corruption;
 mod restore;
+mod timelines;
 mod undo;
 
 use std::net::SocketAddr;

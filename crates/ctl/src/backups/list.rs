@@ -42,7 +42,7 @@ pub(super) fn run(given: &ArgMatches) -> Result<(), CommandError> {
     }
     if source.inventory.omitted.count > 0 {
         eprintln!(
-            "warning: the place has {} objects, of which {} are not shown; check that the members may delete there",
+            "warning: the place has {} objects, of which {} are not shown; unless it is append-only, check that the members may delete there",
             source.inventory.count(),
             source.inventory.omitted.count
         );
@@ -109,6 +109,9 @@ fn to_text((line, history): (&Line, &History)) -> String {
             .findings()
             .map(|found| format!("  alarm       {found}")),
     );
+    if history.is_stale() {
+        rows.push("  STALE       the uploads of a later leader are not here".to_owned());
+    }
     let problems = history.problems().into_iter();
     rows.extend(problems.map(|problem| format!("  DAMAGE      {}", problem.text(&show))));
     rows.join("\n")
@@ -131,6 +134,7 @@ fn to_json((line, history): (&Line, &History)) -> Value {
         "bases": history.bases().iter().map(|base| point(base.at)).collect::<Vec<_>>(),
         "proof": history.proof().map(|(_, time_ms)| time(time_ms)),
         "alarms": history.findings().map(|found| json!({ "index": found.index, "member": format!("{:x}", found.member) })).collect::<Vec<_>>(),
+        "stale": history.is_stale(),
         "damage": problems.map(|problem| problem.text(&show)).collect::<Vec<_>>(),
     })
 }

@@ -101,7 +101,7 @@ pub(super) fn run(given: &ArgMatches) -> Result<(), CommandError> {
             ));
         }
     }
-    let mut source = Source::open(given)?;
+    let mut source = Source::open_for(given, wish)?;
     source.allows_unverified = given.is_on("allow-unverified");
     let plan = source.plan(wish)?;
     let bump = match is_given(given, "bump-revision") {

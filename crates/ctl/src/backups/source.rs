@@ -1,10 +1,14 @@
 //! Opens the repository that the flags name, finds their point in it, and explains what goes wrong.
 
+use std::borrow::Cow;
 use std::path::Path;
 use std::sync::Arc;
 
 use archive::{Access, Archive, Identity, Location};
-use backup::{Failure, Inventory, Line, Occurrence, Plan, Refusal, Restored, Site, Target, Wish};
+use backup::{
+    Failure, Inventory, Line, Occurrence, Plan, Refusal, Restored, Scope, Site, Store as _, Target,
+    Wish,
+};
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 use storage::disk::Disk;
@@ -124,6 +128,24 @@ fn bytes_of(plan: &Plan) -> u64 {
 
 impl Source {
     pub(super) fn open(given: &ArgMatches) -> Result<Source, CommandError> {
+        Source::open_scope(given, Scope::All)
+    }
+
+    /// Skips the log long before the target, of which an append-only bucket has millions of objects.
+    pub(super) fn open_for(given: &ArgMatches, wish: Wish) -> Result<Source, CommandError> {
+        if urls(given).len() > 1 {
+            return Source::open(given);
+        }
+        let source = Source::open_scope(given, Scope::Since(wish.target))?;
+        let skipped = &source.inventory.omitted.log_before;
+        let is_in_scope = |plan: Plan| skipped.get(&plan.line) <= Some(&plan.base.at.index);
+        if skipped.is_empty() || backup::plan(&source.inventory, wish).is_ok_and(is_in_scope) {
+            return Ok(source);
+        }
+        Source::open(given)
+    }
+
+    fn open_scope(given: &ArgMatches, scope: Scope) -> Result<Source, CommandError> {
         let urls = urls(given);
         let bad =
             |flag: &'static str| move |why| CommandError::bad_args(format!("--{flag}: {why}"));
@@ -152,7 +174,7 @@ impl Source {
         };
         let has_identity = !identities.is_empty();
         let archive = Archive::reader(copies, &access, identities)?;
-        let listing = archive.listing(backup::Scope::All)?;
+        let listing = archive.listing(scope)?;
         let lines: Vec<_> = listing.all.lines.keys().collect();
         let are_rivals = |pair: &&[&Line]| pair[0].number == pair[1].number && urls.len() > 1;
         if let Some(pair) = lines.windows(2).find(are_rivals) {
@@ -275,11 +297,17 @@ impl Source {
             salt,
             progress: &mut progress("restoring", bytes_of(plan)),
         };
-        let mut restored = backup::restore(&self.archive, plan, &mut site);
+        let mut plan = Cow::Borrowed(plan);
+        let mut restored = backup::restore(&self.archive, &plan, &mut site);
+        if matches!(restored, Err(Failure::Broken(_) | Failure::Wrong(_)))
+            && self.inventory.omitted.log_before.contains_key(&plan.line)
+        {
+            plan.to_mut().widen(self.archive.list()?);
+            restored = backup::restore(&self.archive, &plan, &mut site);
+        }
         if let (Err(Failure::Wrong(problem)), true) = (&restored, self.allows_unverified) {
             eprintln!("warning: the restored data may be wrong: {}", problem.what);
-            let mut plan = plan.clone();
-            plan.is_checked = false;
+            plan.to_mut().is_checked = false;
             restored = backup::restore(&self.archive, &plan, &mut site);
         }
         for why in self.archive.bypassed() {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use backup::{Failure, Site};
+use backup::{Failure, Refusal, Site};
 use clap::{ArgMatches, Command};
 use storage::disk::OsDiskUnsynced;
 
@@ -114,6 +114,9 @@ fn prove(
             false => based = last,
         }
     }
+    let mut lines = source.inventory.lines.iter();
+    let newest = lines.rfind(|(line, _)| Some(line.number) == last);
+    let stale = newest.and_then(|(_, history)| history.restorable().filter(|_| history.is_stale()));
     let why = match (problems, locked, based == last) {
         (1.., _, _) => damaged.to_owned(),
         (_, 1.., _) => format!(
@@ -124,7 +127,10 @@ fn prove(
             "the newest line has no complete base yet; see the log of the cluster's leader"
                 .to_owned()
         }
-        _ => return Ok(()),
+        _ => match stale {
+            Some(end) => Refusal::Stale(end).text(&show),
+            None => return Ok(()),
+        },
     };
     Err(why.into())
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use backup::Note;
+use backup::{Conflict, Note};
 
 pub(super) fn time(time_ms: u64) -> String {
     go::rfc3339::seconds(Duration::from_millis(time_ms)).to_string()
@@ -37,6 +37,27 @@ pub(super) fn log(note: &Note) {
         Note::Failed(why) => tracing::warn!(
             error = why,
             "backups fail; the cluster goes on, and this member keeps trying"
+        ),
+        Note::Unusable(why) => tracing::warn!(
+            error = why,
+            "this follower could not continue the backups if it became the leader"
+        ),
+        Note::Undeletable(why) => tracing::warn!(
+            error = why,
+            "the backup repository refuses deletions; backups continue. If it is append-only on purpose, give it a lifecycle rule"
+        ),
+        Note::Conflict(Conflict::StartedOver, line, end) => tracing::warn!(
+            folder = %line,
+            "newest-point" = end.text(&time),
+            "the backup repository has data that this cluster lacks. If the cluster lost its data, stop it and run `quorate backup \
+             restore --line {}`. If the data is another cluster's, give each cluster its own --backup-url. That timeline is kept",
+            line.number
+        ),
+        Note::Conflict(Conflict::Concurrent, line, end) => tracing::warn!(
+            folder = %line,
+            "newest-point" = end.text(&time),
+            "another cluster has written to this backup repository; give each cluster its own --backup-url. That timeline is kept, \
+             and a restore needs --line"
         ),
         Note::Slow(ms) => tracing::warn!(
             behind = elapsed(ms),

@@ -1,20 +1,23 @@
 //! Shares the [`Uploader`] among the threads of a member. `threads::backups` runs its jobs.
 
 mod lines;
+mod timeline_file;
 
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
-use archive::Archive;
-use backup::{Now, Options, Retention, Sizes, Uploader};
+use archive::{Archive, Location};
+use backup::{Note, Now, Options, Retention, Sizes, Uploader};
 use contain::Boundary;
 use proto::raftpb::Entry;
 use serde_json::{Value, json};
 use state::ReadView;
 
 use crate::memory::Memory;
+use timeline_file::TimelineFile;
 
 pub use backup::Status;
 
@@ -25,6 +28,8 @@ const FLUSH_MAX: Duration = Duration::from_secs(3);
 pub struct Settings {
     pub archive: Archive,
     pub interval: Duration,
+    pub upload_interval: Duration,
+    pub member_dir: PathBuf,
     pub proves: bool,
     pub retention: Retention,
 }
@@ -32,6 +37,7 @@ pub struct Settings {
 /// The backups of a member.
 pub struct Backups {
     pub(crate) archive: Archive,
+    timeline_file: TimelineFile,
     /// `None` after the end. Never locked during a request or a compression, and never poisoned: see
     /// [`Backups::with`].
     uploader: Mutex<Option<Uploader>>,
@@ -59,11 +65,16 @@ impl Backups {
     pub fn new(settings: Settings, cluster_id: u64, view: ReadView, memory: &Memory) -> Arc<Self> {
         let usual = Sizes::default();
         let share = |parts, usual: usize| memory.share(parts, usual as u64) as usize;
+        let location = settings.archive.location();
+        let timeline_file = TimelineFile::new(&settings.member_dir, location);
         let options = Options {
             cluster_id,
             salt: random(),
             recipients: settings.archive.recipients_sum(),
             interval_ms: settings.interval.as_millis() as u64,
+            upload_interval_ms: settings.upload_interval.as_millis() as u64,
+            is_directory: matches!(location, Location::Folder(_)),
+            previous_line: timeline_file.read(),
             proves: settings.proves,
             retention: settings.retention,
             sizes: Sizes {
@@ -76,6 +87,7 @@ impl Backups {
         settings.archive.set_memory_limit(memory.limit());
         let backups = Backups {
             archive: settings.archive,
+            timeline_file,
             uploader: Mutex::new(None),
             epoch: AtomicU64::new(0),
             is_resting: AtomicBool::new(false),
@@ -159,7 +171,12 @@ impl Backups {
             uploader.lead(term, now);
             uploader.notes(now)
         });
-        notes.iter().flatten().for_each(lines::log);
+        for note in notes.iter().flatten() {
+            if let Note::Began(line) | Note::Continued(line) = note {
+                self.timeline_file.write(*line);
+            }
+            lines::log(note);
+        }
         notes.is_some() || self.lock().is_some()
     }
 

@@ -286,7 +286,9 @@ impl Cluster {
             Lane::Idle => {
                 (node.uploader.next_upload(now)).map_or(Lane::Idle, |job| Lane::Runs(later, job))
             }
-            Lane::Runs(due, job) if due <= now_ms => Lane::Returns(later, job.run(store)),
+            Lane::Runs(due, job) if due <= now_ms && !store.hangs.get() => {
+                Lane::Returns(later, job.run(store))
+            }
             Lane::Returns(due, uploaded) if due <= now_ms => {
                 node.uploader.uploaded(uploaded, now);
                 Lane::Idle
@@ -297,7 +299,9 @@ impl Cluster {
             Lane::Idle => {
                 (node.uploader.next_task(now)).map_or(Lane::Idle, |job| Lane::Runs(later, job))
             }
-            Lane::Runs(due, job) if due <= now_ms => Lane::Returns(later, job.run(store, &host)),
+            Lane::Runs(due, job) if due <= now_ms && !store.hangs.get() => {
+                Lane::Returns(later, job.run(store, &host))
+            }
             Lane::Returns(due, done) if due <= now_ms => {
                 node.uploader.done(done, now);
                 Lane::Idle

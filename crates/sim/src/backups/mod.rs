@@ -33,10 +33,14 @@ const SKEW_MS: u64 = 8_000;
 /// The broken rule.
 pub fn run(seed: u64) -> Result<(), String> {
     let mut dice = Dice::new(seed, CONCERN);
-    let options = options(&mut dice);
+    let options = Options {
+        is_directory: seed.is_multiple_of(4),
+        ..options(&mut dice)
+    };
+    let quirks = seed.is_multiple_of(2).then(|| Dice::new(seed, CONCERN + 2));
     let store = FaultyStore::new(Dice::new(seed, CONCERN + 1));
     let mut cluster = Cluster::new(options, store, dice);
-    let outcome = disturb(&mut cluster).and_then(|()| heal(&mut cluster));
+    let outcome = disturb(&mut cluster, quirks).and_then(|()| heal(&mut cluster));
     outcome.map_err(|why| {
         format!(
             "backups: seed {seed}, entry {}: {why}",
@@ -51,6 +55,9 @@ fn options(dice: &mut Dice) -> Options {
         salt: 0,
         recipients: 0,
         interval_ms: dice.between(5_000, 60_000),
+        upload_interval_ms: 800,
+        is_directory: false,
+        previous_line: None,
         proves: dice.chance(700),
         retention: Retention {
             log_ms: dice.between(0, 60_000),
@@ -114,9 +121,36 @@ fn write(cluster: &mut Cluster) {
     cluster.commit(&request);
 }
 
-fn disturb(cluster: &mut Cluster) -> Result<(), String> {
+/// Sometimes changes one of the ways in which a working store is imperfect.
+fn vary_store(store: &FaultyStore, dice: &mut Dice) {
+    let is_on = dice.chance(300);
+    match dice.below(200) {
+        0 => store.refuses_removals.set(is_on),
+        1 => store.throttles_listings.set(is_on),
+        2 => store.hangs.set(is_on),
+        3 => store
+            .capacity_bytes
+            .set(is_on.then(|| store.bytes() + dice.below(2_000))),
+        4 => {
+            let objects = store.objects.borrow();
+            store
+                .held
+                .borrow_mut()
+                .extend(objects.keys().filter(|_| dice.chance(100)));
+        }
+        _ => {}
+    }
+}
+
+fn disturb(cluster: &mut Cluster, mut quirks: Option<Dice>) -> Result<(), String> {
+    if let Some(dice) = &mut quirks {
+        cluster.store.listing_lag_ms.set(*dice.pick(&[0, 2_000]));
+    }
     let (mut promised, mut is_busy) = (BTreeSet::new(), true);
     for step in 0..STEPS {
+        if let Some(dice) = &mut quirks {
+            vary_store(&cluster.store, dice);
+        }
         let dice = &mut cluster.dice;
         let (node, any, elapsed_ms) = (dice.below(3) as usize, dice.any(), dice.between(1, 400));
         let is_leader = node == cluster.leader;
@@ -241,6 +275,9 @@ fn check_restore(cluster: &Cluster, target: Target) -> Result<usize, String> {
 fn heal(cluster: &mut Cluster) -> Result<(), String> {
     cluster.store.is_gone.set(false);
     cluster.store.faults_per_mille.set(0);
+    cluster.store.throttles_listings.set(false);
+    cluster.store.hangs.set(false);
+    cluster.store.capacity_bytes.set(None);
     cluster.lag_ms = 0;
     cluster
         .nodes

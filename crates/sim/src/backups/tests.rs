@@ -8,6 +8,8 @@ use storage::catalog::Catalog;
 use super::*;
 
 mod corruption;
+mod stores;
+mod timelines;
 
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
@@ -27,6 +29,9 @@ fn cluster_on(store: FaultyStore, cluster_id: u64) -> Cluster {
         salt: 0,
         recipients: 0,
         interval_ms: DAY_MS,
+        upload_interval_ms: 800,
+        is_directory: false,
+        previous_line: None,
         proves: true,
         retention: Retention {
             log_ms: DAY_MS,
@@ -56,6 +61,31 @@ fn work(cluster: &mut Cluster, seconds: u64) {
         idle(cluster, 1);
     }
 }
+
+/// Restarts all members with other options.
+fn configure(cluster: &mut Cluster, change: impl FnOnce(&mut Options)) {
+    change(&mut cluster.options);
+    (0..3).for_each(|node| cluster.restart(node, cluster.log.len() - 1));
+    idle(cluster, 3);
+}
+
+fn count_notes(cluster: &Cluster, is_kind: fn(&Note) -> bool) -> usize {
+    cluster.notes.iter().filter(|note| is_kind(note)).count()
+}
+
+/// Half a minute of writes on each day.
+fn days(cluster: &mut Cluster, count: u64) {
+    for _ in 0..count {
+        cluster.step(DAY_MS);
+        work(cluster, 30);
+    }
+}
+
+const KEEP_NOTHING: Retention = Retention {
+    log_ms: 0,
+    days: 0,
+    weeks: 0,
+};
 
 fn assert_complete(cluster: &Cluster) {
     let index = check_restore(cluster, Target::Newest).unwrap();

@@ -1,4 +1,5 @@
-//! The metrics of backups. A member without backups has none; one that does not lead has zeros.
+//! The metrics of backups. A member without backups has none; a follower has zeros, except for
+//! its own check.
 
 use std::fmt::Display;
 
@@ -27,6 +28,12 @@ pub(super) const TABLE: &[Row] = &[
         |lines, now| put(lines, now, |status| status.base_overdue_ms as f64 / 1e3)),
     row("quorate_backup_objects", "gauge", "Objects in the backups at the last listing.",
         |lines, now| put(lines, now, |status| status.objects)),
+    row("quorate_backup_undeletable_objects", "gauge", "Surplus objects that the last cleanup left because the repository refused deletions.",
+        |lines, now| put(lines, now, |status| status.undeletable)),
+    row("quorate_backup_conflicting_timelines", "gauge", "Timelines in the repository that another cluster has written, or that have data which this cluster lacks.",
+        |lines, now| put(lines, now, |status| status.conflicts)),
+    row("quorate_backup_follower_check_failed", "gauge", "1 if this follower can't use the repository, or does not see the leader's uploads in its directory.",
+        |lines, now| put(lines, now, |status| u8::from(!status.is_uploading && status.trouble.is_some()))),
     row("quorate_backup_bases_total", "counter", "Copies of all data that this member has stored.",
         |lines, now| put(lines, now, |status| status.bases)),
     row("quorate_backup_failures_total", "counter", "Uploads, listings, clean-ups and proofs that could not be done.",

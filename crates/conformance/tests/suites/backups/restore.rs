@@ -319,3 +319,26 @@ fn a_repository_of_format_1_opens() {
     assert_eq!(ok(place.ctl(&new).run(&["user", "list"])), "ann\n");
     assert!(ok(place.ctl(&new).run(&["lease", "list"])).starts_with("found 1 "));
 }
+
+#[test]
+fn a_long_upload_interval_joins_writes_and_a_stop_uploads_them() {
+    let place = Place::folder();
+    let launch = |interval| {
+        place
+            .launch()
+            .environment("ETCD_BACKUP_UPLOAD_INTERVAL", interval)
+    };
+    for interval in ["0", "-1s", "99ms", "61m"] {
+        let output = launch(interval).run_to_end().output;
+        assert!(output.contains("between 100ms and 1h"), "{output}");
+    }
+    let mut server = launch("1h").start();
+    until_logged(&server, "found it right");
+    wait::until(LIMIT, "writes that wait", || {
+        ok(place.ctl(&server).run(&["put", "a", "1"]));
+        age(server.socket()) > 2.0
+    });
+    ok(place.ctl(&server).run(&["put", "b", "2"]));
+    server.stop(Signal::TERM).expect("it stops");
+    assert_eq!(place.restored_keys(&[]), "a 1 b 2");
+}

@@ -1,0 +1,43 @@
+//! Recognizes timelines that compete for being a cluster's current data. The leader warns about
+//! them, and a restore asks which one is meant.
+
+use crate::{Inventory, JUMP_MS, Line, Point, Span};
+
+/// The reason why a timeline does not supersede another one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Conflict {
+    /// The other timeline was written after this one began.
+    Concurrent,
+    /// The cluster started over with less data, and not through `quorate backup restore`.
+    StartedOver,
+}
+
+impl Inventory {
+    /// Compares `line`, which covers `own`, with `other`, whose newest point is `end`.
+    pub(crate) fn conflict(
+        &self,
+        (line, own): (Line, Span),
+        (other, end): (Line, Point),
+    ) -> Option<Conflict> {
+        // A restore gives the cluster a new ID.
+        let mut earlier = self.lines.range(..=other);
+        let reuses_id = other < line && earlier.any(|(l, _)| l.cluster_id == line.cluster_id);
+        let start = own.from;
+        // A snapshot restore is deliberate. It keeps the revision, and resets the index.
+        let is_from_snapshot = start.revision as u64 > start.index;
+        let revision = if is_from_snapshot {
+            own.to.revision
+        } else {
+            start.revision
+        };
+        // Writes to v2 keys and users do not raise the revision.
+        let has_less = revision < end.revision || revision <= 1 && start.index < end.index;
+        if other == line {
+            None
+        } else if end.time_ms > start.time_ms + JUMP_MS {
+            Some(Conflict::Concurrent)
+        } else {
+            (reuses_id && has_less).then_some(Conflict::StartedOver)
+        }
+    }
+}

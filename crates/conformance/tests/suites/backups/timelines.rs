@@ -1,0 +1,122 @@
+//! Clusters that share a repository, and members that do not.
+
+use std::fs;
+
+use conformance::cluster::admin;
+use conformance::server::free_ports;
+use rustix::process::Signal;
+
+use super::*;
+
+/// A sole member. All of them have the same cluster ID.
+fn twin(launch: Launch, data_dir: &str, peer_port: u16) -> Server {
+    let peer = format!("http://127.0.0.1:{peer_port}");
+    let launch = launch.data_dir(std::path::Path::new(data_dir));
+    launch
+        .flags(["--name=twin", "--initial-advertise-peer-urls", &peer])
+        .flags([format!("--initial-cluster=twin={peer}")])
+        .start()
+}
+
+#[test]
+fn a_member_that_starts_empty_warns_and_the_original_keeps_its_timeline() {
+    let (place, [port]) = (Place::folder(), free_ports());
+    let start = |launch, name| twin(launch, &place.path(name), port);
+    let mut first = start(place.launch(), "first");
+    put(&place, &first, "a", "1");
+    first.stop(Signal::TERM).expect("it stops");
+
+    let mut empty = start(place.launch(), "empty");
+    until_logged(&empty, "quorate backup restore --line 1");
+    until_stored(empty.socket());
+    assert_eq!(
+        metric(empty.socket(), "quorate_backup_conflicting_timelines"),
+        1
+    );
+    empty.stop(Signal::TERM).expect("it stops");
+    place.refuses(&["restore", "--dry-run"], "choose one");
+    place.refuses(&["restore", "--dry-run", "--at", "now"], "choose one");
+
+    // A run without backups leaves a gap, so the logs can't be compared.
+    let mut first = start(Launch::new(&place.quorate), "first");
+    ok(place.ctl(&first).run(&["put", "b", "2"]));
+    first.stop_with_checkpoint();
+    let first = start(place.launch(), "first");
+    until_logged(&first, "the backups have a gap");
+    until_stored(first.socket());
+    assert_eq!(place.restored_keys(&["--line", "1"]), "a 1 b 2");
+    place.ok(&["verify"]);
+}
+
+#[test]
+fn a_directory_on_each_machine_is_reported_and_restores_no_stale_data() {
+    let places = [(); 3].map(|()| Place::folder());
+    let ports: [u16; 6] = free_ports();
+    let urls = ports.map(|port| format!("http://127.0.0.1:{port}"));
+    let all = format!(
+        "--initial-cluster=0={},1={},2={}",
+        urls[0], urls[1], urls[2]
+    );
+    let address = |member: usize| SocketAddr::from(([127, 0, 0, 1], ports[3 + member]));
+    // The last member can't use its directory at all.
+    fs::write(places[2].path("backups"), "").expect("a file");
+    let servers = [0, 1, 2].map(|member| {
+        let (place, peer, client) = (&places[member], &urls[member], &urls[3 + member]);
+        let launch = place.launch().bare();
+        launch
+            .flags([
+                "--name",
+                &member.to_string(),
+                "--data-dir",
+                &place.path("data"),
+                &all,
+            ])
+            .flags([
+                "--listen-peer-urls",
+                peer,
+                "--initial-advertise-peer-urls",
+                peer,
+            ])
+            .flags([
+                "--listen-client-urls",
+                client,
+                "--advertise-client-urls",
+                client,
+            ])
+            .spawn()
+    });
+    // Repeats the transfer, because a loaded machine may cause an election at any time.
+    let lead_until = |member: usize, what: &str, is_done: &dyn Fn() -> bool| {
+        wait::for_answer(LIMIT, what, || {
+            let status = admin::status(address(member)).ok()?;
+            let id = status.header?.member_id;
+            if status.leader != id {
+                (0..3).find(|from| admin::move_leader(address(*from), id).is_ok())?;
+            }
+            is_done().then_some(())
+        });
+    };
+    for (member, key) in [(0, "a"), (1, "b")] {
+        let socket = address(member);
+        lead_until(member, "a put", &|| {
+            admin::put(socket, key, b"1".to_vec()).is_ok()
+        });
+        lead_until(member, "an upload", &|| {
+            metric(socket, "quorate_backup_restorable_revision")
+                == metric(socket, "etcd_debugging_mvcc_current_revision")
+        });
+    }
+    lead_until(1, "both warnings", &|| {
+        servers[0].log().contains("not shared")
+            && servers[2].log().contains("could not continue the backups")
+            && metric(address(0), "quorate_backup_follower_check_failed") == 1
+            && places[0].run(&["list"]).out.contains("STALE")
+    });
+    drop(servers);
+    places[0].refuses(&["restore", "--dry-run"], "give all of them with --from");
+    places[0].refuses(&["verify"], "stale");
+    assert_eq!(
+        places[0].restored_keys(&["--from", &places[1].url]),
+        "a 1 b 1"
+    );
+}

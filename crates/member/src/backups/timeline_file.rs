@@ -1,0 +1,38 @@
+//! Remembers across restarts which timeline this member last wrote.
+//!
+//! The file is only a hint, so it is not synced. Without it, a member that can't compare its log with
+//! the repository may begin a new timeline.
+
+use std::path::{Path, PathBuf};
+
+use archive::Location;
+use backup::Line;
+
+/// Has the URL of the timeline's directory.
+pub(super) struct TimelineFile {
+    path: PathBuf,
+    repository: String,
+}
+
+impl TimelineFile {
+    pub(super) fn new(member_dir: &Path, repository: &Location) -> TimelineFile {
+        TimelineFile {
+            path: member_dir.join("backup-timeline"),
+            repository: format!("{repository}/"),
+        }
+    }
+
+    /// `None` also if the file names another repository.
+    pub(super) fn read(&self) -> Option<Line> {
+        let text = String::from_utf8(machine::text_file::read(&self.path).ok()?).ok()?;
+        Line::parse(text.trim_end().strip_prefix(&self.repository)?)
+    }
+
+    pub(super) fn write(&self, line: Line) {
+        if self.read() != Some(line)
+            && let Err(error) = std::fs::write(&self.path, format!("{}{line}\n", self.repository))
+        {
+            tracing::warn!(path = %self.path.display(), %error, "failed to record the backup timeline");
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Clusters that share a repository, and members that do not.
+
+use backup::Conflict;
+
+use super::*;
+
+fn take_store(cluster: &mut Cluster) -> FaultyStore {
+    std::mem::replace(&mut cluster.store, FaultyStore::new(Dice::new(0, 0)))
+}
+
+/// Lets the other cluster run on the same store.
+fn hand_over(from: &mut Cluster, to: &mut Cluster) {
+    (to.store, to.now_ms) = (take_store(from), from.now_ms);
+}
+
+#[test]
+fn two_clusters_with_one_id_warn_and_leave_each_other_alone() {
+    for is_remembered in [true, false] {
+        let mut first = cluster();
+        days(&mut first, 4);
+        first.elect(0);
+        idle(&mut first, 3);
+        let (before, line) = (objects(&first), first.status(0).line);
+        let mut twin = cluster_on(take_store(&mut first), 7);
+        configure(&mut twin, |options| options.retention = KEEP_NOTHING);
+        days(&mut twin, 2);
+        assert!(objects(&twin).starts_with(&before));
+        assert_eq!(twin.status(0).conflicts, 1);
+
+        // After a gap, the first can compare its log with neither timeline.
+        let twins = objects(&twin).split_off(before.len());
+        hand_over(&mut twin, &mut first);
+        (0..10).for_each(|_| write(&mut first));
+        configure(&mut first, |options| {
+            options.previous_line = line.filter(|_| is_remembered)
+        });
+        work(&mut first, 30);
+        let own = first.status(0).line.unwrap();
+        assert_eq!(own.number, if is_remembered { 1 } else { 3 });
+        assert!(
+            inventory(&first).lines[&twins[0].line]
+                .objects
+                .keys()
+                .eq(&twins)
+        );
+        assert_eq!(problems_from(&first, own, 0), []);
+        if is_remembered {
+            assert_eq!(
+                count_notes(&first, |note| matches!(
+                    note,
+                    Note::Conflict(Conflict::Concurrent, ..)
+                )),
+                1
+            );
+            assert!(
+                index_of(&first, wish(Target::Newest))
+                    .unwrap_err()
+                    .contains("choose one")
+            );
+        }
+    }
+}
+
+#[test]
+fn a_restored_cluster_expires_its_origin_only_if_that_has_stopped() {
+    for is_running in [false, true] {
+        let mut first = cluster();
+        days(&mut first, 4);
+        let line = first.status(0).line.unwrap();
+        let mut heir = cluster_on(take_store(&mut first), line.heir(&[1]));
+        if is_running {
+            hand_over(&mut heir, &mut first);
+            work(&mut first, 10);
+            hand_over(&mut first, &mut heir);
+        }
+        configure(&mut heir, |options| options.retention = KEEP_NOTHING);
+        assert_eq!(
+            inventory(&heir).lines[&line].bases().len(),
+            if is_running { 5 } else { 2 }
+        );
+        assert_eq!(heir.status(0).conflicts, u64::from(is_running));
+    }
+}
+
+#[test]
+fn no_restore_silently_takes_a_cluster_that_started_empty() {
+    // Seconds of writes after each empty start.
+    for lives in [&[0][..], &[2, 5], &[100]] {
+        let mut cluster = cluster();
+        work(&mut cluster, 30);
+        for seconds in lives {
+            cluster = cluster_on(cluster.store, 7);
+            let names_it = |note: &Note| matches!(note, Note::Conflict(Conflict::StartedOver, line, _) if line.number == 1);
+            work(&mut cluster, *seconds);
+            assert_eq!(count_notes(&cluster, names_it), 1);
+        }
+        for target in [Target::Newest, Target::Time(cluster.now_ms)] {
+            let refusal = index_of(&cluster, wish(target)).unwrap_err();
+            assert!(refusal.contains("--line 1"), "{refusal}");
+        }
+    }
+}
+
+#[test]
+fn a_directory_is_stale_only_while_it_lacks_the_leaders_uploads() {
+    let mut cluster = cluster();
+    configure(&mut cluster, |options| options.is_directory = true);
+    cluster.elect(1);
+    work(&mut cluster, 30);
+    assert_eq!(
+        count_notes(&cluster, |note| matches!(note, Note::Unusable(_))),
+        0
+    );
+    let markers = |cluster: &Cluster| {
+        objects(cluster)
+            .iter()
+            .filter(|object| matches!(object.kind, Kind::Stale { .. }))
+            .count()
+    };
+    assert_eq!(markers(&cluster), 0);
+
+    // This leader uploads nothing here.
+    cluster.elect(2);
+    cluster.nodes[2].leads = None;
+    work(&mut cluster, 300);
+    assert!(cluster.status(1).trouble.unwrap().contains("not shared"));
+    assert_eq!(markers(&cluster), 1);
+    for target in [Target::Newest, Target::Time(cluster.now_ms)] {
+        assert!(
+            index_of(&cluster, wish(target))
+                .unwrap_err()
+                .contains("stale")
+        );
+    }
+    check_restore(&cluster, Target::Index(20)).unwrap();
+
+    cluster.elect(0);
+    days(&mut cluster, 1);
+    assert_complete(&cluster);
+    assert_eq!((markers(&cluster), cluster.status(1).trouble), (0, None));
+}
