@@ -102,11 +102,16 @@ fn backups_restart_after_a_panic_on_the_apply_thread() {
 }
 
 /// A day's pieces of a busy cluster, a thousand on a page. Every hundredth covers those before it.
+/// They are not the member's history, so it may delete only the last row: an abandoned part in the
+/// next timeline.
 fn page(line: &str, number: u64) -> String {
     const PAGES: u64 = 100;
-    let rows = (1_000 * number + 1..=1_000 * (number + 1)).map(|last| {
+    let pieces = (1_000 * number + 1..=1_000 * (number + 1)).map(|last| {
         let first = if last % 100 == 0 { last - 99 } else { last };
-        let key = format!("{line}/log-{last:012}-2-1-1-0-{first}-1-0-0-9-0.zst");
+        format!("{line}/log-{last:012}-2-1-1-0-{first}-1-0-0-9-0.zst")
+    });
+    let part = line.replace("line0001", "line0002") + "/part-000000000001-1-00000-9-0.zst";
+    let rows = pieces.chain((number + 1 == PAGES).then_some(part)).map(|key| {
         format!("<Contents><Key>{key}</Key><Size>9</Size><LastModified>2026-01-01T00:00:00Z</LastModified></Contents>")
     });
     let next = (number + 1 < PAGES).then(|| {
@@ -162,6 +167,6 @@ fn a_bucket_that_refuses_deletions_is_listed_in_little_memory() {
     });
     let grown_mib = server.peak_kib().saturating_sub(before) >> 10;
     assert!(grown_mib < 32, "{grown_mib} MiB");
-    assert_eq!(metric(server.socket(), "quorate_backup_objects"), 100_000);
+    assert_eq!(metric(server.socket(), "quorate_backup_objects"), 100_001);
     put(&place, &server, "a", "1");
 }
