@@ -37,6 +37,8 @@
 #
 # For the long tests, installed only when named as PART:
 #
+#   go-client-3.5/   client                   go-client on etcd's Go client 3.5.21
+#   go-client-3.6/   client                   the same on 3.6.5
 #   kube-apiserver/  kube-apiserver           conda-forge's
 #
 # Usage: scripts/install-peers.sh [FOLDER [PART]]     (default: target/peers, and all parts)
@@ -373,8 +375,12 @@ oldest_rust() {
 go_client() {
     local go
     go=$(command -v go || echo /usr/local/go/bin/go)
-    ( cd "$root/crates/conformance/clients/go" && "$go" build -mod=readonly -trimpath -o "$1/client" main.go services.go )
+    ( cd "$root/crates/conformance/clients/go" && "$go" build -mod=readonly -modfile="${2:-go.mod}" -trimpath -o "$1/client" main.go services.go )
 }
+
+go_client_3_5() { go_client "$1" etcd-3.5.mod; }
+
+go_client_3_6() { go_client "$1" etcd-3.6.mod; }
 
 # Its module names no dependencies. Ours does, and leaves out the other backends, which take minutes to build.
 confd() {
@@ -416,6 +422,8 @@ required cargo-deny cargo-deny cargo_deny
 required cargo-deb cargo-deb cargo_deb
 required rpm bin/rpmbuild rpm_and_dnf
 required etcd-debs etcd-server.deb etcd_debs
+on_request go-client-3.5 client go_client_3_5
+on_request go-client-3.6 client go_client_3_6
 on_request kube-apiserver kube-apiserver kube_apiserver
 part kubernetes kubeadm kubernetes || say "no micromamba here (optional): the image is not tested with the manifests of Kubernetes"
 part "rust-$rust_version" bin/rustc oldest_rust || say "no micromamba here (optional): the minimum Rust version is not checked"

@@ -58,7 +58,7 @@ impl Instance {
             instance.failing = Some(failing.text("reason")?.to_owned());
         }
         // etcd's naming has room for these only in its metadata.
-        let inner = fields.object("metadata");
+        let inner = fields.object("metadata").or(fields.object("meta"));
         let find = |name| fields.get(name).or_else(|| inner?.get(name));
         let number = |name| Some(find(name).and_then(number_of)?.clamp(0, 0xffff) as u16);
         instance.weight = number("weight").unwrap_or(1);
@@ -78,9 +78,9 @@ impl Instance {
             }
             _ => {}
         }
-        for name in ["metadata", "version", "text"] {
+        for name in ["meta", "metadata", "version", "text"] {
             match fields.get(name) {
-                Some(Value::Object(pairs)) if name == "metadata" => {
+                Some(Value::Object(pairs)) if name.starts_with("meta") => {
                     let pairs = pairs
                         .iter()
                         .map(|(name, value)| (name.clone(), shown(value)));
@@ -112,7 +112,8 @@ impl Instance {
     }
 
     /// The value that `service register` stores. A failing instance has no `Addr`, so that etcd's
-    /// gRPC resolver drops its address.
+    /// gRPC resolver drops its address. It never has `Metadata`: that resolver copies the field into
+    /// an address that grpc-go compares with `==`, which panics on an object.
     pub(crate) fn to_value(&self) -> String {
         let address = self.address.to_string();
         let mut value = match &self.failing {
@@ -124,7 +125,7 @@ impl Instance {
         }
         value["Weight"] = json!(self.weight);
         for (name, text) in &self.metadata {
-            value["Metadata"][name] = json!(text);
+            value["Meta"][name] = json!(text);
         }
         value.to_string()
     }
@@ -320,6 +321,10 @@ mod tests {
             r#"{"host":"fd00::7","Port":80,"weight":20}"#,
             "[fd00::7]:80 [] 20 []",
         ),
+        (
+            r#"{"Addr":"10.0.0.7:80","Metadata":{"zone":"a"},"Weight":1}"#,
+            r#"10.0.0.7:80 [] 1 [("zone", "a")]"#,
+        ),
         (r#"{"host":"a.example."}"#, "a.example [] 1 []"),
         (
             r#"{"Address":"10.0.0.7","Port":80,"Tags":["a"]}"#,
@@ -383,6 +388,7 @@ mod tests {
             let value = instance.to_value();
             assert_eq!(Instance::parse(value.as_bytes()).as_ref(), Ok(&instance));
             let has_addr = json_of(&value).expect("JSON").get("Addr").is_some();
+            assert!(!value.to_lowercase().contains("metadata"), "{value}");
             assert_eq!(has_addr, instance.failing.is_none());
         }
     }

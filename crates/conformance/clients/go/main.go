@@ -1,6 +1,7 @@
 // A program on etcd's Go client of version 3.5.0, which names the server "#initially=[http://…]" in each call.
+// etcd-3.5.mod and etcd-3.6.mod build it with later clients.
 //
-// Usage: client calls|keepalives|keepalives-ahead|watches|resolve|lookup ENDPOINT [COUNT]. Prints each step; ends with 1 at the first wrong answer.
+// Usage: client calls|keepalives|keepalives-ahead|watches|resolve|balance|lookup ENDPOINT [COUNT]. Prints each step; ends with 1 at the first wrong answer.
 package main
 
 import (
@@ -19,7 +20,7 @@ import (
 
 func main() {
 	if len(os.Args) < 3 {
-		fail("usage: client calls|keepalives|keepalives-ahead|watches|resolve|lookup ENDPOINT [COUNT]")
+		fail("usage: client calls|keepalives|keepalives-ahead|watches|resolve|balance|lookup ENDPOINT [COUNT]")
 	}
 	endpoint, count := os.Args[2], 0
 	if len(os.Args) > 3 {
@@ -49,6 +50,8 @@ func main() {
 		keepalives(ctx, client, count, true)
 	case "resolve":
 		resolve(ctx, client)
+	case "balance":
+		balance(ctx, client)
 	case "watches":
 		watches(ctx, client, count)
 	default:

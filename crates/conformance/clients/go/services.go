@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/naming/resolver"
@@ -23,6 +24,29 @@ func resolve(ctx context.Context, client *clientv3.Client) {
 	_, err = health.NewHealthClient(connection).Check(ctx, &health.HealthCheckRequest{}, grpc.WaitForReady(true), grpc.Peer(&reached))
 	check(err, "call")
 	fmt.Println(reached.Addr)
+}
+
+// Calls the service "rpc" with both of gRPC's balancing policies, and prints each address when it first responds.
+func balance(ctx context.Context, client *clientv3.Client) {
+	connections := map[string]*grpc.ClientConn{}
+	for _, policy := range []string{"pick_first", "round_robin"} {
+		builder, err := resolver.NewBuilder(client)
+		check(err, "resolver")
+		config := grpc.WithDefaultServiceConfig(fmt.Sprintf(`{"loadBalancingPolicy":%q}`, policy))
+		connections[policy], err = grpc.Dial("etcd:///services/rpc", grpc.WithResolvers(builder), grpc.WithInsecure(), config)
+		check(err, "dial")
+	}
+	seen := map[string]bool{}
+	for ; ctx.Err() == nil; time.Sleep(20 * time.Millisecond) {
+		for policy, connection := range connections {
+			var reached peer.Peer
+			_, err := health.NewHealthClient(connection).Check(ctx, &health.HealthCheckRequest{}, grpc.Peer(&reached))
+			if line := fmt.Sprint(policy, " ", reached.Addr); err == nil && !seen[line] {
+				seen[line] = true
+				fmt.Println(line)
+			}
+		}
+	}
 }
 
 // Prints the numbers of SRV records and of addresses that Go's resolver finds for "web" at a DNS server.

@@ -101,6 +101,44 @@ fn the_grpc_resolver_of_etcd_reaches_the_instance_that_passes() {
     );
 }
 
+/// A connected Go client follows instances with metadata as they come, fail and go.
+fn go_client_survives_metadata(peer: &str) {
+    let quorate = need!("services", programs::quorate());
+    let go = need!("services", programs::peer(peer, "client"));
+    let (server, other) = (Server::start(&quorate), Server::start(&quorate));
+    let (first, second) = (server.address(), other.address());
+    let register = |rest: &str| {
+        let line = format!("service register rpc --endpoints {first} --meta zone=a {rest}");
+        Process::start(&quorate, &line)
+    };
+    let mut registered = register(&first);
+    let client = Process::start(&go, &format!("balance {first}"));
+    let reaches = |policy: &str, address: &str| {
+        until(&format!("{policy} reaches {address}"), || {
+            assert!(!client.log().contains("panic"));
+            client.log().contains(&format!("{policy} {address}\n"))
+        });
+    };
+    reaches("pick_first", &first);
+    let _failing = register(&format!("{first} --id failing --check /missing"));
+    let _second = register(&second);
+    reaches("round_robin", &second);
+    registered.stop();
+    reaches("pick_first", &second);
+}
+
+#[test]
+fn metadata_does_not_crash_the_go_client() {
+    go_client_survives_metadata("go-client");
+}
+
+#[test]
+#[ignore = "needs the peers go-client-3.5 and go-client-3.6, which take minutes to build"]
+fn metadata_does_not_crash_later_go_clients() {
+    go_client_survives_metadata("go-client-3.5");
+    go_client_survives_metadata("go-client-3.6");
+}
+
 #[test]
 fn haproxy_traefik_and_prometheus_follow_instances_that_come_fail_and_go() {
     let (quorate, haproxy) = (
