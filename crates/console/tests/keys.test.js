@@ -318,11 +318,13 @@ test('it speaks Chinese to a browser that does', async (t) => {
 test('services show their instances as they come and fail, and what was left out', async (t) => {
   const { page, sees, review } = await open(t, at('services'));
   await sees('There are no such services.');
-  await member.put('services/web/a', '10.0.0.1:80');
+  await member.put('services/web/a', '{"Addr":"10.0.0.1:80","Checked":true}');
   await member.put('services/db/a', '{"Addr":"10.0.0.3:5432","tags":["<b>primary</b>"]}');
   await member.put('services/web/typo', 'hello');
   await member.put('services/web/b', '{"Failing":{"Addr":"10.0.0.2:80","Reason":"connection refused"}}');
-  for (const words of ['1 of 2 pass', 'connection refused', '<b>primary</b>', 'is no address']) await sees(words);
+  for (const words of ['1 of 2 pass', '1 unchecked', 'connection refused', '<b>primary</b>', 'is no address']) await sees(words);
+  assert.match(await page.getByRole('row', { name: '10.0.0.1:80' }).textContent(), /Passing/);
+  assert.match(await page.getByRole('row', { name: '10.0.0.3:5432' }).textContent(), /Unchecked/);
   await review('services');
   await page.getByLabel('Name').fill('DB');
   await until('only db is left', async () => (await page.getByText('10.0.0.1:80').count()) === 0);

@@ -319,6 +319,8 @@ export default {
   'Services': '服务',
   'Failing': '异常',
   'Passing': '正常',
+  'Unchecked': '未检查',
+  '{0} unchecked': '{0} 个未检查',
   '{0} of {1} pass': '{1} 个中 {0} 个正常',
   'Address': '地址',
   'Health': '健康状况',

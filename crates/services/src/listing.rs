@@ -43,6 +43,9 @@ pub struct ListedInstance {
     pub health: &'static str,
     /// Empty while it passes.
     pub reason: String,
+    /// Whether it has a health check. Without one it counts as passing.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub checked: bool,
     pub tags: Vec<String>,
     pub weight: u16,
     pub metadata: BTreeMap<String, String>,
@@ -149,6 +152,7 @@ fn listed(entry: &Entry) -> ListedInstance {
         address: instance.address.to_string(),
         health: instance.health(),
         reason: instance.failing.clone().unwrap_or_default(),
+        checked: instance.is_checked,
         tags: instance.tags.clone(),
         weight: instance.weight,
         metadata: instance.metadata.iter().cloned().collect(),

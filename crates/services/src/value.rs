@@ -25,6 +25,8 @@ pub(crate) struct Instance {
     pub ports: Vec<(String, u16)>,
     /// The reason why it is left out of the answers.
     pub failing: Option<String>,
+    /// Whether its registrar runs a health check.
+    pub is_checked: bool,
 }
 
 impl Instance {
@@ -37,6 +39,7 @@ impl Instance {
             metadata: Vec::new(),
             ports: Vec::new(),
             failing: None,
+            is_checked: false,
         }
     }
 
@@ -57,6 +60,7 @@ impl Instance {
         if let Some(failing) = failing {
             instance.failing = Some(failing.text("reason")?.to_owned());
         }
+        instance.is_checked = fields.get("checked").is_some_and(|checked| checked == true);
         // etcd's naming has room for these only in its metadata.
         let inner = fields.object("metadata").or(fields.object("meta"));
         let find = |name| fields.get(name).or_else(|| inner?.get(name));
@@ -122,6 +126,9 @@ impl Instance {
         };
         if !self.tags.is_empty() {
             value["Tags"] = json!(self.tags);
+        }
+        if self.is_checked {
+            value["Checked"] = json!(true);
         }
         value["Weight"] = json!(self.weight);
         for (name, text) in &self.metadata {
@@ -380,6 +387,7 @@ mod tests {
         let mut instance = Instance {
             tags: vec!["a".to_owned()],
             weight: 7,
+            is_checked: true,
             metadata: vec![("zone".to_owned(), "x".to_owned())],
             ..Instance::at(Address::parse("[::1]:80").expect("an address"))
         };

@@ -4,7 +4,7 @@ import { get } from '../api.js';
 import { badge, card, empty, failure, field, fill, h, inline, input, isAbort, note, row, sleep, table } from '../dom.js';
 import { t } from '../i18n.js';
 
-/** @typedef {{ id: string, address: string, health: string, reason: string, tags: string[], key: string }} Instance */
+/** @typedef {{ id: string, address: string, health: string, checked?: boolean, reason: string, tags: string[], key: string }} Instance */
 /** @typedef {{ name: string, instances: Instance[] }} Service */
 /** @typedef {{ services: Service[], left_out: { key: string, reason: string }[] }} Listing */
 
@@ -14,18 +14,30 @@ const ROWS_SHOWN = 20;
 const isFailing = (/** @type {Instance} */ { health }) => health !== 'passing';
 const more = (/** @type {number} */ count) => count > 0 && note(t('… and {0} more', count));
 
+/** @param {Instance} instance */
+function healthOf(instance) {
+  if (isFailing(instance)) return [badge(t('Failing'), 'bad'), ` ${instance.reason}`];
+  return instance.checked ? badge(t('Passing'), 'good') : badge(t('Unchecked'));
+}
+
 /** Failing instances come first. @param {Service} service */
 function serviceCard({ name, instances }) {
   const failing = instances.filter(isFailing);
-  const passing = instances.filter((one) => !isFailing(one));
-  const rows = [...failing, ...passing].slice(0, ROWS_SHOWN).map((one) => row(
+  const passing = instances.filter((one) => !isFailing(one) && one.checked);
+  const unchecked = instances.filter((one) => !isFailing(one) && !one.checked);
+  const rows = [...failing, ...passing, ...unchecked].slice(0, ROWS_SHOWN).map((one) => row(
     h('span', { class: 'name' }, one.address),
-    isFailing(one) ? [badge(t('Failing'), 'bad'), ` ${one.reason}`] : badge(t('Passing'), 'good'),
+    healthOf(one),
     one.tags.join(', ') || '–',
     h('span', { class: 'name' }, one.key),
   ));
-  const kind = failing.length ? (passing.length ? 'warn' : 'bad') : 'good';
-  return card(name, [badge(t('{0} of {1} pass', passing.length, instances.length), kind)],
+  const kind = failing.length ? (failing.length < instances.length ? 'warn' : 'bad') : 'good';
+  const checked = passing.length + failing.length;
+  const summary = [
+    checked > 0 && badge(t('{0} of {1} pass', passing.length, checked), kind),
+    unchecked.length > 0 && badge(t('{0} unchecked', unchecked.length)),
+  ];
+  return card(name, summary,
     table(name, [t('Address'), t('Health'), t('Tags'), t('Key')], rows), more(instances.length - ROWS_SHOWN));
 }
 

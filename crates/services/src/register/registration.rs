@@ -184,6 +184,7 @@ impl<'a> Pairs<'a> {
                 .filter(|tag| !tag.is_empty())
                 .map(str::to_owned)
                 .collect(),
+            is_checked: self.all("check").next().is_some(),
             weight: self.number("weight", 0)?,
             metadata: metadata
                 .collect::<Result<BTreeMap<_, _>, _>>()?
