@@ -2,6 +2,7 @@
 
 mod consumers;
 mod failures;
+mod writers;
 
 use std::fs::File;
 use std::net::{SocketAddr, TcpListener, TcpStream};

@@ -48,7 +48,7 @@ pub(super) async fn register(
         contents: Contents::new(),
         services: BTreeMap::new(),
     };
-    let mut running = BTreeMap::<String, (Pairs, oneshot::Sender<End>)>::new();
+    let mut running = BTreeMap::<String, (Pairs, Registration, oneshot::Sender<End>)>::new();
     let mut tasks = FuturesUnordered::new();
     let mut ticks = tokio::time::interval(READ_EVERY);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -61,17 +61,24 @@ pub(super) async fn register(
             continue;
         }
         let wanted = files.by_key(prefix);
-        for (key, (pairs, end)) in std::mem::take(&mut running) {
+        let mut replaced = BTreeMap::new();
+        for (key, (pairs, previous, end)) in std::mem::take(&mut running) {
             match wanted.get(&key) {
-                Some((same, _)) if *same == pairs => _ = running.insert(key, (pairs, end)),
-                Some(_) => _ = end.send(End::Replaced),
+                Some((same, _)) if *same == pairs => {
+                    _ = running.insert(key, (pairs, previous, end))
+                }
+                Some(_) => {
+                    _ = end.send(End::Replaced);
+                    replaced.insert(key, previous);
+                }
                 None => _ = end.send(End::Removed),
             }
         }
         for (key, (pairs, registration)) in wanted {
-            running.entry(key).or_insert_with(|| {
+            running.entry(key).or_insert_with_key(|key| {
                 let (end, ended) = oneshot::channel();
-                let registrar = Registrar::new(source, prefix, registration.clone());
+                let registrar = Registrar::new(source, prefix, registration.clone())
+                    .replacing(replaced.remove(key));
                 tasks.push(async move {
                     tokio::select! {
                         never = registrar.run() => match never {},
@@ -80,7 +87,7 @@ pub(super) async fn register(
                         },
                     }
                 });
-                (pairs.clone(), end)
+                (pairs.clone(), registration.clone(), end)
             });
         }
     }

@@ -3,6 +3,7 @@
 //! Start with [`Registrar`].
 
 mod check;
+mod claim;
 mod health;
 mod registration;
 
@@ -21,6 +22,7 @@ use transport::grpc::status::Status;
 
 use crate::follow::{Calls as _, Source, is_refusal, reason};
 use crate::layout::Prefix;
+use claim::Claim;
 use health::Health;
 pub use registration::{FIELDS, Field, Registration};
 
@@ -35,6 +37,7 @@ pub struct Registrar<'a> {
     source: &'a Source,
     registration: Registration,
     key: String,
+    claim: Claim<'a>,
     /// The reason why the instance fails, if it does.
     failing: watch::Sender<Option<String>>,
     /// 0: none.
@@ -43,13 +46,21 @@ pub struct Registrar<'a> {
 
 impl<'a> Registrar<'a> {
     pub fn new(source: &'a Source, prefix: &Prefix, registration: Registration) -> Self {
+        let key = prefix.key(&registration.name, &registration.id);
         Registrar {
             source,
-            key: prefix.key(&registration.name, &registration.id),
+            claim: Claim::new(source, key.clone(), registration.instance.address.clone()),
+            key,
             registration,
             failing: watch::Sender::new(Some(STARTING.to_owned())),
             lease: Cell::new(0),
         }
+    }
+
+    /// Takes over the key of an earlier version of this registration, whose address may differ.
+    pub(crate) fn replacing(mut self, previous: Option<Registration>) -> Self {
+        self.claim.previous_address = previous.map(|previous| previous.instance.address);
+        self
     }
 
     /// Stores the instance as starting, to find out whether the user may. A cluster that does not answer
@@ -184,8 +195,11 @@ impl<'a> Registrar<'a> {
         let renewing = async {
             let mut lease = KeepAlive::new(&self.source.channel, self.lease.get());
             while lease.next().await?.is_some() {
-                if self.is_missing().await {
-                    tracing::warn!(key = self.key, "the key was deleted; storing it again");
+                // It must not delay the next renewal.
+                let limit = Duration::from_secs(self.registration.ttl_s.unsigned_abs()) / 3;
+                if timeout(limit, self.claim.is_outdated(self.lease.get())).await == Ok(true) {
+                    let text = "the key was deleted or replaced; registering again";
+                    tracing::warn!(key = self.key, "{text}");
                     self.failing.send_modify(|_| {});
                 }
             }
@@ -208,33 +222,11 @@ impl<'a> Registrar<'a> {
         }
     }
 
-    /// Another process with the same id takes the key along when it ends.
-    async fn is_missing(&self) -> bool {
-        let request = pb::RangeRequest {
-            key: self.key.clone().into(),
-            count_only: true,
-            ..pb::RangeRequest::default()
-        };
-        // It must not delay the next renewal.
-        let limit = Duration::from_secs(self.registration.ttl_s.unsigned_abs()) / 3;
-        let answer = timeout(
-            limit,
-            self.source
-                .call::<pb::RangeResponse>(Method::Range, &request),
-        )
-        .await;
-        matches!(answer, Ok(Ok(answer)) if answer.count == 0)
-    }
-
     async fn put(&self) -> Result<(), Error> {
         let mut instance = self.registration.instance.clone();
         instance.failing.clone_from(&self.failing.borrow());
-        let request = pb::PutRequest {
-            key: self.key.clone().into(),
-            value: instance.to_value().into(),
-            lease: self.lease.get(),
-            ..pb::PutRequest::default()
-        };
-        self.source.call(Method::Put, &request).await
+        self.claim
+            .store(&instance.to_value(), self.lease.get())
+            .await
     }
 }
