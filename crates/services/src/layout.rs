@@ -1,5 +1,7 @@
 //! Sorts keys into instances of services and records of SkyDNS.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use client::concurrency::end_of_prefix;
 
@@ -9,83 +11,134 @@ use crate::names;
 pub const PREFIX: &str = "services";
 pub(crate) const SKYDNS: &[u8] = b"/skydns/";
 
-/// The prefix of the keys of services. A slash before it is optional in each key.
+/// Each prefix costs two v3 watches and one v2 connection.
+const PREFIXES_MAX: usize = 64;
+
+/// The key prefixes of services. A leading slash is optional in each key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Prefix {
-    /// With a slash at its end, and none at its beginning.
-    path: String,
-    /// Whether keys are written with a slash before it.
-    is_rooted: bool,
+pub struct Prefixes {
+    /// Each with a trailing slash, and no leading one.
+    paths: BTreeSet<String>,
+    /// The prefix of new registrations, with a leading slash if it was given one.
+    first: String,
 }
 
-impl Prefix {
-    /// Reads `services`, `/microservices/` or `kitex/registry-etcd`.
+impl Prefixes {
+    /// Reads a comma-separated list, such as `services,/micro/registry/`.
     ///
     /// # Errors
-    /// It is empty.
-    pub fn parse(text: &str) -> Result<Prefix, String> {
-        match text.trim().trim_matches('/') {
-            "" => Err(format!("the prefix is empty; the usual one is {PREFIX}")),
-            path => Ok(Prefix {
-                path: format!("{path}/"),
-                is_rooted: text.trim().starts_with('/'),
-            }),
+    /// A prefix is empty, or there are too many.
+    pub fn parse(text: &str) -> Result<Prefixes, String> {
+        let empty = || format!("the prefix is empty; the usual one is {PREFIX}");
+        let (mut paths, mut first) = (BTreeSet::new(), None);
+        for item in text
+            .split(',')
+            .map(str::trim)
+            .filter(|item| !item.is_empty())
+        {
+            let path = match item.trim_matches('/') {
+                "" => return Err(empty()),
+                path => format!("{path}/"),
+            };
+            let root = if item.starts_with('/') { "/" } else { "" };
+            first.get_or_insert_with(|| format!("{root}{path}"));
+            paths.insert(path);
         }
+        if paths.len() > PREFIXES_MAX {
+            return Err(format!("at most {PREFIXES_MAX} prefixes are supported"));
+        }
+        Ok(Prefixes {
+            paths,
+            first: first.ok_or_else(empty)?,
+        })
     }
 
-    /// The parameter `prefix` of a URL's query, or else `usual`.
+    /// The `prefix` parameters of a URL's query, or else `usual`.
     ///
     /// # Errors
     /// The query is malformed, or the prefix is empty.
-    pub fn in_query(query: Option<&str>, usual: &str) -> Result<Prefix, String> {
-        let mut text = usual.to_owned();
+    pub fn in_query(query: Option<&str>, usual: &str) -> Result<Prefixes, String> {
+        let mut given = Vec::new();
         go::url::parse_query(query.unwrap_or_default().as_bytes(), |name, value| {
             if name == b"prefix" {
-                text = String::from_utf8_lossy(&value).into_owned();
+                given.push(String::from_utf8_lossy(&value).into_owned());
             }
         })?;
-        Prefix::parse(&text)
+        if given.is_empty() {
+            return Prefixes::parse(usual);
+        }
+        Prefixes::parse(&given.join(","))
     }
 
     pub(crate) fn key(&self, service: &str, id: &str) -> String {
-        let root = if self.is_rooted { "/" } else { "" };
-        format!("{root}{}{service}/{id}", self.path)
+        format!("{}{service}/{id}", self.first)
     }
 
-    /// The path and query of the request that reads all services of the v2 API.
-    pub fn v2_target(&self) -> String {
-        let parts = self.path.split_terminator('/').map(go::url::path_escape);
-        format!(
-            "/v2/keys/{}?recursive=true",
-            parts.collect::<Vec<_>>().join("/")
-        )
+    /// The paths that are not below another one.
+    fn outermost(&self) -> impl Iterator<Item = &String> {
+        self.paths.iter().filter(|path| {
+            let is_above = |other: &String| other != *path && path.starts_with(other.as_str());
+            !self.paths.iter().any(is_above)
+        })
+    }
+
+    /// The disjoint v2 directories: the keys of each, and the path and query that read it.
+    pub(crate) fn v2_directories(&self) -> impl Iterator<Item = (Span, String)> {
+        self.outermost().map(|path| {
+            let parts: Vec<_> = path
+                .split_terminator('/')
+                .map(go::url::path_escape)
+                .collect();
+            let target = format!("/v2/keys/{}?recursive=true", parts.join("/"));
+            (Span::below(format!("/{path}").as_bytes()), target)
+        })
+    }
+
+    /// The paths and queries of the requests that read all v2 services.
+    pub fn v2_targets(&self) -> Vec<String> {
+        self.v2_directories().map(|(_, target)| target).collect()
     }
 
     pub(crate) fn spans(&self) -> Vec<Span> {
-        let rooted = format!("/{}", self.path);
-        vec![
-            Span::below(rooted.as_bytes()),
-            Span::below(self.path.as_bytes()),
-        ]
+        let starts = self
+            .outermost()
+            .flat_map(|path| [format!("/{path}"), path.clone()]);
+        starts.map(|start| Span::below(start.as_bytes())).collect()
     }
 
-    /// The name and the id in a key. `None`: the key is elsewhere.
-    pub(crate) fn split<'a>(&self, key: &'a [u8]) -> Option<Result<(&'a str, &'a str), String>> {
+    /// The name and the id in a key, after its longest prefix. The id may be empty.
+    pub(crate) fn locate<'a>(&self, key: &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
         let key = key.strip_prefix(b"/").unwrap_or(key);
-        let rest = key.strip_prefix(self.path.as_bytes())?;
-        let Ok(rest) = str::from_utf8(rest) else {
-            return Some(Err("the key is not UTF-8".to_owned()));
-        };
-        Some(match rest.split_once('/') {
-            Some((name, id)) if !id.is_empty() => names::check_service(name).map(|()| (name, id)),
-            _ => Err(format!("the key has no id: write {}NAME/ID", self.path)),
+        let path = self
+            .paths
+            .iter()
+            .rfind(|path| key.starts_with(path.as_bytes()))?;
+        let (directory, rest) = (&key[..path.len() - 1], &key[path.len()..]);
+        let is_slash = |byte: &u8| *byte == b'/';
+        Some(match rest.iter().position(is_slash) {
+            Some(at) => (&rest[..at], &rest[at + 1..]),
+            // go-zero writes `NAME/NUMBER` without a prefix, so its name is given as one.
+            None if directory != PREFIX.as_bytes() && rest.iter().all(u8::is_ascii_digit) => {
+                (directory.rsplit(is_slash).next()?, rest)
+            }
+            None => (rest, &[][..]),
+        })
+    }
+
+    /// The validated name and id in a key. `None`: the key is elsewhere.
+    pub(crate) fn split<'a>(&self, key: &'a [u8]) -> Option<Result<(&'a str, &'a str), String>> {
+        let (name, id) = self.locate(key)?;
+        Some(match (str::from_utf8(name), str::from_utf8(id)) {
+            (Ok(_), Ok("")) => Err("the key has no id: write PREFIX/NAME/ID".to_owned()),
+            (Ok(name), Ok(id)) => names::check_service(name).map(|()| (name, id)),
+            _ => Err("the key is not UTF-8".to_owned()),
         })
     }
 }
 
-impl Default for Prefix {
+impl Default for Prefixes {
     fn default() -> Self {
-        Prefix::parse(PREFIX).expect("it is not empty")
+        Prefixes::parse(PREFIX).expect("it is not empty")
     }
 }
 
@@ -141,21 +194,51 @@ mod tests {
 
     #[test]
     fn a_key_has_a_name_and_an_id_with_or_without_a_leading_slash() {
-        let prefix = Prefix::parse("/kitex/registry/").expect("a prefix");
-        assert_eq!(prefix.key("web", "1"), "/kitex/registry/web/1");
+        let prefixes = Prefixes::parse("/kitex/registry/").expect("a prefix");
+        assert_eq!(prefixes.key("web", "1"), "/kitex/registry/web/1");
         for key in ["kitex/registry/web/a/b", "/kitex/registry/web/a/b"] {
-            assert_eq!(prefix.split(key.as_bytes()), Some(Ok(("web", "a/b"))));
+            assert_eq!(prefixes.split(key.as_bytes()), Some(Ok(("web", "a/b"))));
         }
-        assert_eq!(prefix.split(b"kitex/registry2/web/1"), None);
+        assert_eq!(prefixes.split(b"kitex/registry2/web/1"), None);
         for key in [
             "kitex/registry/web",
             "kitex/registry/web/",
             "kitex/registry/a b/1",
         ] {
             assert!(
-                matches!(prefix.split(key.as_bytes()), Some(Err(_))),
+                matches!(prefixes.split(key.as_bytes()), Some(Err(_))),
                 "{key}"
             );
+        }
+    }
+
+    #[test]
+    fn the_longest_of_several_prefixes_applies() {
+        let prefixes = Prefixes::parse("services, /services/eu/,user.rpc,dev/pay.rpc,services,");
+        let prefixes = prefixes.expect("prefixes");
+        assert_eq!(prefixes.key("web", "1"), "services/web/1");
+        assert_eq!(prefixes.v2_targets().len(), 3);
+        for (key, expected) in [
+            ("services/eu/web/1", Some(("web", "1"))),
+            ("services/europe/1", Some(("europe", "1"))),
+            ("services/a:b/1", Some(("a:b", "1"))),
+            ("user.rpc/7587", Some(("user.rpc", "7587"))),
+            ("dev/pay.rpc/7587", Some(("pay.rpc", "7587"))),
+            ("user.rpc/config", None),
+            ("user.rpc/", None),
+            ("services/7587", None),
+        ] {
+            assert_eq!(
+                prefixes.split(key.as_bytes()).expect(key).ok(),
+                expected,
+                "{key}"
+            );
+        }
+        let many: String = (0..=PREFIXES_MAX)
+            .map(|number| number.to_string() + ",")
+            .collect();
+        for text in ["", ",", "a,/", &many] {
+            assert!(Prefixes::parse(text).is_err(), "{text}");
         }
     }
 

@@ -29,7 +29,7 @@ mod throttle;
 mod value;
 
 pub use follow::{Calls, Source, watch_listing};
-pub use layout::{PREFIX, Prefix};
+pub use layout::{PREFIX, Prefixes};
 pub use limits::Limits;
 pub use listing::{LeftOut, ListedInstance, ListedService, Listing};
 pub use server::{Host, Ports, Server};

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytes::Bytes;
 use client::Error;
 use proto::error::Code;
 use serde::Serialize;
@@ -13,7 +14,7 @@ use transport::grpc::status::Status;
 
 use crate::directory::{Api, Directory, Entry};
 use crate::follow::{Calls, read, v2};
-use crate::layout::Prefix;
+use crate::layout::Prefixes;
 use crate::limits::Limits;
 
 /// One for the process, as the memory limit is.
@@ -77,26 +78,30 @@ impl Listing {
     }
 
     /// Reads the services that the user of `calls` may read. It needs no quorum if that is all of
-    /// them. `v2_answer` is the body of the answer to [`Prefix::v2_target`]; a refusal or an empty
+    /// them. `v2_bodies` are the responses to [`Prefixes::v2_targets`]; a refusal or an empty
     /// one means that there are none. Keys beyond `limits` are counted in the first row of `left_out`.
     ///
     /// # Errors
     /// The cluster does not answer, or the user may read no service.
     pub async fn read(
         calls: &impl Calls,
-        prefix: &Prefix,
-        v2_answer: &[u8],
+        prefixes: &Prefixes,
+        v2_bodies: &[Bytes],
         limits: Limits,
     ) -> Result<Listing, Error> {
-        let mut directory = Directory::new(prefix.clone(), 0, limits.directory_bytes);
-        let spans = read::readable(calls, &prefix.spans()).await?;
+        let mut directory = Directory::new(prefixes.clone(), 0, limits.directory_bytes);
+        let spans = read::readable(calls, &prefixes.spans()).await?;
         read::pages(calls, &spans, true, |_, page| {
             for kv in page {
                 read::put(&mut directory, kv);
             }
         })
         .await?;
-        for (key, value, life) in v2::keys(v2_answer, 0).unwrap_or_default() {
+        for (key, value, life) in v2_bodies
+            .iter()
+            .filter_map(|body| v2::keys(body, 0))
+            .flatten()
+        {
             directory.put(Api::V2, key.as_bytes(), value.as_bytes(), life);
         }
         Ok(Listing::of(&directory))
@@ -128,14 +133,13 @@ impl Listing {
     }
 
     /// Keeps only what concerns one service.
-    pub fn keep(&mut self, prefix: &Prefix, name: &str) {
+    pub fn keep(&mut self, prefixes: &Prefixes, name: &str) {
         self.services
             .retain(|service| service.name.eq_ignore_ascii_case(name));
-        let own = prefix.key(name, "").to_ascii_lowercase();
-        let own = own.trim_start_matches('/');
         self.left_out.retain(|LeftOut { key, .. }| {
-            let folder = format!("{}/", key.trim_start_matches('/').to_ascii_lowercase());
-            key.is_empty() || folder.starts_with(own)
+            let parts = prefixes.locate(key.as_bytes());
+            key.is_empty()
+                || parts.is_some_and(|(own, _)| own.eq_ignore_ascii_case(name.as_bytes()))
         });
     }
 

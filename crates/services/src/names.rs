@@ -12,22 +12,27 @@ pub(crate) fn is_label(text: &str) -> bool {
     (1..=LABEL_BYTES_MAX).contains(&text.len()) && text.bytes().all(is_allowed)
 }
 
-/// Refuses a name that no service can have.
+/// Refuses a name that no service can have. One that DNS cannot carry is still listed.
 pub(crate) fn check_service(name: &str) -> Result<(), String> {
-    if is_label(name) {
+    let is_forbidden = |letter: char| letter.is_whitespace() || letter.is_control();
+    if (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.contains(is_forbidden) {
         return Ok(());
     }
     Err(format!(
-        "the name {} is no DNS label: use 1 to 63 letters, digits, - and _",
+        "invalid service name {}: expected 1 to {NAME_BYTES_MAX} bytes without spaces",
         quoted(name)
     ))
+}
+
+/// Whether `text` is labels separated by dots.
+pub(crate) fn is_dns_name(text: &str) -> bool {
+    text.len() <= NAME_BYTES_MAX && text.split('.').all(is_label)
 }
 
 /// A domain name in small letters, without the dot at its end.
 pub(crate) fn domain(text: &str) -> Option<String> {
     let text = text.strip_suffix('.').unwrap_or(text);
-    let is_name = text.len() <= NAME_BYTES_MAX && text.split('.').all(is_label);
-    is_name.then(|| text.to_ascii_lowercase())
+    is_dns_name(text).then(|| text.to_ascii_lowercase())
 }
 
 /// The labels of `name` before `zone`: empty for the zone itself. The root zone is the empty name.

@@ -139,7 +139,11 @@ impl Server {
             host.boundary.adopt_thread();
             let source = source.within(host.limits);
             let zones = settings.zones;
-            let mirror = Rc::new(Mirror::new(settings.prefix, !zones.skydns.is_empty(), host));
+            let mirror = Rc::new(Mirror::new(
+                settings.prefixes,
+                !zones.skydns.is_empty(),
+                host,
+            ));
             copy.iter().for_each(|copy| copy.restore(&mirror));
             let datacenter = settings.has_consul.then(|| zones.datacenter.clone());
             let catalog = Rc::new(Catalog::new(mirror.clone(), datacenter));

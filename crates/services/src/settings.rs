@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use transport::url::Url;
 
-use crate::layout::Prefix;
+use crate::layout::Prefixes;
 use crate::names;
 
 /// The options as they were typed. Each field has the name of its flag.
@@ -23,7 +23,7 @@ pub struct Given {
 /// The options, checked.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    pub prefix: Prefix,
+    pub prefixes: Prefixes,
     pub(crate) listen_dns: Vec<Url>,
     pub(crate) listen_catalog: Option<Url>,
     pub(crate) zones: Zones,
@@ -92,7 +92,7 @@ impl Settings {
         }
         let ttl_s = given.dns_ttl.as_secs().min(86_400) as u32;
         Ok(Settings {
-            prefix: Prefix::parse(&given.services_prefix).map_err(of("services-prefix"))?,
+            prefixes: Prefixes::parse(&given.services_prefix).map_err(of("services-prefix"))?,
             listen_dns,
             listen_catalog,
             zones: Zones {

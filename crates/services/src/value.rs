@@ -1,16 +1,19 @@
 //! Reads the value of a key, as each writer has it. `docs/services.md` has the table of them.
 //!
 //! Names of fields match in any case, as in Go. Sources: etcd `client/v3/naming/endpoints`; CoreDNS
-//! `plugin/etcd/msg/service.go`; the etcd registries of Kratos and Kitex.
+//! `plugin/etcd/msg/service.go`; the etcd registries of Kratos, Kitex, go-micro and go-zero.
 
 use std::collections::BTreeMap;
 
+use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use crate::names::{Address, Host, quoted};
 
 /// Larger values are left out.
 pub(crate) const VALUE_BYTES_MAX: usize = 16 << 10;
+/// go-micro's values also have the schema of each method, which is skipped.
+const GO_MICRO_BYTES_MAX: usize = 256 << 10;
 
 /// One instance of a service.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,6 +47,11 @@ impl Instance {
     }
 
     pub(crate) fn parse(value: &[u8]) -> Result<Instance, String> {
+        Instance::parse_flat(value)
+            .or_else(|why| Instance::parse_flat(flatten_go_micro(value).ok_or(why)?.as_bytes()))
+    }
+
+    fn parse_flat(value: &[u8]) -> Result<Instance, String> {
         let text = text_of(value)?;
         if !text.starts_with(['{', '"']) {
             return Address::parse(text).map(Instance::at);
@@ -164,6 +172,36 @@ impl Instance {
     }
 }
 
+/// Rewrites go-micro's `registry.Service` as a flat object. Its registry stores one node per key.
+fn flatten_go_micro(value: &[u8]) -> Option<String> {
+    #[derive(Deserialize)]
+    struct Service {
+        version: Option<String>,
+        metadata: Option<BTreeMap<String, String>>,
+        nodes: [Node; 1],
+    }
+    #[derive(Deserialize)]
+    struct Node {
+        address: String,
+        port: Option<u16>,
+        metadata: Option<BTreeMap<String, String>>,
+    }
+    if value.len() > GO_MICRO_BYTES_MAX {
+        return None;
+    }
+    let service: Service = serde_json::from_slice(value).ok()?;
+    let [node] = service.nodes;
+    let mut metadata = service.metadata.unwrap_or_default();
+    metadata.extend(node.metadata.unwrap_or_default());
+    let flat = json!({
+        "address": node.address,
+        "port": node.port,
+        "version": service.version,
+        "metadata": metadata,
+    });
+    Some(flat.to_string())
+}
+
 fn address_in(fields: Fields<'_>) -> Result<Address, String> {
     for name in ["addr", "address"] {
         match fields.text(name)? {
@@ -177,7 +215,12 @@ fn address_in(fields: Fields<'_>) -> Result<Address, String> {
     }
     match (fields.text("host")?, fields.endpoints().next()) {
         ("", Some(endpoint)) => Address::parse(endpoint),
-        ("", None) => Err("the JSON has no Addr, address, host or endpoints".to_owned()),
+        ("", None) => match fields.text("ip")? {
+            "" => {
+                Err("the JSON has no Addr, address, host, ip, endpoints or single node".to_owned())
+            }
+            ip => with_port(ip, fields),
+        },
         (host, _) => with_port(host, fields),
     }
 }
@@ -331,6 +374,17 @@ mod tests {
         (
             r#"{"Addr":"10.0.0.7:80","Metadata":{"zone":"a"},"Weight":1}"#,
             r#"10.0.0.7:80 [] 1 [("zone", "a")]"#,
+        ),
+        (r#"{"ip":"10.0.0.7","port":80}"#, "10.0.0.7:80 [] 1 []"),
+        (r#"{"IP":"fd00::7","Port":"80"}"#, "[fd00::7]:80 [] 1 []"),
+        (
+            r#"{"name":"a.b","version":"v1","metadata":null,"endpoints":[{"name":"A.Call"}],
+                "nodes":[{"metadata":{"protocol":"mucp"},"id":"a.b-1","address":"10.0.0.7:80"}]}"#,
+            r#"10.0.0.7:80 [] 1 [("protocol", "mucp"), ("version", "v1")]"#,
+        ),
+        (
+            r#"{"nodes":[{"address":"10.0.0.7","port":80}]}"#,
+            "10.0.0.7:80 [] 1 []",
         ),
         (r#"{"host":"a.example."}"#, "a.example [] 1 []"),
         (

@@ -16,7 +16,7 @@ use proto::error::Code;
 use proto::etcdserverpb as pb;
 use proto::methods::Method;
 use serde_json::{Value, json};
-use services::{Calls, Limits, Listing, Prefix};
+use services::{Calls, Limits, Listing, Prefixes};
 use transport::Caller;
 use transport::grpc::body::Body;
 use transport::grpc::metadata::Metadata;
@@ -125,35 +125,42 @@ async fn serve(exchange: Exchange<'_>) -> Response<Body> {
 /// The services that the visitor may read, as `quorate service list -w json` prints them.
 async fn list_services(exchange: Exchange<'_>, visitor: Visitor) -> Result<Response<Body>, Status> {
     let client = exchange.client;
-    let prefix = Prefix::in_query(
+    let prefixes = Prefixes::in_query(
         exchange.request.uri().query(),
         &client.shard.member.settings().services_prefix,
     );
-    let prefix = prefix.map_err(|why| Status::new(Code::InvalidArgument, why))?;
-    let request = Request::get(prefix.v2_target()).body(());
-    let mut request = request.map_err(|why| Status::internal(why.to_string()))?;
-    request.headers_mut().clone_from(exchange.request.headers());
-    let path = go::url::path_unescape(request.uri().path().as_bytes()).map_err(Status::internal)?;
+    let prefixes = prefixes.map_err(|why| Status::new(Code::InvalidArgument, why))?;
     let turn = Listing::turn().await?;
     // Nothing is set aside for it, so it gets less when memory fills.
     let memory = &client.shard.member.settings().memory;
     let limits = Limits::within((memory.limit() / 2).min(memory.headroom()));
-    let of_v2 = v2::answer(Exchange {
-        request: &request,
-        path: &path,
-        client,
-        body: exchange.body,
-    });
-    let of_v2 = async {
-        Limited::new(of_v2.await.into_body(), limits.v2_bytes)
-            .collect()
-            .await
-    };
-    let of_v2 = core_async(of_v2).await.map_err(|why| {
-        let text = format!("the keys of the v2 API below this prefix can't be listed in this member's memory: {why}");
-        Status::new(Code::ResourceExhausted, text)
-    })?;
-    let text = (Listing::read(&visitor, &prefix, &of_v2.to_bytes(), limits).await?).to_json();
+    let (mut bodies, mut budget) = (Vec::new(), limits.v2_bytes);
+    for target in prefixes.v2_targets() {
+        let request = Request::get(target).body(());
+        let mut request = request.map_err(|why| Status::internal(why.to_string()))?;
+        request.headers_mut().clone_from(exchange.request.headers());
+        let path =
+            go::url::path_unescape(request.uri().path().as_bytes()).map_err(Status::internal)?;
+        let of_v2 = v2::answer(Exchange {
+            request: &request,
+            path: &path,
+            client,
+            body: exchange.body,
+        });
+        let of_v2 = async {
+            Limited::new(of_v2.await.into_body(), budget)
+                .collect()
+                .await
+        };
+        let of_v2 = core_async(of_v2).await.map_err(|why| {
+            let text = format!("the keys of the v2 API below this prefix can't be listed in this member's memory: {why}");
+            Status::new(Code::ResourceExhausted, text)
+        })?;
+        let body = of_v2.to_bytes();
+        budget -= body.len();
+        bodies.push(body);
+    }
+    let text = (Listing::read(&visitor, &prefixes, &bodies, limits).await?).to_json();
     drop(turn);
     let (bytes, kept) = (text.len(), text.len());
     let permit = core_async(async { admit(client, Cost::Response { bytes, kept }).await }).await;

@@ -6,22 +6,30 @@ use http::Response;
 use prost::Message;
 use proto::error::Code;
 use proto::methods::Method;
-use services::{Calls, Limits, Listing, Prefix};
+use services::{Calls, Limits, Listing, Prefixes};
 use transport::grpc::body::Body;
 use transport::grpc::status::Status;
 
 use super::cluster::Visitor;
 
 pub(super) async fn list(visitor: &Visitor, query: Option<&str>) -> Result<Response<Body>, Status> {
-    let prefix = Prefix::in_query(query, services::PREFIX)
+    let prefixes = Prefixes::in_query(query, services::PREFIX)
         .map_err(|why| Status::new(Code::InvalidArgument, why))?;
     let _turn = Listing::turn().await?;
-    // A port that has only gRPC closes the connection.
-    let of_v2 = visitor
-        .http(&http::Method::GET, &prefix.v2_target(), Bytes::new())
-        .await;
-    let of_v2 = of_v2.map(Response::into_body).unwrap_or_default();
-    let listing = Listing::read(visitor, &prefix, &of_v2, Limits::of_process()).await?;
+    let limits = Limits::of_process();
+    let (mut bodies, mut budget) = (Vec::new(), limits.v2_bytes);
+    for target in prefixes.v2_targets() {
+        // A port that has only gRPC closes the connection.
+        let response = visitor
+            .http(&http::Method::GET, &target, Bytes::new())
+            .await;
+        let body = response.map(Response::into_body).unwrap_or_default();
+        budget = budget
+            .checked_sub(body.len())
+            .ok_or_else(|| Status::new(Code::ResourceExhausted, "too many v2 keys to list"))?;
+        bodies.push(body);
+    }
+    let listing = Listing::read(visitor, &prefixes, &bodies, limits).await?;
     Ok(crate::json_text(listing.to_json()))
 }
 

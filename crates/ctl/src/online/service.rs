@@ -6,7 +6,7 @@ mod register;
 use std::ffi::OsString;
 
 use clap::{Arg, ArgMatches, Command};
-use services::{Listing, Prefix, Source};
+use services::{Listing, Prefixes, Source};
 
 use super::own::{read, with_log};
 use super::session::Session;
@@ -29,13 +29,16 @@ pub(crate) fn command() -> Command {
 }
 
 pub(super) fn prefix_flag() -> Arg {
-    flags::text("services-prefix", "what the keys of services begin with")
-        .default_value(services::PREFIX)
+    flags::list(
+        "services-prefix",
+        "key prefixes of services; registration uses the first",
+    )
+    .default_value(services::PREFIX)
 }
 
-fn prefix(given: &ArgMatches) -> Result<Prefix, CommandError> {
-    let prefix = Prefix::parse(given.text("services-prefix"));
-    prefix.map_err(|why| CommandError::bad_args(format!("--services-prefix: {why}")))
+fn prefix(given: &ArgMatches) -> Result<Prefixes, CommandError> {
+    let prefixes = Prefixes::parse(&given.list("services-prefix").join(","));
+    prefixes.map_err(|why| CommandError::bad_args(format!("--services-prefix: {why}")))
 }
 
 pub(crate) fn run(args: &[OsString]) -> Result<(), CommandError> {
@@ -49,7 +52,7 @@ pub(crate) fn run(args: &[OsString]) -> Result<(), CommandError> {
 }
 
 async fn list(given: &ArgMatches) -> Result<(), CommandError> {
-    let (session, prefix, args) = (Session::new(given)?, prefix(given)?, given.args());
+    let (session, prefixes, args) = (Session::new(given)?, prefix(given)?, given.args());
     let name = match &args[..] {
         [] => None,
         [name] => Some(String::from_utf8_lossy(name)),
@@ -69,7 +72,7 @@ async fn list(given: &ArgMatches) -> Result<(), CommandError> {
         }
     };
     let text_of = |mut listing: Listing| {
-        name.iter().for_each(|name| listing.keep(&prefix, name));
+        name.iter().for_each(|name| listing.keep(&prefixes, name));
         if is_json {
             listing.to_json()
         } else {
@@ -77,7 +80,7 @@ async fn list(given: &ArgMatches) -> Result<(), CommandError> {
         }
     };
     let source = Source::new(session.options)?;
-    let mut shown = text_of(source.list(&prefix).await?);
+    let mut shown = text_of(source.list(&prefixes).await?);
     say!("{shown}");
     if !given.is_on("watch") {
         return Ok(());
@@ -89,7 +92,7 @@ async fn list(given: &ArgMatches) -> Result<(), CommandError> {
             shown = text;
         }
     };
-    match services::watch_listing(&source, prefix.clone(), show).await {}
+    match services::watch_listing(&source, prefixes.clone(), show).await {}
 }
 
 fn table(listing: &Listing) -> String {

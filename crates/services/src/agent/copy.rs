@@ -268,14 +268,14 @@ fn decode_lines(bytes: &[u8]) -> Option<Copy> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::layout::Prefix;
+    use crate::layout::Prefixes;
 
     const FIXTURE: &[u8] = include_bytes!("../../fixtures/version-1.copy");
 
     fn restored(bytes: &[u8], user: &str) -> Option<usize> {
         let folder = tempfile::tempdir().expect("a folder");
         fs::write(folder.path().join(NAME), bytes).expect("written");
-        let mirror = Mirror::new(Prefix::default(), true, crate::Host::standalone());
+        let mirror = Mirror::new(Prefixes::default(), true, crate::Host::standalone());
         CopyFile::open(folder.path(), user.to_owned())
             .expect("opened")
             .restore(&mirror);

@@ -16,7 +16,7 @@ use serde_json::Value;
 use tokio::sync::oneshot;
 
 use crate::follow::Source;
-use crate::layout::Prefix;
+use crate::layout::Prefixes;
 use crate::register::{Registrar, Registration};
 
 const READ_EVERY: Duration = Duration::from_secs(1);
@@ -39,7 +39,7 @@ enum End {
 
 pub(super) async fn register(
     source: &Source,
-    prefix: &Prefix,
+    prefixes: &Prefixes,
     folder: &Path,
     read: ReadDocuments,
 ) -> Infallible {
@@ -60,7 +60,7 @@ pub(super) async fn register(
         if !files.update(folder) {
             continue;
         }
-        let wanted = files.by_key(prefix);
+        let wanted = files.by_key(prefixes);
         let mut replaced = BTreeMap::new();
         for (key, (pairs, previous, end)) in std::mem::take(&mut running) {
             match wanted.get(&key) {
@@ -77,7 +77,7 @@ pub(super) async fn register(
         for (key, (pairs, registration)) in wanted {
             running.entry(key).or_insert_with_key(|key| {
                 let (end, ended) = oneshot::channel();
-                let registrar = Registrar::new(source, prefix, registration.clone())
+                let registrar = Registrar::new(source, prefixes, registration.clone())
                     .replacing(replaced.remove(key));
                 tasks.push(async move {
                     tokio::select! {
@@ -134,11 +134,11 @@ impl Files {
         true
     }
 
-    fn by_key(&self, prefix: &Prefix) -> BTreeMap<String, &(Pairs, Registration)> {
+    fn by_key(&self, prefixes: &Prefixes) -> BTreeMap<String, &(Pairs, Registration)> {
         let (mut wanted, mut twice) = (BTreeMap::new(), BTreeSet::new());
         for (path, services) in &self.services {
             for service @ (_, Registration { name, id, .. }) in services {
-                match wanted.entry(prefix.key(name, id)) {
+                match wanted.entry(prefixes.key(name, id)) {
                     Entry::Vacant(free) => _ = free.insert(service),
                     Entry::Occupied(taken) => {
                         _ = twice.insert((path.display().to_string(), taken.key().clone()))

@@ -10,7 +10,7 @@ use std::convert::Infallible;
 use std::path::PathBuf;
 
 use crate::follow::{Calls as _, Source};
-use crate::layout::Prefix;
+use crate::layout::Prefixes;
 use crate::server::{Host, Ports, Server};
 use crate::settings::Settings;
 use copy::CopyFile;
@@ -33,7 +33,7 @@ pub struct Agent {
     server: Option<Server>,
     /// A connection apart from the server's, which belongs to another thread.
     source: Source,
-    prefix: Prefix,
+    prefixes: Prefixes,
     services_dir: Option<PathBuf>,
     read_documents: ReadDocuments,
 }
@@ -55,7 +55,7 @@ impl Agent {
             std::fs::read_dir(folder)
                 .map_err(|why| format!("--services-dir {}: {why}", folder.display()))?;
         }
-        let (source, prefix) = (Source::new(cluster.clone())?, settings.prefix.clone());
+        let (source, prefixes) = (Source::new(cluster.clone())?, settings.prefixes.clone());
         let mut server = None;
         if settings.listens() {
             let ports = Ports::bind(&settings)
@@ -74,7 +74,7 @@ impl Agent {
         Ok(Agent {
             server,
             source,
-            prefix,
+            prefixes,
             services_dir,
             read_documents,
         })
@@ -89,7 +89,7 @@ impl Agent {
         let accept = async { Some(self.server.as_ref()?.accept().await) };
         let register = async {
             let folder = self.services_dir.as_ref()?;
-            Some(files::register(&self.source, &self.prefix, folder, self.read_documents).await)
+            Some(files::register(&self.source, &self.prefixes, folder, self.read_documents).await)
         };
         tokio::select! {
             Some(ended) = accept => ended,

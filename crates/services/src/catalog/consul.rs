@@ -41,7 +41,8 @@ impl<'a> Call<'a> {
             ("/v1/agent", "self") => Path::Agent,
             ("/v1/catalog", "services") => Path::Services,
             ("/v1/health/service", name) if !name.is_empty() => {
-                Path::Service(name.to_ascii_lowercase())
+                let name = go::url::path_unescape(name.as_bytes()).map_err(wrong)?;
+                Path::Service(String::from_utf8_lossy(&name).to_ascii_lowercase())
             }
             ("/v1/health/state", state @ ("any" | "passing" | "warning" | "critical")) => {
                 Path::State(state)
@@ -91,11 +92,17 @@ impl<'a> Call<'a> {
                     .to_string()
             }
             Path::Services => {
-                let all = directory.services().map(|(name, service)| {
-                    let tags = service.entries().flat_map(|entry| &entry.instance.tags);
-                    (name, tags.collect::<BTreeSet<_>>())
-                });
-                json!(all.collect::<BTreeMap<_, _>>()).to_string()
+                // Prometheus compares these names with its configuration case-sensitively.
+                let mut all = BTreeMap::<&str, BTreeSet<&String>>::new();
+                for entry in directory
+                    .services()
+                    .flat_map(|(_, service)| service.entries())
+                {
+                    all.entry(&entry.spelling)
+                        .or_default()
+                        .extend(&entry.instance.tags);
+                }
+                json!(all).to_string()
             }
             Path::Service(name) => {
                 let passing = self.query.get("passing");
@@ -141,7 +148,7 @@ impl<'a> Call<'a> {
             },
             "Service": {
                 "ID": id(entry),
-                "Service": &*entry.service,
+                "Service": &*entry.spelling,
                 "Tags": instance.tags,
                 "Address": host,
                 "Port": instance.port_for(self.query.get("tag")).unwrap_or(0),
@@ -174,7 +181,7 @@ fn check(entry: &Entry) -> Value {
         "Status": status(entry),
         "Output": entry.instance.failing.as_deref().unwrap_or_default(),
         "ServiceID": id(entry),
-        "ServiceName": &*entry.service,
+        "ServiceName": &*entry.spelling,
         "ServiceTags": entry.instance.tags,
     })
 }

@@ -12,7 +12,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use crate::layout::{Prefix, SKYDNS, Span};
+use crate::layout::{Prefixes, SKYDNS, Span};
 use crate::value::{Instance, SkyRecord};
 pub(crate) use expiry::{Expiries, Expiry, Holder, Life};
 
@@ -41,6 +41,8 @@ pub(crate) struct Entry {
     pub key: Key,
     /// In small letters.
     pub service: Rc<str>,
+    /// The name of the service as the key spells it.
+    pub spelling: Box<str>,
     pub id: Box<str>,
     pub instance: Instance,
     pub expiry: Option<Rc<Expiry>>,
@@ -87,7 +89,7 @@ enum Content {
 
 #[derive(Debug)]
 pub(crate) struct Directory {
-    prefix: Prefix,
+    prefixes: Prefixes,
     keys: BTreeMap<Key, Stored>,
     services: BTreeMap<Rc<str>, Service>,
     /// The passing instances at each address.
@@ -109,9 +111,9 @@ pub(crate) struct Directory {
 
 impl Directory {
     /// An empty one whose index counts on from `index`.
-    pub(crate) fn new(prefix: Prefix, index: u64, bytes_max: usize) -> Directory {
+    pub(crate) fn new(prefixes: Prefixes, index: u64, bytes_max: usize) -> Directory {
         Directory {
-            prefix,
+            prefixes,
             keys: BTreeMap::new(),
             services: BTreeMap::new(),
             addresses: BTreeMap::new(),
@@ -191,12 +193,12 @@ impl Directory {
 
     /// Forgets all keys. The index goes on growing.
     pub(crate) fn clear(&mut self) {
-        *self = Directory::new(self.prefix.clone(), self.index + 1, self.bytes_max);
+        *self = Directory::new(self.prefixes.clone(), self.index + 1, self.bytes_max);
     }
 
     /// Enters a key into the tables. `None`: it is below no prefix.
     fn add(&mut self, key: &Key, value: &[u8], life: Life) -> Option<Result<Content, String>> {
-        let Some(parts) = self.prefix.split(&key.bytes) else {
+        let Some(parts) = self.prefixes.split(&key.bytes) else {
             let place = sky_place(key)?;
             return Some(SkyRecord::parse(value).map(|record| {
                 let path = key.bytes[SKYDNS.len()..].to_ascii_lowercase().into();
@@ -217,6 +219,7 @@ impl Directory {
             let entry = Rc::new(Entry {
                 key: key.clone(),
                 service: name.to_ascii_lowercase().into(),
+                spelling: name.into(),
                 id: id.into(),
                 instance,
                 expiry: self.expiries.hold(key, life),
@@ -340,7 +343,9 @@ impl Directory {
 
 fn size_of_key(key: &Key, value: &[u8], content: &Content) -> usize {
     let parsed = match content {
-        Content::Instance(entry) => key.bytes.len() + entry.instance.heap_bytes(),
+        Content::Instance(entry) => {
+            key.bytes.len() + 2 * entry.service.len() + entry.instance.heap_bytes()
+        }
         Content::Sky => 3 * key.bytes.len() + value.len(),
         Content::LeftOut(why) => why.len(),
     };

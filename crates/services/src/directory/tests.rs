@@ -5,7 +5,7 @@ use super::*;
 use crate::listing::Listing;
 
 pub(crate) fn directory(keys: &[(&str, &str)]) -> Directory {
-    let mut directory = Directory::new(Prefix::default(), 1, usize::MAX);
+    let mut directory = Directory::new(Prefixes::default(), 1, usize::MAX);
     for (key, value) in keys {
         directory.put(Api::V3, key.as_bytes(), value.as_bytes(), Life::Lasting);
     }

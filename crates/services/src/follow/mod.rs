@@ -20,7 +20,7 @@ use proto::methods::Method;
 use tokio::sync::Notify;
 
 use crate::directory::{Api, Directory, Holder};
-use crate::layout::{Prefix, SKYDNS, Span};
+use crate::layout::{Prefixes, SKYDNS, Span};
 use crate::listing::Listing;
 use crate::names::quoted;
 use crate::server::Host;
@@ -36,7 +36,7 @@ pub(crate) const GATHER: Duration = Duration::from_millis(20);
 
 /// The directory, shared by the tasks of one thread.
 pub(crate) struct Mirror {
-    pub prefix: Prefix,
+    pub prefixes: Prefixes,
     pub host: Host,
     spans: Vec<Span>,
     /// Never borrowed across an await.
@@ -60,19 +60,19 @@ pub(crate) struct Mirror {
 }
 
 impl Mirror {
-    pub(crate) fn new(prefix: Prefix, has_skydns: bool, host: Host) -> Mirror {
-        let mut spans = prefix.spans();
+    pub(crate) fn new(prefixes: Prefixes, has_skydns: bool, host: Host) -> Mirror {
+        let mut spans = prefixes.spans();
         spans.extend(has_skydns.then(|| Span::below(SKYDNS)));
         let since_1970 = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         Mirror {
             // From the time, so that the catalog's index goes on growing after a restart.
             directory: Directory::new(
-                prefix.clone(),
+                prefixes.clone(),
                 since_1970.as_micros() as u64,
                 host.limits.directory_bytes,
             )
             .into(),
-            prefix,
+            prefixes,
             host,
             spans: Span::joined(spans),
             is_known: Cell::default(),
@@ -196,12 +196,12 @@ impl Mirror {
 /// Calls `show` with all services, and again after each change.
 pub async fn watch_listing(
     source: &Source,
-    prefix: Prefix,
+    prefixes: Prefixes,
     mut show: impl FnMut(Listing),
 ) -> Infallible {
     let mirror = Mirror {
         left_out: None,
-        ..Mirror::new(prefix, false, Host::standalone())
+        ..Mirror::new(prefixes, false, Host::standalone())
     };
     let showing = async {
         let mut index = 0;

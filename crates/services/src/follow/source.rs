@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::{Calls, read, v2};
-use crate::layout::Prefix;
+use crate::layout::Prefixes;
 use crate::limits::Limits;
 use crate::listing::Listing;
 
@@ -113,17 +113,24 @@ impl Source {
     ///
     /// # Errors
     /// As [`Listing::read`].
-    pub async fn list(&self, prefix: &Prefix) -> Result<Listing, Error> {
+    pub async fn list(&self, prefixes: &Prefixes) -> Result<Listing, Error> {
         self.log_in().await?;
         // The first call finds an endpoint that answers.
         if let Err(why @ Error::DeadlineExceeded { .. }) =
-            read::probe(self, &prefix.spans()[0]).await
+            read::probe(self, &prefixes.spans()[0]).await
         {
             return Err(why);
         }
         let limits = Limits::of_process();
-        let v2_answer = v2::read_once(self, &prefix.v2_target(), limits.v2_bytes).await;
-        Listing::read(self, prefix, &v2_answer.unwrap_or_default(), limits).await
+        let (mut bodies, mut budget) = (Vec::new(), limits.v2_bytes);
+        for target in prefixes.v2_targets() {
+            let body = v2::read_once(self, &target, budget)
+                .await
+                .unwrap_or_default();
+            budget = budget.saturating_sub(body.len());
+            bodies.push(body);
+        }
+        Listing::read(self, prefixes, &bodies, limits).await
     }
 
     /// A GET of the v2 API, which has users of its own. Without them it ignores the password.

@@ -3,6 +3,7 @@
 //! Each request waits for one event. A stream would be cheaper, but etcd's does not go on after an event
 //! from the past.
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -10,12 +11,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use serde::Deserialize;
+use tokio::sync::Mutex;
 use tokio::time::timeout;
 use transport::http_client::{Connection, read_body};
 
 use super::source::CALL_MAX;
 use super::{Mirror, Source};
 use crate::directory::{Api, Key, Life};
+use crate::layout::Span;
 
 /// A request waits this long for an event. The next one shows whether the server is still there, and
 /// whether the user may still read.
@@ -154,31 +157,73 @@ enum End {
     Refused,
 }
 
+/// The state that the followers of all prefixes share.
+struct Shared {
+    /// The directories whose first read has not ended.
+    unread: RefCell<BTreeSet<Span>>,
+    /// Held during a full read, so that only one large response is in memory.
+    reading: Mutex<()>,
+}
+
+impl Shared {
+    fn mark_read(&self, mirror: &Mirror, span: &Span) {
+        let mut unread = self.unread.borrow_mut();
+        unread.remove(span);
+        if unread.is_empty() {
+            mirror.set_known(Api::V2);
+        }
+    }
+}
+
 pub(super) async fn follow(mirror: &Mirror, source: &Source) -> Infallible {
+    let directories: Vec<_> = mirror.prefixes.v2_directories().collect();
     loop {
-        let ended = tokio::select! {
-            () = mirror.review.notified() => continue,
-            ended = session(mirror, source) => ended,
+        let shared = Shared {
+            unread: RefCell::new(directories.iter().map(|(span, _)| span.clone()).collect()),
+            reading: Mutex::new(()),
         };
-        let pause = match ended {
+        let followers = directories
+            .iter()
+            .map(|(span, target)| follow_directory(mirror, source, &shared, span, target));
+        tokio::select! {
+            () = mirror.review.notified() => {}
+            _ = futures_util::future::join_all(followers) => unreachable!("followers never end"),
+        }
+    }
+}
+
+async fn follow_directory(
+    mirror: &Mirror,
+    source: &Source,
+    shared: &Shared,
+    span: &Span,
+    target: &str,
+) -> Infallible {
+    loop {
+        let pause = match session(mirror, source, shared, span, target).await {
             Ok(End::ReadAgain) => continue,
             Ok(End::Refused) => {
-                mirror.change(|directory| directory.retain(Api::V2, None, |_| false));
-                mirror.set_known(Api::V2);
+                mirror.change(|directory| directory.retain(Api::V2, Some(span), |_| false));
                 PAUSE_AFTER_REFUSAL
             }
             Err(why) => {
                 tracing::debug!(error = why, "the keys of the v2 API were not read");
-                // The keys of v3 must not wait for ever.
-                mirror.set_known(Api::V2);
                 PAUSE_AFTER_FAILURE
             }
         };
-        let _ = timeout(pause, mirror.review.notified()).await;
+        // The keys of v3 must not wait for ever.
+        shared.mark_read(mirror, span);
+        tokio::time::sleep(pause).await;
     }
 }
 
-async fn session(mirror: &Mirror, source: &Source) -> Result<End, String> {
+async fn session(
+    mirror: &Mirror,
+    source: &Source,
+    shared: &Shared,
+    span: &Span,
+    target: &str,
+) -> Result<End, String> {
     // etcd serves v2 to anyone while v3 refuses.
     if mirror.is_refused.get() {
         return Ok(End::Refused);
@@ -189,15 +234,10 @@ async fn session(mirror: &Mirror, source: &Source) -> Result<End, String> {
     // A watch of v2 is silent at a member that is cut off. That of v3 notices it, and moves on.
     let endpoint = source.endpoint().await;
     let connect = async || source.http.connect(&endpoint).await.map_err(|why| why.text);
-    let (mut connection, target) = (connect().await?, mirror.prefix.v2_target());
+    let mut connection = connect().await?;
+    let reading = shared.reading.lock().await;
     let asked_ms = mirror.now_ms();
-    let answer = get(
-        source,
-        &mut connection,
-        &target,
-        mirror.host.limits.v2_bytes,
-    )
-    .await?;
+    let answer = get(source, &mut connection, target, mirror.host.limits.v2_bytes).await?;
     if answer.status().is_server_error() {
         return Err(answer.status().to_string());
     }
@@ -208,14 +248,14 @@ async fn session(mirror: &Mirror, source: &Source) -> Result<End, String> {
     };
     mirror.change(|directory| {
         let kept: BTreeSet<&[u8]> = all.iter().map(|(key, ..)| key.as_bytes()).collect();
-        directory.retain(Api::V2, None, |key| kept.contains(key));
+        directory.retain(Api::V2, Some(span), |key| kept.contains(key));
         for (key, value, life) in &all {
             let key = key.as_bytes();
             mirror.report(key, directory.put(Api::V2, key, value.as_bytes(), *life));
         }
     });
-    drop((all, answer));
-    mirror.set_known(Api::V2);
+    drop((all, answer, reading));
+    shared.mark_read(mirror, span);
     loop {
         let asked_ms = mirror.now_ms();
         let request = source.v2_request(&format!("{target}&wait=true&waitIndex={}", index + 1))?;

@@ -21,7 +21,7 @@ use tokio::time::{sleep, timeout};
 use transport::grpc::status::Status;
 
 use crate::follow::{Calls as _, Source, is_refusal, reason};
-use crate::layout::Prefix;
+use crate::layout::Prefixes;
 use claim::Claim;
 use health::Health;
 pub use registration::{FIELDS, Field, Registration};
@@ -45,8 +45,8 @@ pub struct Registrar<'a> {
 }
 
 impl<'a> Registrar<'a> {
-    pub fn new(source: &'a Source, prefix: &Prefix, registration: Registration) -> Self {
-        let key = prefix.key(&registration.name, &registration.id);
+    pub fn new(source: &'a Source, prefixes: &Prefixes, registration: Registration) -> Self {
+        let key = prefixes.key(&registration.name, &registration.id);
         Registrar {
             source,
             claim: Claim::new(source, key.clone(), registration.instance.address.clone()),

@@ -84,7 +84,12 @@ impl Registration {
             return Err(format!("{} is not known; there are {known}", quoted(name)));
         }
         let name = given.one("name")?;
-        names::check_service(name)?;
+        if !names::is_dns_name(name) {
+            return Err(format!(
+                "invalid service name {}: expected DNS labels of 1 to 63 letters, digits, - and _",
+                quoted(name)
+            ));
+        }
         let address = Address::parse(given.one("address")?)?;
         if address.port.is_none() {
             return Err(format!(
@@ -240,7 +245,7 @@ mod tests {
     #[test]
     fn a_mistake_is_named() {
         for (name, value, part) in [
-            ("name", "my web", "no DNS label"),
+            ("name", "my web", "expected DNS labels"),
             ("address", "10.0.0.7", "has no port"),
             ("weight", "70000", "weight: \"70000\" is no number"),
             ("ttl", "0", "ttl: \"0\" is no time"),

@@ -160,7 +160,7 @@ fn haproxy_traefik_and_prometheus_follow_instances_that_come_fail_and_go() {
     std::fs::write(folder.path().join("haproxy.cfg"), settings).expect("written");
     let jobs = json!({ "scrape_configs": [
         { "job_name": "http", "http_sd_configs": [{ "url": format!("http://127.0.0.1:{catalog}/prometheus"), "refresh_interval": "1s" }] },
-        { "job_name": "consul", "consul_sd_configs": [{ "server": local(catalog).to_string(), "refresh_interval": "1s" }],
+        { "job_name": "consul", "consul_sd_configs": [{ "server": local(catalog).to_string(), "services": ["Web"], "tags": ["m"], "refresh_interval": "1s" }],
           "relabel_configs": [{ "source_labels": ["__meta_consul_health"], "regex": "passing", "action": "keep" }] },
     ]});
     std::fs::write(folder.path().join("prometheus.yml"), jobs.to_string()).expect("written");
@@ -211,7 +211,7 @@ fn haproxy_traefik_and_prometheus_follow_instances_that_come_fail_and_go() {
         Process::start(
             &quorate,
             &format!(
-                "service register web --endpoints {} {rest}",
+                "service register Web --tag m --endpoints {} {rest}",
                 server.address()
             ),
         )

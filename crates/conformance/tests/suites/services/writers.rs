@@ -94,3 +94,60 @@ fn narrow_permissions_suffice_to_register_and_a_visible_rival_is_not_replaced() 
     });
     until_listed(catalog, &both);
 }
+
+#[test]
+fn the_keys_of_all_frameworks_are_listed_from_several_prefixes() {
+    let quorate = need!("services", programs::quorate());
+    let flag = "--services-prefix services,kitex/registry-etcd,/micro/registry/,user.rpc";
+    let (server, _, catalog) = member(&quorate, flag);
+    let at = server.address();
+    let schemas = [r#"{"name":"Greeter.Hello","request":null}"#; 1_000].join(",");
+    let micro = format!(r#"{{"endpoints":[{schemas}],"nodes":[{{"address":"10.0.0.2:80"}}]}}"#);
+    for (key, value) in [
+        ("services/Billing/1", r#"{"ip":"10.0.0.1","port":80}"#),
+        ("/micro/registry/go.micro.greeter/a", &micro),
+        (
+            "kitex/registry-etcd/my.shop.cart/1",
+            r#"{"network":"tcp","address":"10.0.0.3:80","weight":10,"tags":null}"#,
+        ),
+        ("user.rpc/7587", "10.0.0.4:80"),
+        ("other.rpc/7587", "10.0.0.9:80"),
+    ] {
+        ctl(&quorate, &at, &format!("put {key} {value}"));
+    }
+    put_v2(
+        server.socket(),
+        "micro/registry/v2:a/1",
+        "value=10.0.0.5:80",
+    );
+    put_v2(server.socket(), "services/v2:b/1", "value=10.0.0.6:80");
+    let all = [
+        "billing 1 10.0.0.1:80 passing",
+        "go.micro.greeter a 10.0.0.2:80 passing",
+        "my.shop.cart 1 10.0.0.3:80 passing",
+        "user.rpc 7587 10.0.0.4:80 passing",
+        "v2:a 1 10.0.0.5:80 passing",
+        "v2:b 1 10.0.0.6:80 passing",
+    ];
+    until_listed(catalog, &all);
+    let repeated = flag.replace(',', " --services-prefix ");
+    let line = format!("service list -w json --endpoints {at} {repeated}");
+    assert_eq!(rows(&output(&quorate, &line)), all);
+    let header = "X-Quorate-Console: 1\r\n";
+    let console = http_with(server.socket(), "GET", "/console/api/services", header, "");
+    assert_eq!(rows(&console.expect("a response").body), all);
+    assert!(get(catalog, "/v1/catalog/services").contains(r#""Billing":[]"#));
+    assert!(get(catalog, "/v1/health/service/billing").contains(r#""Service":"Billing""#));
+    assert!(get(catalog, "/v1/health/service/v2%3Aa").contains("10.0.0.5"));
+
+    // Reading one v2 directory again leaves the keys of the others alone.
+    http_with(
+        server.socket(),
+        "DELETE",
+        "/v2/keys/services?recursive=true",
+        "",
+        "",
+    )
+    .expect("a response");
+    until_listed(catalog, &all[..5]);
+}
