@@ -23,7 +23,9 @@ Each file in --services-dir has the flags of `quorate service register` as keys:
 
   name: web
   address: 10.0.0.7:8080
-  check: http://10.0.0.7:8080/health";
+  check: http://10.0.0.7:8080/health
+
+Consul's JSON service definitions are read too.";
 
 /// The command, for completion and the manual page too.
 pub(crate) fn command() -> Command {
@@ -38,6 +40,7 @@ pub(crate) fn command() -> Command {
                 "services-dir",
                 "a folder with files of services to register and check",
             ),
+text("advertise-address", "address for Consul service definitions without one (default: that of the default route)"),
             list("listen-dns", "addresses for DNS over UDP and TCP")
                 .default_value("127.0.0.1:8600"),
             text("listen-catalog", "the address for the catalog over HTTP")
@@ -103,6 +106,7 @@ async fn serve(given: &ArgMatches) -> Result<(), CommandError> {
             Some(gateway.map_err(|why| format!("--listen-gateway: {why}"))?)
         }
     };
+    let advertised = text("advertise-address");
     let agent = Agent::start(Options {
         cluster,
         settings,
@@ -111,6 +115,10 @@ async fn serve(given: &ArgMatches) -> Result<(), CommandError> {
             .filter(|path| !path.is_empty())
             .map(PathBuf::from),
         read_documents: config::read_documents,
+        own_host: Box::new(move || match advertised.trim() {
+            "" => (config::Env::without_variables().default_host)(),
+            host => Some(host.to_owned()),
+        }),
     });
     let agent = agent.await?;
     tokio::select! {

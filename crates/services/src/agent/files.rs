@@ -1,8 +1,10 @@
 //! Registers the services that the files of a folder describe, and follows changes of the files.
 //!
-//! A file has one service or a list of them, with the flags of `service register` as keys. A file with a
-//! mistake spoils only itself, and what it had registered before stays.
+//! A file has one service or a list of them, with the flags of `service register` as keys, or
+//! Consul's service definitions. A file with a mistake spoils only itself, and what it had registered
+//! before stays.
 
+use std::cell::OnceCell;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -15,6 +17,7 @@ use futures_util::stream::FuturesUnordered;
 use serde_json::Value;
 use tokio::sync::oneshot;
 
+use super::{consul, json};
 use crate::follow::Source;
 use crate::layout::Prefixes;
 use crate::register::{Registrar, Registration};
@@ -26,7 +29,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 pub type ReadDocuments = fn(&str, &[u8]) -> Result<Vec<Value>, String>;
 
 /// The keys and values of one service.
-type Pairs = Vec<(String, String)>;
+pub(super) type Pairs = Vec<(String, String)>;
 /// The bytes of each file, or why it is not read.
 type Contents = BTreeMap<PathBuf, Result<Vec<u8>, String>>;
 
@@ -42,9 +45,11 @@ pub(super) async fn register(
     prefixes: &Prefixes,
     folder: &Path,
     read: ReadDocuments,
+    own_host: &dyn Fn() -> Option<String>,
 ) -> Infallible {
     let mut files = Files {
         read,
+        host: OnceCell::new(),
         contents: Contents::new(),
         services: BTreeMap::new(),
     };
@@ -57,7 +62,7 @@ pub(super) async fn register(
             Some(()) = tasks.next() => continue,
             _ = ticks.tick() => {}
         }
-        if !files.update(folder) {
+        if !files.update(folder, own_host) {
             continue;
         }
         let wanted = files.by_key(prefixes);
@@ -95,6 +100,8 @@ pub(super) async fn register(
 
 struct Files {
     read: ReadDocuments,
+    /// This host's address, once a file has needed it.
+    host: OnceCell<Option<String>>,
     contents: Contents,
     /// The last valid content of each file.
     services: BTreeMap<PathBuf, Vec<(Pairs, Registration)>>,
@@ -102,13 +109,17 @@ struct Files {
 
 impl Files {
     /// Reads the folder. Returns whether anything differs from the last time.
-    fn update(&mut self, folder: &Path) -> bool {
+    fn update(&mut self, folder: &Path, own_host: &dyn Fn() -> Option<String>) -> bool {
         let contents = contents_of(folder).unwrap_or_else(|why| {
             let mut contents = self.contents.clone();
             contents.insert(folder.to_owned(), Err(why.to_string()));
             contents
         });
-        if contents == self.contents {
+        // The network may come up after the agent.
+        if self.host.get().is_some_and(|host| *host != own_host()) {
+            self.host.take();
+            self.contents.clear();
+        } else if contents == self.contents {
             return false;
         }
         self.services.retain(|path, _| contents.contains_key(path));
@@ -117,8 +128,12 @@ impl Files {
                 continue;
             }
             let file = path.display().to_string();
-            let documents = content.clone().and_then(|bytes| (self.read)(&file, &bytes));
-            match documents.and_then(|documents| services_in(&documents)) {
+            let documents = content.clone().and_then(|bytes| {
+                (self.read)(&file, &bytes)
+                    .or_else(|why| json::read(&bytes).map(|one| vec![one]).ok_or(why))
+            });
+            let host = || self.host.get_or_init(own_host).clone();
+            match documents.and_then(|documents| services_in(&file, &documents, &host)) {
                 Ok(services) => _ = self.services.insert(path.clone(), services),
                 Err(reason) if self.services.contains_key(path) => {
                     tracing::warn!(
@@ -192,15 +207,35 @@ fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     }
 }
 
-fn services_in(documents: &[Value]) -> Result<Vec<(Pairs, Registration)>, String> {
+fn services_in(
+    file: &str,
+    documents: &[Value],
+    own_host: &dyn Fn() -> Option<String>,
+) -> Result<Vec<(Pairs, Registration)>, String> {
     let services = documents.iter().flat_map(|document| match document {
         Value::Array(services) => &services[..],
         Value::Null => &[],
         service => std::slice::from_ref(service),
     });
-    let services = (1..).zip(services).map(|(number, service)| {
-        let read =
-            pairs_of(service).and_then(|pairs| Ok((pairs.clone(), Registration::new(&pairs)?)));
+    let mut all = Vec::new();
+    for service in services {
+        if !consul::is_definition(service) {
+            all.push(pairs_of(service));
+            continue;
+        }
+        let translation = consul::translate(service, own_host)?;
+        if !translation.ignored.is_empty() {
+            let fields = translation.ignored.join(", ");
+            tracing::warn!(
+                file,
+                fields,
+                "ignored unsupported fields in a Consul service definition"
+            );
+        }
+        all.extend(translation.services.into_iter().map(Ok));
+    }
+    let services = (1..).zip(all).map(|(number, pairs)| {
+        let read = pairs.and_then(|pairs| Ok((pairs.clone(), Registration::new(&pairs)?)));
         read.map_err(|why| format!("service {number}: {why}"))
     });
     services.collect()

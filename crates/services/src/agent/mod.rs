@@ -3,8 +3,10 @@
 //!
 //! Start with [`Agent::start`].
 
+mod consul;
 pub(crate) mod copy;
 mod files;
+mod json;
 
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -25,6 +27,8 @@ pub struct Options {
     /// The folder with the files of services.
     pub services_dir: Option<PathBuf>,
     pub read_documents: ReadDocuments,
+    /// Returns this host's address, for Consul service definitions that name none.
+    pub own_host: Box<dyn Fn() -> Option<String>>,
 }
 
 /// An agent that has started. When it is dropped, its instances stay until their leases end, so that a
@@ -36,6 +40,7 @@ pub struct Agent {
     prefixes: Prefixes,
     services_dir: Option<PathBuf>,
     read_documents: ReadDocuments,
+    own_host: Box<dyn Fn() -> Option<String>>,
 }
 
 impl Agent {
@@ -50,6 +55,7 @@ impl Agent {
             data_dir,
             services_dir,
             read_documents,
+            own_host,
         } = options;
         if let Some(folder) = &services_dir {
             std::fs::read_dir(folder)
@@ -77,6 +83,7 @@ impl Agent {
             prefixes,
             services_dir,
             read_documents,
+            own_host,
         })
     }
 
@@ -89,7 +96,16 @@ impl Agent {
         let accept = async { Some(self.server.as_ref()?.accept().await) };
         let register = async {
             let folder = self.services_dir.as_ref()?;
-            Some(files::register(&self.source, &self.prefixes, folder, self.read_documents).await)
+            Some(
+                files::register(
+                    &self.source,
+                    &self.prefixes,
+                    folder,
+                    self.read_documents,
+                    &*self.own_host,
+                )
+                .await,
+            )
         };
         tokio::select! {
             Some(ended) = accept => ended,

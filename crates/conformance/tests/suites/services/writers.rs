@@ -151,3 +151,48 @@ fn the_keys_of_all_frameworks_are_listed_from_several_prefixes() {
     .expect("a response");
     until_listed(catalog, &all[..5]);
 }
+
+#[test]
+fn an_agent_registers_consul_definitions_and_names_unsupported_fields() {
+    let quorate = need!("services", programs::quorate());
+    let (server, _, catalog) = member(&quorate, "");
+    let (at, folder) = (server.address(), tempfile::tempdir().expect("a directory"));
+    let write =
+        |name: &str, text: &str| std::fs::write(folder.path().join(name), text).expect("written");
+    let web = r#"{"service": {"name": "web", "id": "1", "port": 80, "token": "secret",
+        "meta": {"a": "\ud83d\ude80"}, "check": {"tcp": "MEMBER", "interval": "1s"}}}"#;
+    write("web.json", &web.replace("MEMBER", &at));
+    write(
+        "script.json",
+        r#"{"service": {"name": "db", "port": 1, "check": {"args": ["true"]}}}"#,
+    );
+    write(
+        "own.yaml",
+        "{name: own, id: 1, ttl: 300, address: '10.0.0.1:80'}",
+    );
+    let path = folder.path().display();
+    let ports = "--listen-dns= --listen-catalog= --listen-gateway=";
+    let line = format!(
+        "agent --endpoints {at} --services-dir {path} --advertise-address 10.0.0.7 {ports}"
+    );
+    let agent = Process::start(&quorate, &line);
+    until_listed(
+        catalog,
+        &["own 1 10.0.0.1:80 passing", "web 1 10.0.0.7:80 passing"],
+    );
+    let (listing, log) = (get(catalog, "/services"), agent.log());
+    assert!(listing.contains('\u{1f680}'), "{listing}");
+    assert_eq!(listing.matches(r#""checked":true"#).count(), 1);
+    assert!(log.contains("service.token") && log.contains("service.check.args"));
+    assert!(!log.contains("secret"));
+
+    // An edited address is not a second instance with the same id.
+    write(
+        "own.yaml",
+        "{name: own, id: 1, ttl: 300, address: '10.0.0.2:80'}",
+    );
+    until_listed(
+        catalog,
+        &["own 1 10.0.0.2:80 passing", "web 1 10.0.0.7:80 passing"],
+    );
+}
