@@ -16,8 +16,9 @@ pub struct Backups {
     pub uses_metadata: bool,
     /// The environment, which may have credentials.
     pub variables: Vec<(String, String)>,
-    /// Both are `None` if they are negative.
+    /// Durations are `None` if they are negative.
     pub interval: Option<Duration>,
+    pub upload_interval: Option<Duration>,
     pub keep_log: Option<Duration>,
     pub verifies: bool,
     pub keep_daily: u64,
@@ -38,6 +39,7 @@ impl Backups {
             variables: Vec::new(),
             uses_metadata: given.flag("backup-use-metadata"),
             interval: duration("backup-interval"),
+            upload_interval: duration("backup-upload-interval"),
             keep_log: duration("backup-keep-log"),
             verifies: given.flag("backup-verify"),
             keep_daily: given.uint("backup-keep-daily"),

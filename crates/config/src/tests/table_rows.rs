@@ -47,6 +47,7 @@ const OURS: &[&str] = &[
     "backup-credentials-file",
     "backup-use-metadata",
     "backup-interval",
+    "backup-upload-interval",
     "backup-verify",
     "backup-keep-log",
     "backup-keep-daily",
