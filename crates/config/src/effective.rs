@@ -340,10 +340,12 @@ pub struct Services {
     pub listen_dns: Vec<String>,
     pub dns_domain: String,
     pub dns_ttl: Duration,
+    pub dns_recursor: Vec<String>,
     pub dns_skydns_zone: Vec<String>,
     pub listen_catalog: String,
     pub enable_consul_catalog: bool,
     pub datacenter: String,
+    /// Comma-separated.
     pub prefix: String,
     /// It may have the password behind a colon.
     pub user: String,
@@ -669,11 +671,12 @@ fn services(given: &Given) -> Services {
         listen_dns: given.list("listen-dns"),
         dns_domain: given.text("dns-domain"),
         dns_ttl: positive(given, "dns-ttl").unwrap_or_default(),
+        dns_recursor: given.list("dns-recursor"),
         dns_skydns_zone: given.list("dns-skydns-zone"),
         listen_catalog: given.text("listen-catalog"),
         enable_consul_catalog: given.flag("enable-consul-catalog"),
         datacenter: given.text("services-datacenter"),
-        prefix: given.text("services-prefix"),
+        prefix: given.list("services-prefix").join(","),
         user: given.text("services-user"),
         password: given.text("services-password"),
     }

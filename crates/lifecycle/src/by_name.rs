@@ -20,6 +20,7 @@ pub(super) fn settings(config: &Config) -> Result<Option<Settings>, Mistake> {
         listen_catalog: given.listen_catalog,
         dns_domain: given.dns_domain,
         dns_ttl: given.dns_ttl,
+        dns_recursor: given.dns_recursor,
         dns_skydns_zone: given.dns_skydns_zone,
         enable_consul_catalog: given.enable_consul_catalog,
         services_datacenter: given.datacenter,

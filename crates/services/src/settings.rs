@@ -1,5 +1,6 @@
 //! The options of DNS and the catalog, which a member and an agent share.
 
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use transport::url::Url;
@@ -14,6 +15,7 @@ pub struct Given {
     pub listen_catalog: String,
     pub dns_domain: String,
     pub dns_ttl: Duration,
+    pub dns_recursor: Vec<String>,
     pub dns_skydns_zone: Vec<String>,
     pub enable_consul_catalog: bool,
     pub services_datacenter: String,
@@ -37,6 +39,8 @@ pub(crate) struct Zones {
     pub datacenter: String,
     pub ttl_s: u32,
     pub skydns: Vec<String>,
+    /// The resolvers for host names in other zones, in order of preference.
+    pub recursors: Vec<SocketAddr>,
 }
 
 /// The name of a flag, and what is wrong with it.
@@ -90,6 +94,7 @@ impl Settings {
         if !names::is_label(&datacenter) || ["service", "addr"].contains(&&*datacenter) {
             return wrong("services-datacenter", "write one DNS label, such as dc1");
         }
+        let recursors: Result<_, _> = filled(&given.dns_recursor).map(recursor).collect();
         let ttl_s = given.dns_ttl.as_secs().min(86_400) as u32;
         Ok(Settings {
             prefixes: Prefixes::parse(&given.services_prefix).map_err(of("services-prefix"))?,
@@ -100,6 +105,7 @@ impl Settings {
                 datacenter,
                 ttl_s,
                 skydns,
+                recursors: recursors.map_err(of("dns-recursor"))?,
             },
             has_consul: given.enable_consul_catalog,
         })
@@ -116,6 +122,18 @@ fn filled(texts: &[String]) -> impl Iterator<Item = &str> {
         .iter()
         .map(|text| text.trim())
         .filter(|text| !text.is_empty())
+}
+
+fn recursor(text: &str) -> Result<SocketAddr, String> {
+    let address = text
+        .parse()
+        .or_else(|_| text.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, 53)));
+    address.map_err(|_| {
+        format!(
+            "invalid address {}: expected IP or IP:PORT",
+            names::quoted(text)
+        )
+    })
 }
 
 fn zone(text: &str) -> Result<String, String> {
@@ -154,6 +172,7 @@ pub(crate) mod tests {
             listen_catalog: "http://127.0.0.1:8500/".to_owned(),
             dns_domain: "Quorate.".to_owned(),
             dns_ttl: Duration::from_secs(5),
+            dns_recursor: Vec::new(),
             dns_skydns_zone: vec!["example.org".to_owned(), "10.in-addr.arpa.".to_owned()],
             enable_consul_catalog: true,
             services_datacenter: "dc1".to_owned(),
@@ -169,6 +188,14 @@ pub(crate) mod tests {
             Settings::new(&given).err().map(|Mistake(flag, _)| flag)
         };
         assert_eq!(flag(|_| {}), None);
+        assert_eq!(
+            flag(|given| given.dns_recursor = vec!["::1".into(), "127.0.0.1:53".into()]),
+            None
+        );
+        assert_eq!(
+            flag(|given| given.dns_recursor = vec!["localhost".into()]),
+            Some("dns-recursor")
+        );
         assert_eq!(
             flag(|given| given.listen_dns = vec!["8600".into()]),
             Some("listen-dns")

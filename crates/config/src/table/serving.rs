@@ -2,7 +2,9 @@
 
 use super::Row;
 use super::Status::{Ignored, NotYet, Works};
-use crate::value::Kind::{Bool, Choice, Duration, Gates, Int, Strings, Text, Uint, Uint32, Urls};
+use crate::value::Kind::{
+    Bool, Choice, Duration, Gates, Int, List, Strings, Text, Uint, Uint32, Urls,
+};
 
 const NO_BBOLT: &str = "there is no bbolt backend to tune; commits are paced by the log";
 const ROTATION: &str =
@@ -166,6 +168,8 @@ pub(super) const SERVICES: &[Row] = &[
         "Domain of the services: NAME.service.DOMAIN."),
     Row::new("dns-ttl", Duration, "5s", "", Works,
         "Longest TTL of the records of services; a lease that ends sooner shortens it."),
+    Row::new("dns-recursor", List, "", "", Works,
+        "Resolvers, as IP[:PORT], that look up the host names of instances and CNAME targets in other zones."),
     Row::new("dns-skydns-zone", Strings, "", "", Works,
         "Zones whose records are below /skydns, as for CoreDNS's etcd plugin."),
     Row::new("listen-catalog", Text, "", "", Works,
@@ -174,8 +178,8 @@ pub(super) const SERVICES: &[Row] = &[
         "Serve the read-only paths of Consul's catalog at --listen-catalog, too."),
     Row::new("services-datacenter", Text, "dc1", "", Works,
         "Datacenter in Consul's forms of names, and in its catalog."),
-    Row::new("services-prefix", Text, "services", "", Works,
-        "What the keys of services begin with: PREFIX/NAME/ID."),
+    Row::new("services-prefix", List, "services", "", Works,
+        "Comma-separated key prefixes of services: PREFIX/NAME/ID."),
     Row::new("services-user", Text, "", "", Works,
         "With authentication, DNS and the catalog show what this user may read: NAME or NAME:PASSWORD.").secret(),
     Row::new("services-password", Text, "", "", Works,

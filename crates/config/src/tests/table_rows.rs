@@ -56,6 +56,7 @@ const OURS: &[&str] = &[
     "listen-dns",
     "dns-domain",
     "dns-ttl",
+    "dns-recursor",
     "dns-skydns-zone",
     "listen-catalog",
     "enable-consul-catalog",

@@ -2,6 +2,7 @@
 
 mod consumers;
 mod failures;
+mod forwarders;
 mod writers;
 
 use std::fs::File;
@@ -11,7 +12,7 @@ use std::time::Duration;
 
 use conformance::ctl::Ctl;
 use conformance::programs::{self, Program};
-use conformance::server::{Launch, Server, free_ports, http_get, http_with};
+use conformance::server::{Launch, Server, free_ports, http, http_get, http_with};
 use conformance::several::Several;
 use conformance::{need, wait};
 use rustix::process::{Pid, Signal, kill_process};
@@ -105,6 +106,11 @@ fn member(quorate: &Program, more: &str) -> (Server, u16, u16) {
 fn ctl(quorate: &Program, endpoint: &str, line: &str) {
     let answer = Ctl::ours(quorate, endpoint).run(&line.split(' ').collect::<Vec<_>>());
     assert_eq!(answer.code, 0, "{line}: {answer:?}");
+}
+
+fn put(server: &Server, key: &str, value: &str) {
+    let reply = http(server.socket(), "PUT", &format!("/v3/text/{key}"), value).expect("an answer");
+    assert!(reply.status < 300, "{reply:?}");
 }
 
 fn put_v2(server: SocketAddr, key: &str, form: &str) {

@@ -52,6 +52,7 @@ text("advertise-address", "address for Consul service definitions without one (d
             .default_value("127.0.0.1:23790"),
             text("dns-domain", "the domain of the services").default_value("quorate"),
             duration("dns-ttl", "the longest TTL of their records").default_value("5s"),
+list("dns-recursor", "resolvers, as IP[:PORT], for host names in other zones"),
             list(
                 "dns-skydns-zone",
                 "zones whose records are below /skydns, as for CoreDNS",
@@ -84,6 +85,7 @@ async fn serve(given: &ArgMatches) -> Result<(), CommandError> {
         listen_catalog: text("listen-catalog"),
         dns_domain: text("dns-domain"),
         dns_ttl: given.duration("dns-ttl"),
+        dns_recursor: list("dns-recursor"),
         dns_skydns_zone: list("dns-skydns-zone"),
         enable_consul_catalog: given.is_on("enable-consul-catalog"),
         services_datacenter: text("services-datacenter"),

@@ -6,8 +6,9 @@ mod expiry;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -92,6 +93,8 @@ pub(crate) struct Directory {
     prefixes: Prefixes,
     keys: BTreeMap<Key, Stored>,
     services: BTreeMap<Rc<str>, Service>,
+    /// The service names that have a dot, with their bytes reversed for searches by suffix.
+    dotted: BTreeSet<Vec<u8>>,
     /// The passing instances at each address.
     addresses: BTreeMap<IpAddr, BTreeMap<Key, Rc<Entry>>>,
     /// By path, a zero byte and the key, because keys may differ only in their case.
@@ -116,6 +119,7 @@ impl Directory {
             prefixes,
             keys: BTreeMap::new(),
             services: BTreeMap::new(),
+            dotted: BTreeSet::new(),
             addresses: BTreeMap::new(),
             sky: BTreeMap::new(),
             expiries: Expiries::default(),
@@ -224,6 +228,9 @@ impl Directory {
                 instance,
                 expiry: self.expiries.hold(key, life),
             });
+            if name.contains('.') {
+                self.dotted.insert(reversed(&entry.service));
+            }
             let service = self.services.entry(entry.service.clone()).or_default();
             service.entries.insert(key.clone(), entry.clone());
             service.index = self.index;
@@ -259,6 +266,7 @@ impl Directory {
         service.index = self.index;
         if service.entries.is_empty() {
             self.services.remove(&entry.service);
+            self.dotted.remove(&reversed(&entry.service));
             self.gone_index = self.index;
         }
         if let Some(ip) = passing_ip(entry) {
@@ -309,6 +317,18 @@ impl Directory {
             .map(|(name, service)| (&**name, service))
     }
 
+    /// Whether the name of a service ends with a dot and `suffix`.
+    pub(crate) fn has_service_below(&self, suffix: &str) -> bool {
+        let start = reversed(&format!(".{suffix}"));
+        let next = self.dotted.range(start.clone()..).next();
+        next.is_some_and(|name| name.starts_with(&start))
+    }
+
+    /// Whether a passing instance has one of these addresses.
+    pub(crate) fn has_address_in(&self, range: RangeInclusive<IpAddr>) -> bool {
+        self.addresses.range(range).next().is_some()
+    }
+
     /// The passing instances at an address.
     pub(crate) fn at(&self, ip: IpAddr) -> impl Iterator<Item = &Entry> {
         let there = self.addresses.get(&ip).into_iter();
@@ -350,6 +370,10 @@ fn size_of_key(key: &Key, value: &[u8], content: &Content) -> usize {
         Content::LeftOut(why) => why.len(),
     };
     KEY_OVERHEAD + key.bytes.len() + value.len() + parsed
+}
+
+fn reversed(name: &str) -> Vec<u8> {
+    name.bytes().rev().collect()
 }
 
 fn passing_ip(entry: &Entry) -> Option<IpAddr> {

@@ -20,7 +20,7 @@ fn any_history_gives_the_directory_of_its_last_keys() {
         "services/a/1",
         "/services/A/1",
         "services/a/2",
-        "services/b/1",
+        "services/b.c/1",
         "services/b",
         "/skydns/a",
         "/skydns/A",
@@ -36,6 +36,7 @@ fn any_history_gives_the_directory_of_its_last_keys() {
         let counts = (
             directory.at([10, 0, 0, 1].into()).count(),
             directory.sky.len(),
+            directory.has_service_below("c"),
             directory.expiries.count(),
         );
         (Listing::of(directory), directory.bytes, counts)

@@ -45,20 +45,23 @@ impl Memo {
         directory: &Directory,
         name: &str,
         kind: RecordType,
+        now_ms: u64,
         make: impl FnOnce() -> Answer,
     ) -> Rc<Answer> {
         if let Some(answers) = self.by_kind.get_mut(&kind.into())
             && let Some(Kept { answer, index }) = answers.get(name)
         {
             let service = answer.service.as_deref();
-            if service.map_or(directory.index(), |name| directory.index_of(name)) <= *index {
+            if service.map_or(directory.index(), |name| directory.index_of(name)) <= *index
+                && now_ms < answer.expires_ms
+            {
                 return answer.clone();
             }
             self.bytes -= size_of_answer(answer);
             answers.remove(name);
         }
         let answer = Rc::new(make());
-        if answer.work >= WORK_MIN {
+        if answer.work >= WORK_MIN && now_ms < answer.expires_ms {
             let bytes = size_of_answer(&answer);
             if self.bytes + bytes > self.bytes_max {
                 self.clear();

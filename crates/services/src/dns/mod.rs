@@ -5,11 +5,14 @@
 //! ```
 //!
 //! hickory reads queries. `wire` writes answers, because it must stop at a size without touching the
-//! records that do not fit. Only `sockets` has a clock or a socket. Start with [`Responder::respond`].
+//! records that do not fit. Only `sockets` and `recursor` have a clock or a socket.
+//! Start with [`Responder::respond`].
 
 mod amplification;
+mod external;
 mod memo;
 mod record;
+mod recursor;
 mod resolve;
 mod service;
 mod skydns;
@@ -49,6 +52,9 @@ pub(crate) struct Now {
 pub(crate) struct Responder {
     zones: Zones,
     memo: Memo,
+    external: external::Cache,
+    /// The lookups that the last answer lacked. Once they are cached, respond again.
+    missing: Vec<external::Question>,
     budgets: Budgets,
     /// Counts answers, for the rotation of those that are not kept.
     turn: u64,
@@ -62,6 +68,8 @@ impl Responder {
             zones,
             memo: Memo::new(memo_bytes),
             budgets: Budgets::default(),
+            external: external::Cache::default(),
+            missing: Vec::new(),
             turn: 0,
             note: None,
         }
@@ -75,16 +83,16 @@ impl Responder {
             let name = query[HEADER_BYTES..].iter().position(|byte| *byte == 0);
             let question = name.and_then(|end| query.get(HEADER_BYTES..HEADER_BYTES + end + 5));
             let question = question.unwrap_or_default();
-            Writer::new(out, query, question, false, query.len()).end(ResponseCode::ServFail);
+            Writer::new(out, query, question, None, query.len()).end(ResponseCode::ServFail);
         }
     }
 
     /// Replaces `out` with the answer to `query`; empty if none is due. Without a directory, nothing
-    /// is known yet.
+    /// is known yet. `local` is the address at which the query arrived.
     pub(crate) fn respond(
         &mut self,
         directory: Option<&Directory>,
-        (query, via): (&[u8], Via),
+        (query, via, local): (&[u8], Via, Option<IpAddr>),
         now: Now,
         out: &mut Vec<u8>,
     ) {
@@ -103,14 +111,14 @@ impl Responder {
             let bytes = query.get(HEADER_BYTES..HEADER_BYTES + labels.sum::<usize>() + 5)?;
             wire::is_plain_question(bytes).then_some((message, bytes))
         }) else {
-            return Writer::new(out, query, &[], false, HEADER_BYTES).end(ResponseCode::FormErr);
+            return Writer::new(out, query, &[], None, HEADER_BYTES).end(ResponseCode::FormErr);
         };
         let bytes_max = match via {
             Via::Udp { .. } => message.max_payload().clamp(512, UDP_BYTES_MAX),
             Via::Tcp => u16::MAX,
         };
-        let has_edns = message.edns.is_some();
-        let mut writer = Writer::new(out, query, question, has_edns, bytes_max.into());
+        let edns = message.edns.as_ref();
+        let mut writer = Writer::new(out, query, question, edns, bytes_max.into());
         if let Some(code) = refusal(message) {
             return writer.end(code);
         }
@@ -127,13 +135,19 @@ impl Responder {
             });
         };
         self.turn += 1;
-        let answer = self.memo.answer(directory, &name, kind, || {
-            resolve::answer(directory, &self.zones, &name, kind, now.unix_s).turned(self.turn)
+        let answer = self.memo.answer(directory, &name, kind, now.ms, || {
+            let context = resolve::Context {
+                external: &self.external,
+                local,
+                now,
+            };
+            resolve::answer(directory, &self.zones, &name, kind, context).turned(self.turn)
         });
         // The name may be among the keys that found no room, and resolvers cache a negative answer.
         if directory.overflow > 0 && answer.code == ResponseCode::NXDomain {
             return writer.end(ResponseCode::ServFail);
         }
+        self.missing.clone_from(&answer.missing);
         self.note.clone_from(&answer.note);
         let written = writer.answer(&answer, &directory.expiries, now.ms);
         match (via, answer.records.len()) {
@@ -152,7 +166,7 @@ impl Responder {
                 .budgets
                 .spend(from, out.len().saturating_sub(query.len()), now.ms)
         {
-            let mut writer = Writer::new(out, query, question, has_edns, bytes_max.into());
+            let mut writer = Writer::new(out, query, question, edns, bytes_max.into());
             writer.mark_cut();
             writer.end(ResponseCode::NoError);
         }

@@ -1,12 +1,14 @@
 //! Answers before they are written: records with their data in the form of RFC 1035.
 
 use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::rc::Rc;
 
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::RecordType;
 
+use super::external::Question;
 use crate::directory::Expiry;
 
 /// All records for a question, whether or not they fit into a message.
@@ -22,6 +24,10 @@ pub(super) struct Answer {
     pub service: Option<Box<str>>,
     /// Number of keys that were read for it.
     pub work: usize,
+    /// The lookups in other zones that it lacks.
+    pub missing: Vec<Question>,
+    /// The time from which it is outdated even if no key changes.
+    pub expires_ms: u64,
     /// Counts its messages. It decides which record is first.
     pub turn: Cell<u64>,
     /// A chain of CNAMEs must keep its order.
@@ -57,7 +63,8 @@ pub(super) struct Glue {
 }
 
 impl Glue {
-    pub(super) fn new(records: Vec<Record>) -> Rc<Glue> {
+    pub(super) fn new(mut records: Vec<Record>) -> Rc<Glue> {
+        normalize(&mut records);
         Rc::new(Glue {
             records,
             written: Cell::new(None),
@@ -135,6 +142,30 @@ impl Record {
             ..Record::new(RecordType::SOA, Ttl(ttl_s, None), data)
         })
     }
+}
+
+/// Removes duplicates, and gives each RRset its shortest TTL. Source: RFC 2181, 5.
+pub(super) fn normalize(records: &mut Vec<Record>) {
+    if records.len() < 2 {
+        return;
+    }
+    let (mut seen, mut ttls) = (BTreeSet::new(), BTreeMap::new());
+    let mut is_first = Vec::with_capacity(records.len());
+    for record in records.iter() {
+        let is_new = seen.insert((&record.data, record.kind, &record.owner));
+        is_first.push(is_new);
+        if is_new {
+            let ttl_s = ttls
+                .entry((record.kind, record.owner.clone()))
+                .or_insert(u32::MAX);
+            *ttl_s = record.ttl_s.min(*ttl_s);
+        }
+    }
+    let mut is_first = is_first.into_iter();
+    records.retain_mut(|record| {
+        record.ttl_s = ttls[&(record.kind, record.owner.clone())];
+        is_first.next() == Some(true)
+    });
 }
 
 pub(super) fn owner(name: &str) -> Option<Rc<[u8]>> {

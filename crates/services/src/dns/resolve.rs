@@ -1,22 +1,31 @@
-//! Finds the zone of a name, follows CNAMEs within our zones, and makes negative answers.
+//! Finds the zone of a name, resolves the host names in its keys, and makes negative answers.
 //!
-//! No other server is ever asked. Start with [`answer`].
+//! Caching resolvers rely on two rules. Whether a name exists does not depend on the query type, and
+//! its ancestors exist too (RFC 8020). A name with a CNAME has no other data (RFC 2181, 10.1);
+//! [`Search::addresses`] has the one exception. Start with [`answer`].
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::RecordType;
 
+use super::external::{Cache, Question};
 use super::record::{self, Answer, Record, Ttl};
-use super::{service, skydns};
+use super::{Now, service, skydns};
 use crate::directory::Directory;
-use crate::names::below;
+use crate::names::{Host, below};
 use crate::settings::Zones;
 
 /// Longest chain of CNAMEs, as in CoreDNS.
 const ALIASES_MAX: usize = 8;
 /// An answer that has read this many keys follows no more names.
 const WORK_MAX: usize = 50_000;
+/// Maximum number of host names in other zones that one answer resolves.
+const EXTERNAL_MAX: usize = 32;
+/// Lifetime in the memo of an answer with their addresses.
+const EXTERNAL_MEMO_MS: u64 = 1_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Zone<'a> {
@@ -37,16 +46,34 @@ pub(super) fn zone_of<'a>(zones: &'a Zones, name: &str) -> Option<Zone<'a>> {
 /// The records of a name. `None`: the name does not exist.
 pub(super) type Found = Option<Vec<Record>>;
 
+/// The inputs of an answer besides the keys and the zones.
+#[derive(Clone, Copy)]
+pub(super) struct Context<'a> {
+    pub external: &'a Cache,
+    /// The address at which the query arrived.
+    pub local: Option<IpAddr>,
+    pub now: Now,
+}
+
 /// The work on one question.
 pub(super) struct Search<'a> {
     pub directory: &'a Directory,
     pub zones: &'a Zones,
+    context: Context<'a>,
     pub work: usize,
-    /// The service that the question names.
+    /// The service that the question names, if no other one can affect the answer.
     pub service: Option<Box<str>>,
     has_followed: bool,
     /// The names whose records are being looked for, from the question on.
     chain: Vec<String>,
+    /// Counts the names that were not followed because of a loop or a limit.
+    abandoned: usize,
+    /// The last target of a CNAME chain, and whether it exists.
+    chain_end: Option<(String, bool)>,
+    external_count: usize,
+    has_unresolved: bool,
+    missing: Vec<Question>,
+    expires_ms: u64,
     note: Option<String>,
 }
 
@@ -55,44 +82,65 @@ pub(super) fn answer(
     zones: &Zones,
     name: &str,
     kind: RecordType,
-    serial: u32,
+    context: Context<'_>,
 ) -> Answer {
     let mut search = Search {
         directory,
         zones,
+        context,
         work: 0,
         service: None,
         has_followed: false,
         chain: Vec::new(),
+        abandoned: 0,
+        chain_end: None,
+        external_count: 0,
+        has_unresolved: false,
+        missing: Vec::new(),
+        expires_ms: u64::MAX,
         note: None,
     };
-    let zone = zone_of(zones, name);
-    let (apex, server, ttl_s) = match zone {
-        Some(Zone::Services) => (&*zones.domain, service::SERVER, zones.ttl_s),
-        Some(Zone::Sky(zone)) => (zone, skydns::SERVER, skydns::NEGATIVE_TTL_S),
-        None => (name, service::SERVER, zones.ttl_s),
-    };
-    let soa = || Record::soa(apex, server, serial, ttl_s);
     let found = match kind {
-        RecordType::SOA if zone.is_some() && name == apex => Some(soa().into_iter().collect()),
         // One small record instead of all. Source: RFC 8482, 4.2.
-        RecordType::ANY => search.find(zone, name, RecordType::A).map(|_| {
+        RecordType::ANY => search.find(name, RecordType::CNAME).map(|mut alias| {
             let data = b"\x07RFC8482\x00".to_vec();
-            vec![Record::new(RecordType::HINFO, Ttl(0, None), data)]
+            vec![
+                alias
+                    .pop()
+                    .unwrap_or(Record::new(RecordType::HINFO, Ttl(0, None), data)),
+            ]
         }),
-        _ => search.find(zone, name, kind),
+        _ => search.find(name, kind),
     };
-    let code = match (&found, zone) {
-        (Some(_), _) => ResponseCode::NoError,
-        (None, Some(_)) => ResponseCode::NXDomain,
-        (None, None) => ResponseCode::Refused,
+    let exists = found.is_some();
+    let mut records = found.unwrap_or_default();
+    record::normalize(&mut records);
+    let has_data = records
+        .iter()
+        .any(|record| record.kind == kind || kind == RecordType::ANY);
+    // The code and the SOA describe the last name of a chain. Source: RFC 6604, 3.
+    let (last, exists) = match &search.chain_end {
+        Some((target, exists)) if !has_data && !records.is_empty() => (target.as_str(), *exists),
+        _ => (name, exists),
     };
-    let records = found.unwrap_or_default();
+    let is_ours = zone_of(zones, last).is_some();
+    let code = match (exists, is_ours) {
+        _ if search.has_unresolved && !has_data => ResponseCode::ServFail,
+        (true, _) => ResponseCode::NoError,
+        (false, true) => ResponseCode::NXDomain,
+        (false, false) => ResponseCode::Refused,
+    };
+    let mut authority = None;
+    match code {
+        ResponseCode::ServFail | ResponseCode::Refused => records.clear(),
+        _ if has_data => {}
+        _ if is_ours || records.is_empty() => authority = search.soa(last),
+        // dnsmasq caches an unfinished chain as "the target has no data", for the CNAME's TTL.
+        _ => records.iter_mut().for_each(|record| record.ttl_s = 0),
+    }
     Answer {
         code,
-        authority: (records.is_empty() && code != ResponseCode::Refused)
-            .then(soa)
-            .flatten(),
+        authority,
         rotates: records
             .iter()
             .all(|record| record.kind != RecordType::CNAME),
@@ -100,23 +148,126 @@ pub(super) fn answer(
         note: search.note,
         service: search.service.filter(|_| !search.has_followed),
         work: search.work,
+        missing: search.missing,
+        expires_ms: search.expires_ms,
         turn: Cell::new(0),
     }
 }
 
 impl Search<'_> {
-    fn find(&mut self, zone: Option<Zone<'_>>, name: &str, kind: RecordType) -> Found {
-        match zone {
+    fn find(&mut self, name: &str, kind: RecordType) -> Found {
+        let zones = self.zones;
+        let apexes = || zones.skydns.iter().chain([&zones.domain]);
+        if kind == RecordType::SOA && apexes().any(|apex| apex == name) {
+            return Some(Vec::from_iter(self.soa(name)));
+        }
+        let found = match zone_of(zones, name) {
             Some(Zone::Services) => service::find(self, name, kind),
             Some(Zone::Sky(zone)) => {
                 skydns::find(self, zone, name, kind).or_else(|| service::reverse(self, name, kind))
             }
-            None => service::reverse(self, name, kind),
-        }
+            None => return service::reverse(self, name, kind),
+        };
+        found.or_else(|| {
+            apexes()
+                .any(|apex| below(apex, name).is_some())
+                .then(Vec::new)
+        })
     }
 
-    /// A CNAME from `name` to `target`, and the target's records if it is in one of our zones. Empty
-    /// for a loop, and for a target in the same zone without such records.
+    fn soa(&self, name: &str) -> Option<Record> {
+        let zones = self.zones;
+        let (apex, server, ttl_s) = match zone_of(zones, name) {
+            Some(Zone::Services) => (&*zones.domain, service::SERVER, zones.ttl_s),
+            Some(Zone::Sky(zone)) => (zone, skydns::SERVER, skydns::NEGATIVE_TTL_S),
+            None => (name, service::SERVER, zones.ttl_s),
+        };
+        Record::soa(apex, server, self.context.now.unix_s, ttl_s)
+    }
+
+    /// The records of this name server's own name.
+    pub(super) fn own_address(&mut self, kind: RecordType) -> Vec<Record> {
+        self.expires_ms = 0;
+        let ttl = Ttl(self.zones.ttl_s, None);
+        let record = self
+            .context
+            .local
+            .map(|ip| Record::address(ip.to_canonical(), ttl));
+        Vec::from_iter(record.filter(|record| record.kind == kind))
+    }
+
+    /// The A, AAAA or CNAME records of a name that stands for `hosts` and has other data too.
+    ///
+    /// Host names are replaced by their addresses. Those in other zones count only if no host is an IP
+    /// address. If all lead to other zones and there is no recursor, a CNAME to the first is the only way
+    /// to an address. It would hide the other data in a cache, so its TTL is 0, and neither an apex nor
+    /// `_service._proto` gets one.
+    pub(super) fn addresses(
+        &mut self,
+        name: &str,
+        hosts: &[(&Host, Ttl<'_>)],
+        kind: RecordType,
+    ) -> Vec<Record> {
+        let zones = self.zones;
+        let is_external = |host: &Host| match host {
+            Host::Name(target) => host.ip().is_none() && zone_of(zones, target).is_none(),
+            Host::Ip(_) => false,
+        };
+        let may_alias = zones.recursors.is_empty()
+            && !name.starts_with('_')
+            && zone_of(zones, name) != Some(Zone::Sky(name));
+        if kind == RecordType::CNAME && !may_alias {
+            return Vec::new();
+        }
+        let has_ips = hosts.iter().any(|(host, _)| host.ip().is_some());
+        let (mut records, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut all_leave_our_zones = !has_ips;
+        let address_kind = if kind.is_ip_addr() {
+            kind
+        } else {
+            RecordType::A
+        };
+        for &(host, ttl) in hosts {
+            match (host.ip(), host) {
+                (Some(ip), _) => records.push(Record::address(ip, ttl)),
+                (None, Host::Name(target))
+                    if !(has_ips && is_external(host)) && seen.insert(target) =>
+                {
+                    let found = self.resolve(name, target, address_kind).unwrap_or_default();
+                    all_leave_our_zones &= is_external(host) || self.ends_elsewhere(&found);
+                    let ttl_s = found
+                        .iter()
+                        .map(|record| record.ttl_s)
+                        .fold(ttl.0, u32::min);
+                    records.extend(found.into_iter().map(|record| Record {
+                        owner: None,
+                        ttl_s,
+                        expiry: ttl.1.cloned().or(record.expiry),
+                        ..record
+                    }));
+                }
+                _ => {}
+            }
+        }
+        if let [(Host::Name(target), _), ..] = hosts
+            && may_alias
+            && all_leave_our_zones
+        {
+            return self.alias(name, target, kind, Ttl(0, None));
+        }
+        records.retain(|record| record.kind == kind && kind.is_ip_addr());
+        records
+    }
+
+    /// Whether the records that were just resolved are a CNAME chain into another zone.
+    fn ends_elsewhere(&self, records: &[Record]) -> bool {
+        records
+            .last()
+            .is_some_and(|last| last.kind == RecordType::CNAME)
+            && matches!(&self.chain_end, Some((end, _)) if zone_of(self.zones, end).is_none())
+    }
+
+    /// A CNAME from `name` to `target`, and the target's records if they are known. Empty for a loop.
     pub(super) fn alias(
         &mut self,
         name: &str,
@@ -124,43 +275,93 @@ impl Search<'_> {
         kind: RecordType,
         ttl: Ttl<'_>,
     ) -> Vec<Record> {
-        if name == target || self.chain.iter().any(|earlier| earlier == target) {
-            self.note = Some(format!("{name}: the CNAME to {target} closes a loop"));
-            return Vec::new();
+        let mut records = Vec::from_iter(Record::to(RecordType::CNAME, ttl, &[], target));
+        if kind == RecordType::CNAME {
+            return records;
         }
-        if self.chain.len() >= ALIASES_MAX {
-            self.note = Some(format!(
-                "{name}: more than {ALIASES_MAX} CNAMEs follow each other"
-            ));
-            return Vec::new();
-        }
-        self.chain.push(name.to_owned());
-        let mut rest = self.follow(target, kind);
-        self.chain.pop();
-        if rest.is_empty() && zone_of(self.zones, target) == zone_of(self.zones, name) {
-            return rest;
+        let abandoned = self.abandoned;
+        let rest = self.resolve(name, target, kind);
+        if rest.as_ref().is_none_or(Vec::is_empty) {
+            if self.abandoned > abandoned {
+                return Vec::new();
+            }
+            self.chain_end = Some((target.to_owned(), rest.is_some()));
         }
         let owner = record::owner(target);
-        for record in rest.iter_mut().filter(|record| record.owner.is_none()) {
-            record.owner.clone_from(&owner);
+        records.extend(rest.into_iter().flatten().map(|record| Record {
+            owner: record.owner.or_else(|| owner.clone()),
+            ..record
+        }));
+        records
+    }
+
+    /// The records of `target`, in any zone, to which `name` refers.
+    fn resolve(&mut self, name: &str, target: &str, kind: RecordType) -> Found {
+        if name == target || self.chain.iter().any(|earlier| earlier == target) {
+            return self.abandon(format!("{name}: the CNAME to {target} closes a loop"));
         }
-        let alias = Record::to(RecordType::CNAME, ttl, &[], target);
-        alias.into_iter().chain(rest).collect()
+        if self.chain.len() >= ALIASES_MAX {
+            return self.abandon(format!(
+                "{name}: more than {ALIASES_MAX} CNAMEs follow each other"
+            ));
+        }
+        if zone_of(self.zones, target).is_none() {
+            return Some(self.external(target, kind));
+        }
+        self.chain.push(name.to_owned());
+        let found = self.follow(target, kind);
+        self.chain.pop();
+        found
     }
 
     /// The records of another name, if it is in one of our zones.
-    pub(super) fn follow(&mut self, name: &str, kind: RecordType) -> Vec<Record> {
-        let Some(zone) = zone_of(self.zones, name) else {
-            return Vec::new();
-        };
+    pub(super) fn follow(&mut self, name: &str, kind: RecordType) -> Found {
+        zone_of(self.zones, name)?;
         self.has_followed = true;
         self.work += 1;
         if self.work > WORK_MAX {
-            self.note = Some(format!(
+            return self.abandon(format!(
                 "{name}: not followed, the answer has too many names"
+            ));
+        }
+        self.find(name, kind)
+    }
+
+    fn abandon(&mut self, note: String) -> Found {
+        self.abandoned += 1;
+        self.note = Some(note);
+        None
+    }
+
+    /// The cached addresses of a host in another zone. A cache miss is added to [`Answer::missing`].
+    fn external(&mut self, host: &str, kind: RecordType) -> Vec<Record> {
+        if self.zones.recursors.is_empty() || !kind.is_ip_addr() {
+            return Vec::new();
+        }
+        self.external_count += 1;
+        if self.external_count > EXTERNAL_MAX {
+            self.note = Some(format!(
+                "{host}: an answer resolves at most {EXTERNAL_MAX} host names"
             ));
             return Vec::new();
         }
-        self.find(Some(zone), name, kind).unwrap_or_default()
+        let (question, now_ms) = ((host.to_owned(), kind), self.context.now.ms);
+        let Some(lookup) = self.context.external.get(&question, now_ms) else {
+            (self.has_unresolved, self.expires_ms) = (true, 0);
+            self.missing.push(question);
+            return Vec::new();
+        };
+        self.expires_ms = self.expires_ms.min(now_ms + EXTERNAL_MEMO_MS);
+        let Some(addresses) = &lookup.addresses else {
+            self.has_unresolved = true;
+            self.note = Some(format!("{host}: the lookup failed; check --dns-recursor"));
+            return Vec::new();
+        };
+        let ttl = Ttl(lookup.remaining_s(now_ms), None);
+        addresses
+            .ips
+            .iter()
+            .map(|ip| Record::address(*ip, ttl))
+            .collect()
     }
 }

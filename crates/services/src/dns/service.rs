@@ -13,8 +13,8 @@ use hickory_proto::rr::RecordType;
 
 use super::record::{Glue, Record, Ttl};
 use super::resolve::{Found, Search};
-use crate::directory::Entry;
-use crate::names::{Host, below};
+use crate::directory::{Entry, Service};
+use crate::names::{below, is_dns_name};
 
 /// The zone's server, below the domain.
 pub(super) const SERVER: &str = "ns";
@@ -32,8 +32,11 @@ pub(super) fn find(search: &mut Search<'_>, name: &str, kind: RecordType) -> Fou
     }
     let labels = below(labels, &zones.datacenter).unwrap_or(labels);
     // Resolvers ask for each label in turn, and give up at one that does not exist (RFC 9156).
-    if ["", "service", "addr", SERVER].contains(&labels) {
+    if ["", "service", "addr"].contains(&labels) {
         return Some(Vec::new());
+    }
+    if labels == SERVER {
+        return Some(search.own_address(kind));
     }
     if let Some(hex) = below(labels, "addr") {
         let ip = address_of(hex)?;
@@ -43,58 +46,80 @@ pub(super) fn find(search: &mut Search<'_>, name: &str, kind: RecordType) -> Fou
     }
     let inner = below(labels, "service");
     let labels = inner.unwrap_or(labels);
-    let (before, last) = labels.rsplit_once('.').unwrap_or(("", labels));
-    let (service, tag) = match (before.strip_prefix('_'), last.strip_prefix('_')) {
-        (Some(service), Some("tcp" | "udp")) => (service, None),
-        (Some(service), Some(tag)) => (service, Some(tag)),
-        (_, Some(_)) if before.is_empty() && search.directory.service(last).is_none() => {
-            return Some(Vec::new());
-        }
-        _ => (
-            inner.and(Some(last))?,
-            Some(before).filter(|tag| !tag.is_empty()),
-        ),
+    let (directory, readings) = (search.directory, readings(labels, inner.is_some()));
+    let entries_of = |service| {
+        directory
+            .service(service)
+            .into_iter()
+            .flat_map(Service::entries)
     };
-    instances(search, name, (service, tag), kind)
+    for (index, &(service, tag)) in readings.iter().enumerate() {
+        let mut entries: Vec<&Entry> = entries_of(service).collect();
+        search.work += entries.len();
+        entries.retain(|entry| tag.is_none_or(|tag| entry.instance.has_tag(tag)));
+        if entries.is_empty() {
+            continue;
+        }
+        entries.retain(|entry| entry.instance.failing.is_none());
+        // A failing service must not send its clients to another reading of the name.
+        if entries.is_empty() {
+            break;
+        }
+        search.service = (index == 0).then(|| service.into());
+        return Some(instances(search, name, &entries, tag, kind));
+    }
+    // The name still exists if it is the end of a longer service name or tag.
+    let (before, last) = labels.rsplit_once('.').unwrap_or(("", labels));
+    let ends_a_tag = |&(service, end): &(_, Option<&str>)| {
+        let passing = entries_of(service).filter(|entry| entry.instance.failing.is_none());
+        let mut tags = passing.flat_map(|entry| &entry.instance.tags);
+        end.is_some_and(|end| tags.any(|tag| below(&tag.to_ascii_lowercase(), end).is_some()))
+    };
+    let exists = last.starts_with('_')
+        && (before.is_empty() || directory.has_service_below(before))
+        || inner.is_some()
+            && (directory.has_service_below(labels) || readings.iter().any(ends_a_tag));
+    exists.then(Vec::new)
+}
+
+/// The services and tags that `labels` can mean, shortest service name first: both may have dots.
+fn readings(labels: &str, is_below_service: bool) -> Vec<(&str, Option<&str>)> {
+    let (before, last) = labels.rsplit_once('.').unwrap_or(("", labels));
+    match (before.strip_prefix('_'), last.strip_prefix('_')) {
+        (Some(service), Some("tcp" | "udp")) => vec![(service, None)],
+        (Some(service), Some(tag)) => vec![(service, Some(tag))],
+        _ if is_below_service => {
+            let tagged = labels
+                .rmatch_indices('.')
+                .map(|(at, _)| (&labels[at + 1..], Some(&labels[..at])));
+            tagged.chain([(labels, None)]).collect()
+        }
+        _ => Vec::new(),
+    }
 }
 
 fn instances(
     search: &mut Search<'_>,
     name: &str,
-    (service, tag): (&str, Option<&str>),
+    entries: &[&Entry],
+    tag: Option<&str>,
     kind: RecordType,
-) -> Found {
-    search.service.get_or_insert_with(|| service.into());
-    let mut entries: Vec<&Entry> = search.directory.service(service)?.entries().collect();
-    search.work += entries.len();
-    entries.retain(|Entry { instance, .. }| {
-        instance.failing.is_none() && tag.is_none_or(|tag| instance.has_tag(tag))
-    });
-    let first = *entries.first()?;
-    let has_ips = entries
-        .iter()
-        .any(|entry| entry.instance.address.host.ip().is_some());
-    Some(match (kind, &first.instance.address.host) {
-        // A name can have one CNAME, and then no addresses.
-        (RecordType::A | RecordType::AAAA, Host::Name(host)) if !has_ips => {
-            search.alias(name, host, kind, ttl(search, first))
+) -> Vec<Record> {
+    match kind {
+        RecordType::A | RecordType::AAAA | RecordType::CNAME => {
+            let hosts: Vec<_> = entries
+                .iter()
+                .map(|entry| (&entry.instance.address.host, ttl(search, entry)))
+                .collect();
+            search.addresses(name, &hosts, kind)
         }
-        (RecordType::A | RecordType::AAAA, _) => {
-            let mut seen = BTreeSet::new();
-            let addresses = entries.iter().filter_map(|entry| {
-                let ip = entry.instance.address.host.ip()?;
-                let is_due = ip.is_ipv4() == (kind == RecordType::A) && seen.insert(ip);
-                is_due.then(|| Record::address(ip, ttl(search, entry)))
-            });
-            addresses.collect()
-        }
-        (RecordType::SRV, _) => locations(search, &entries, tag),
-        (RecordType::TXT, _) => entries
+        RecordType::SRV => locations(search, entries, tag),
+        RecordType::TXT => entries
             .iter()
             .map(|entry| description(search, entry))
             .collect(),
         _ => Vec::new(),
-    })
+    }
 }
 
 fn ttl<'a>(search: &Search<'_>, entry: &'a Entry) -> Ttl<'a> {
@@ -152,24 +177,38 @@ fn address_of(hex: &str) -> Option<IpAddr> {
     }
 }
 
+/// The first and last address that a name below `in-addr.arpa` or `ip6.arpa` covers.
+fn reverse_range(name: &str) -> Option<(IpAddr, IpAddr)> {
+    if let Some(labels) = below(name, "in-addr.arpa") {
+        let missing = 4_usize.checked_sub(labels.split('.').count())?;
+        let end = |fill: &str| {
+            let reversed: Ipv4Addr = (fill.repeat(missing) + labels).parse().ok()?;
+            Some(IpAddr::V4(reversed.to_bits().swap_bytes().into()))
+        };
+        return end("0.").zip(end("255."));
+    }
+    let nibbles = below(name, "ip6.arpa")?.rsplit('.');
+    let hex: String = nibbles
+        .map(|nibble| (nibble.len() == 1).then_some(nibble))
+        .collect::<Option<_>>()?;
+    address_of(&format!("{hex:0<32}")).zip(address_of(&format!("{hex:f<32}")))
+}
+
 /// The services at the address that a name below `in-addr.arpa` or `ip6.arpa` stands for.
 pub(super) fn reverse(search: &mut Search<'_>, name: &str, kind: RecordType) -> Found {
-    let ip = match (below(name, "in-addr.arpa"), below(name, "ip6.arpa")) {
-        (Some(labels), _) => {
-            Ipv4Addr::from_bits(labels.parse::<Ipv4Addr>().ok()?.to_bits().swap_bytes()).into()
-        }
-        (_, Some(labels)) if labels.len() == 63 => {
-            address_of(&labels.rsplit('.').collect::<String>())?
-        }
-        _ => return None,
-    };
+    let (ip, last) = reverse_range(name)?;
+    if ip != last {
+        return search.directory.has_address_in(ip..=last).then(Vec::new);
+    }
     let mut services = BTreeMap::new();
     for entry in search.directory.at(ip) {
         search.work += 1;
         services.entry(&entry.service).or_insert(entry);
     }
     services.first_key_value()?;
-    let records = services.iter().filter(|_| kind == RecordType::PTR);
+    let records = services
+        .iter()
+        .filter(|(service, _)| kind == RecordType::PTR && is_dns_name(service));
     let records = records.filter_map(|(service, entry)| {
         let target = format!("{service}.service.{}", search.zones.domain);
         Record::to(kind, ttl(search, entry), &[], &target)

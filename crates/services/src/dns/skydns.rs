@@ -1,4 +1,5 @@
-//! The zones whose records are below `/skydns`, by the rules of CoreDNS's etcd plugin.
+//! The zones whose records are below `/skydns`, by the rules of CoreDNS's etcd plugin where they
+//! agree with the RFCs.
 //!
 //! `a.web.example.org` has the records below `/skydns/org/example/web/a/`, or else that of this key.
 //! `docs/services.md` lists the differences. Source of the rules: CoreDNS `plugin/etcd/etcd.go`,
@@ -22,45 +23,116 @@ pub(super) const NEGATIVE_TTL_S: u32 = 30;
 const TTL_S: u32 = 300;
 
 pub(super) fn find(search: &mut Search<'_>, zone: &str, name: &str, kind: RecordType) -> Found {
-    let special = |search: &mut _, labels| lookup(search, zone, &format!("{labels}.{zone}"), kind);
-    let entries = match kind {
-        RecordType::NS if name == zone => special(search, SERVER),
+    let special = |search: &mut _, labels| lookup(search, zone, &format!("{labels}.{zone}"));
+    let keys = match kind {
+        RecordType::NS if name == zone => special(search, SERVER).or(Some(Keys::default())),
         RecordType::A | RecordType::AAAA if name == zone => {
-            special(search, APEX).or_else(|| lookup(search, zone, name, kind))
+            special(search, APEX).or_else(|| lookup(search, zone, name))
         }
-        _ => lookup(search, zone, name, kind),
+        _ => lookup(search, zone, name),
     };
-    let mut entries = entries?;
-    entries.retain(|SkyEntry { record, .. }| {
-        record.host.is_some() || kind == RecordType::TXT && !record.text.is_empty()
+    let Some(Keys { mut entries, depth }) = keys else {
+        return match below(name, zone)? {
+            SERVER => Some(search.own_address(kind)),
+            labels => below(SERVER, labels).map(|_| Vec::new()),
+        };
+    };
+    let mut hosts = entries.clone();
+    hosts.retain(|entry| entry.record.host.is_some());
+    keep_group(&mut hosts);
+    // external-dns stores a name's records one level below it, with `targetstrip: 1`.
+    let mut own = hosts.clone();
+    own.retain(|entry| {
+        [0, entry.record.target_strip].contains(&depth_of(entry).saturating_sub(depth))
     });
-    keep_group(&mut entries);
+    let is_reverse = ["in-addr.arpa", "ip6.arpa"]
+        .iter()
+        .any(|tree| below(name, tree).is_some());
+    if name != zone
+        && !is_reverse
+        && let Some((target, ttl)) = alias_in(if own.is_empty() { &hosts } else { &own })
+    {
+        return Some(search.alias(name, target, kind, ttl));
+    }
     Some(match kind {
-        RecordType::A | RecordType::AAAA | RecordType::TXT => values(search, name, kind, &entries),
-        RecordType::SRV | RecordType::MX => targets(search, kind, &entries),
-        RecordType::NS if name == zone => targets(search, kind, &entries),
-        RecordType::CNAME | RecordType::PTR => {
-            let first = entries.first().and_then(|entry| match &entry.record.host {
+        RecordType::A | RecordType::AAAA | RecordType::CNAME => {
+            let hosts = hosts
+                .iter()
+                .filter_map(|entry| match entry.record.host.as_ref()? {
+                    // The keys of a name below this one are among these already.
+                    Host::Name(host)
+                        if is_reverse || entry.record.is_mail || below(host, name).is_some() =>
+                    {
+                        None
+                    }
+                    host => Some((host, ttl(entry))),
+                });
+            search.addresses(name, &hosts.collect::<Vec<_>>(), kind)
+        }
+        RecordType::TXT => {
+            entries.retain(|entry| entry.record.host.is_some() || !entry.record.text.is_empty());
+            keep_group(&mut entries);
+            entries.retain(|SkyEntry { record, .. }| {
+                !record.text.is_empty() && !matches!(record.host, Some(Host::Ip(_)))
+            });
+            entries
+                .iter()
+                .map(|entry| Record::text([entry.record.text.as_str()], ttl(entry)))
+                .collect()
+        }
+        RecordType::SRV | RecordType::MX => targets(search, kind, &hosts),
+        RecordType::NS if name == zone => {
+            let mut servers = targets(search, kind, &hosts);
+            if servers.is_empty() {
+                servers.extend(Record::to(
+                    kind,
+                    Ttl(TTL_S, None),
+                    &[],
+                    &format!("{SERVER}.{zone}"),
+                ));
+            }
+            servers
+        }
+        RecordType::PTR => own
+            .iter()
+            .filter_map(|entry| match &entry.record.host {
                 Some(Host::Name(host)) => Record::to(kind, ttl(entry), &[], host),
                 _ => None,
-            });
-            first.into_iter().collect()
-        }
+            })
+            .collect(),
         _ => Vec::new(),
     })
 }
 
+/// The target, if these keys are a CNAME: they have one host name, and are neither SRV nor MX records.
+fn alias_in<'a>(entries: &[&'a SkyEntry]) -> Option<(&'a str, Ttl<'a>)> {
+    let first = *entries.first()?;
+    let is_alias = entries.iter().all(|SkyEntry { record, .. }| {
+        record.host == first.record.host && !record.is_mail && record.port.unwrap_or(0) == 0
+    });
+    match &first.record.host {
+        Some(Host::Name(target)) if is_alias => Some((target, ttl(first))),
+        _ => None,
+    }
+}
+
+#[derive(Default)]
+struct Keys<'a> {
+    entries: Vec<&'a SkyEntry>,
+    /// The number of labels in the name or wildcard that they are at or below.
+    depth: usize,
+}
+
+fn depth_of(entry: &SkyEntry) -> usize {
+    entry.path.split(|byte| *byte == b'/').count()
+}
+
 /// The keys of a name, or else those of the wildcard that stands in for it (RFC 4592, 3.3.1).
-fn lookup<'a>(
-    search: &mut Search<'a>,
-    zone: &str,
-    name: &str,
-    kind: RecordType,
-) -> Option<Vec<&'a SkyEntry>> {
+fn lookup<'a>(search: &mut Search<'a>, zone: &str, name: &str) -> Option<Keys<'a>> {
     let directory = search.directory;
     let labels = |name: &'_ str| name.split_terminator('.').count();
     let parts: Vec<&str> = name.split_terminator('.').rev().collect();
-    let is_exact = matches!(kind, RecordType::CNAME | RecordType::PTR);
+    let mut depth = parts.len();
     let is_any = |part: &str| matches!(part, "*" | "any");
     let fixed = parts
         .iter()
@@ -72,10 +144,11 @@ fn lookup<'a>(
             .chain(directory.sky(path(parts, 0)));
         keys.next().is_some()
     };
-    let mut entries = keys(directory, &parts[..fixed], is_exact);
+    let mut entries = keys(directory, &parts[..fixed]);
     if !exists(&parts) && fixed == parts.len() {
         let closest = (labels(zone)..parts.len()).rfind(|count| exists(&parts[..*count]))?;
-        entries = keys(directory, &[&parts[..closest], &["*"]].concat(), is_exact);
+        entries = keys(directory, &[&parts[..closest], &["*"]].concat());
+        depth = closest + 1;
     }
     search.work += entries.len();
     entries.first()?;
@@ -89,15 +162,12 @@ fn lookup<'a>(
             parts.iter().all(fits)
         });
     }
-    Some(entries)
+    Some(Keys { entries, depth })
 }
 
 /// Children hide the key itself.
-fn keys<'a>(directory: &'a Directory, parts: &[&str], is_exact: bool) -> Vec<&'a SkyEntry> {
-    let mut entries = Vec::new();
-    if !is_exact {
-        entries.extend(directory.sky(path(parts, b'/')));
-    }
+fn keys<'a>(directory: &'a Directory, parts: &[&str]) -> Vec<&'a SkyEntry> {
+    let mut entries: Vec<_> = directory.sky(path(parts, b'/')).collect();
     if entries.is_empty() {
         entries.extend(directory.sky(path(parts, 0)));
     }
@@ -116,13 +186,12 @@ fn path(parts: &[&str], end: u8) -> Vec<u8> {
 /// The group of the shortest key selects: its records and those without a group remain. The result
 /// depends on the order of the keys, as it does in CoreDNS.
 fn keep_group(entries: &mut Vec<&SkyEntry>) {
-    let depth = |entry: &SkyEntry| entry.path.iter().filter(|byte| **byte == b'/').count();
     let Some(mut shortest) = entries.first().copied() else {
         return;
     };
     let mut seen = entries.len();
     for (index, entry) in entries.iter().enumerate() {
-        if depth(entry) >= depth(shortest) {
+        if depth_of(entry) >= depth_of(shortest) {
             continue;
         }
         if entry.record.group.is_empty() {
@@ -135,7 +204,7 @@ fn keep_group(entries: &mut Vec<&SkyEntry>) {
     let differs = |entry: &SkyEntry| !entry.record.group.is_empty() && entry.record.group != *group;
     let is_disputed = entries[..seen]
         .iter()
-        .any(|entry| depth(entry) == depth(shortest) && differs(entry));
+        .any(|entry| depth_of(entry) == depth_of(shortest) && differs(entry));
     if !group.is_empty() && !is_disputed {
         entries.retain(|entry| !differs(entry));
     }
@@ -144,37 +213,6 @@ fn keep_group(entries: &mut Vec<&SkyEntry>) {
 fn ttl(entry: &SkyEntry) -> Ttl<'_> {
     let ttl_s = Some(entry.record.ttl_s).filter(|ttl_s| *ttl_s != 0);
     Ttl(ttl_s.unwrap_or(TTL_S), entry.expiry.as_ref())
-}
-
-/// The records of the types A, AAAA or TXT, each once, and the CNAMEs that lead to more.
-fn values(
-    search: &mut Search<'_>,
-    name: &str,
-    kind: RecordType,
-    entries: &[&SkyEntry],
-) -> Vec<Record> {
-    let (mut records, mut seen) = (Vec::new(), BTreeSet::new());
-    for entry in entries {
-        let text = entry.record.text.as_str();
-        let record = match &entry.record.host {
-            Some(Host::Ip(ip)) => Record::address(*ip, ttl(entry)),
-            Some(Host::Name(host)) if text.is_empty() => {
-                // A name below this one would find this key again.
-                let target = if below(host, name).is_some() {
-                    name
-                } else {
-                    host
-                };
-                records.extend(search.alias(name, target, kind, ttl(entry)));
-                continue;
-            }
-            _ => Record::text([text], ttl(entry)),
-        };
-        if record.kind == kind && seen.insert(record.data.clone()) {
-            records.push(record);
-        }
-    }
-    records
 }
 
 /// The records of the types SRV, MX or NS, with the addresses of their targets.
@@ -214,7 +252,8 @@ fn targets(search: &mut Search<'_>, kind: RecordType, entries: &[&SkyEntry]) -> 
             Some(Host::Name(host)) if sky.text.is_empty() && kind != RecordType::NS => {
                 let target = stripped(host, sky.target_strip);
                 if !addresses.contains_key(&target) {
-                    addresses.insert(target.clone(), search.follow(&target, RecordType::A));
+                    let found = search.follow(&target, RecordType::A);
+                    addresses.insert(target.clone(), found.unwrap_or_default());
                 }
                 target
             }

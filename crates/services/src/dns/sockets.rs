@@ -1,11 +1,12 @@
 //! The sockets of DNS. Queries over UDP wait in the kernel's queue, which drops them when it is full.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd as _;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::socket::{
@@ -15,13 +16,15 @@ use nix::sys::socket::{
 use socket2::{Domain, Socket, Type};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, Interest};
 use tokio::net::UdpSocket;
+use tokio::sync::{Notify, Semaphore};
 use tokio::task::{JoinHandle, spawn_local};
 use transport::client_id::Network;
 use transport::go_errors;
-use transport::listen::{Accepted, Listener, SocketOptions};
+use transport::listen::{Accepted, Listener, SocketOptions, Stream};
 use transport::url::Url;
 
-use super::{Now, Responder, Via};
+use super::external::Question;
+use super::{Now, Responder, Via, recursor};
 use crate::follow::Mirror;
 use crate::throttle::Throttle;
 
@@ -35,6 +38,10 @@ const EXCHANGE_MAX: Duration = Duration::from_secs(10);
 const BATCH: usize = 64;
 /// The kernel may grant less.
 const QUEUE_BYTES: usize = 1 << 20;
+/// UDP queries that wait for a recursor, and lookups in flight. Beyond either, a query is answered
+/// with the addresses that are cached, or with SERVFAIL.
+const WAITING_MAX: usize = 256;
+const LOOKUPS_MAX: usize = 128;
 
 /// UDP and TCP on one address.
 pub(crate) struct Port {
@@ -77,6 +84,9 @@ pub(crate) struct Dns {
     responder: RefCell<Responder>,
     notes: Throttle,
     connections: RefCell<BTreeMap<u64, Connection>>,
+    waiting: Arc<Semaphore>,
+    lookups: RefCell<BTreeSet<Question>>,
+    lookup_ended: Notify,
 }
 
 struct Connection {
@@ -92,6 +102,9 @@ impl Dns {
             responder: responder.into(),
             notes: Throttle::default(),
             connections: RefCell::default(),
+            waiting: Arc::new(Semaphore::new(WAITING_MAX)),
+            lookups: RefCell::default(),
+            lookup_ended: Notify::new(),
         })
     }
 
@@ -99,7 +112,7 @@ impl Dns {
     pub(crate) fn serve(self: &Rc<Self>, port: Port) {
         match UdpSocket::from_std(port.udp) {
             Ok(socket) => {
-                let dns = self.clone();
+                let (dns, socket) = (self.clone(), Rc::new(socket));
                 spawn_local(
                     async move { dns.mirror.host.restarting(|| dns.serve_udp(&socket)).await },
                 );
@@ -115,14 +128,22 @@ impl Dns {
         });
     }
 
-    fn respond(&self, query: &[u8], via: Via, out: &mut Vec<u8>) {
+    /// Returns the lookups that would complete the response.
+    fn respond(
+        &self,
+        query: &[u8],
+        via: Via,
+        local: Option<IpAddr>,
+        out: &mut Vec<u8>,
+    ) -> Vec<Question> {
         let (mirror, mut responder) = (&self.mirror, self.responder.borrow_mut());
         let ms = mirror.now_ms();
         let now = Now {
             ms,
             unix_s: ((mirror.started_unix_ms + ms) / 1_000) as u32,
         };
-        let respond = || responder.respond(mirror.served().as_deref(), (query, via), now, out);
+        let respond =
+            || responder.respond(mirror.served().as_deref(), (query, via, local), now, out);
         if mirror.host.boundary.run(respond).is_err() {
             responder.fail(query, out);
         }
@@ -132,9 +153,35 @@ impl Dns {
         {
             tracing::warn!(reason = note, "a DNS answer has left records out");
         }
+        std::mem::take(&mut responder.missing)
     }
 
-    async fn serve_udp(&self, socket: &UdpSocket) {
+    /// Fills the responder's cache. Concurrent queries share a lookup.
+    async fn look_up(self: &Rc<Self>, questions: &[Question]) {
+        for question in questions {
+            let mut lookups = self.lookups.borrow_mut();
+            if lookups.len() >= LOOKUPS_MAX || !lookups.insert(question.clone()) {
+                continue;
+            }
+            let (dns, question) = (self.clone(), question.clone());
+            spawn_local(async move {
+                let servers = dns.responder.borrow().zones.recursors.clone();
+                let lookup = recursor::look_up(&servers, &question);
+                let found = dns.mirror.host.boundary.run_async(lookup).await;
+                dns.lookups.borrow_mut().remove(&question);
+                let cache = &mut dns.responder.borrow_mut().external;
+                cache.insert(question, found.ok().flatten(), dns.mirror.now_ms());
+                dns.lookup_ended.notify_waiters();
+            });
+        }
+        for question in questions {
+            while self.lookups.borrow().contains(question) {
+                self.lookup_ended.notified().await;
+            }
+        }
+    }
+
+    async fn serve_udp(self: &Rc<Self>, socket: &Rc<UdpSocket>) {
         let (mut query, mut out) = (vec![0; QUERY_BYTES_MAX], Vec::new());
         let mut control = Vec::with_capacity(64);
         while socket.readable().await.is_ok() {
@@ -147,41 +194,37 @@ impl Dns {
 
     /// Answers one datagram.
     fn exchange(
-        &self,
-        socket: &UdpSocket,
+        self: &Rc<Self>,
+        socket: &Rc<UdpSocket>,
         query: &mut [u8],
         control: &mut Vec<u8>,
         out: &mut Vec<u8>,
     ) -> io::Result<()> {
-        let (socket, flags) = (socket.as_raw_fd(), MsgFlags::empty());
+        let (fd, flags) = (socket.as_raw_fd(), MsgFlags::empty());
         let mut buffers = [IoSliceMut::new(query)];
-        let received = recvmsg::<SockaddrStorage>(socket, &mut buffers, Some(control), flags)?;
-        let (size, client, mut place) = (received.bytes, received.address, received.cmsgs().next());
+        let received = recvmsg::<SockaddrStorage>(fd, &mut buffers, Some(control), flags)?;
+        let (size, client, place) = (received.bytes, received.address, received.cmsgs().next());
         let Some((client, from)) = client.and_then(|client| Some((client, ip_of(&client)?))) else {
             return Ok(());
         };
-        self.respond(&query[..size], Via::Udp { from }, out);
-        // The routes choose the interface.
-        let source = match &mut place {
-            Some(ControlMessageOwned::Ipv4PacketInfo(info)) => {
-                info.ipi_ifindex = 0;
-                Some(ControlMessage::Ipv4PacketInfo(info))
-            }
-            Some(ControlMessageOwned::Ipv6PacketInfo(info)) => {
-                info.ipi6_ifindex = 0;
-                Some(ControlMessage::Ipv6PacketInfo(info))
-            }
-            _ => None,
-        };
-        if !out.is_empty() {
-            // If it is lost, the client asks again.
-            let _ = sendmsg(
-                socket,
-                &[IoSlice::new(out)],
-                source.as_slice(),
-                flags,
-                Some(&client),
-            );
+        let (query, via, local) = (
+            &query[..size],
+            Via::Udp { from },
+            place.as_ref().and_then(local_ip),
+        );
+        let missing = self.respond(query, via, local, out);
+        if !missing.is_empty()
+            && let Ok(permit) = self.waiting.clone().try_acquire_owned()
+        {
+            let (dns, socket, query) = (self.clone(), socket.clone(), query.to_vec());
+            spawn_local(async move {
+                let (_permit, mut out) = (permit, Vec::new());
+                dns.look_up(&missing).await;
+                dns.respond(&query, via, local, &mut out);
+                send(&socket, &out, place, &client);
+            });
+        } else if !out.is_empty() {
+            send(socket, out, place, &client);
         }
         Ok(())
     }
@@ -230,10 +273,14 @@ impl Dns {
         );
     }
 
-    async fn converse(&self, number: u64, accepted: Accepted) -> io::Result<()> {
+    async fn converse(self: &Rc<Self>, number: u64, accepted: Accepted) -> io::Result<()> {
         let (mut stream, _) = Box::pin(accepted.open())
             .await?
             .ok_or(io::ErrorKind::TimedOut)?;
+        let local = match &stream {
+            Stream::Tcp(stream) => Some(stream.local_addr()?.ip()),
+            _ => None,
+        };
         loop {
             let exchange = async {
                 let size = usize::from(stream.read_u16().await?);
@@ -242,7 +289,11 @@ impl Dns {
                 }
                 let (mut query, mut out) = (vec![0; size], Vec::new());
                 stream.read_exact(&mut query).await?;
-                self.respond(&query, Via::Tcp, &mut out);
+                let missing = self.respond(&query, Via::Tcp, local, &mut out);
+                if !missing.is_empty() {
+                    self.look_up(&missing).await;
+                    self.respond(&query, Via::Tcp, local, &mut out);
+                }
                 if out.is_empty() {
                     return Err(io::ErrorKind::InvalidData.into());
                 }
@@ -254,6 +305,45 @@ impl Dns {
                 open.used_ms = self.mirror.now_ms();
             }
         }
+    }
+}
+
+/// Sends a response from the address at which its query arrived.
+fn send(
+    socket: &UdpSocket,
+    response: &[u8],
+    mut place: Option<ControlMessageOwned>,
+    client: &SockaddrStorage,
+) {
+    // The routes choose the interface.
+    let source = match &mut place {
+        Some(ControlMessageOwned::Ipv4PacketInfo(info)) => {
+            info.ipi_ifindex = 0;
+            Some(ControlMessage::Ipv4PacketInfo(info))
+        }
+        Some(ControlMessageOwned::Ipv6PacketInfo(info)) => {
+            info.ipi6_ifindex = 0;
+            Some(ControlMessage::Ipv6PacketInfo(info))
+        }
+        _ => None,
+    };
+    // If it is lost, the client asks again.
+    let _ = sendmsg(
+        socket.as_raw_fd(),
+        &[IoSlice::new(response)],
+        source.as_slice(),
+        MsgFlags::empty(),
+        Some(client),
+    );
+}
+
+fn local_ip(place: &ControlMessageOwned) -> Option<IpAddr> {
+    match place {
+        ControlMessageOwned::Ipv4PacketInfo(info) => {
+            Some(info.ipi_spec_dst.s_addr.to_ne_bytes().into())
+        }
+        ControlMessageOwned::Ipv6PacketInfo(info) => Some(info.ipi6_addr.s6_addr.into()),
+        _ => None,
     }
 }
 

@@ -1,7 +1,7 @@
 use std::collections::BTreeSet;
 
 use hickory_proto::op::{Edns, Query};
-use hickory_proto::rr::RecordType::{A, AAAA, ANY, AXFR, PTR, SRV, TXT};
+use hickory_proto::rr::RecordType::{A, AAAA, ANY, AXFR, CNAME, MX, NS, PTR, SOA, SRV, TXT};
 
 use super::*;
 use crate::directory::tests::directory;
@@ -32,6 +32,39 @@ const KEYS: &[(&str, &str)] = &[
     ("/skydns/org/example/mixed/2", "not JSON"),
     ("/skydns/org/example/a", r#"{"host":"b.example.org"}"#),
     ("/skydns/org/example/b", r#"{"host":"a.example.org"}"#),
+    (
+        "services/my.shop.cart/1",
+        r#"{"Addr":"10.0.1.1:80","Tags":["V1.2"]}"#,
+    ),
+    ("services/blue.web/1", "10.0.1.2:80"),
+    ("services/inner/1", "in.example.org:80"),
+    ("services/outer/1", "out.example.org:80"),
+    (
+        "/skydns/org/example/in/1f",
+        r#"{"host":"mixed.example.org","text":"owner=x","targetstrip":1}"#,
+    ),
+    (
+        "/skydns/org/example/in/sub/2f",
+        r#"{"host":"10.1.0.4","targetstrip":1}"#,
+    ),
+    (
+        "/skydns/org/example/out/1f",
+        r#"{"host":"db.example.com","targetstrip":1}"#,
+    ),
+    ("/skydns/org/example/lost", r#"{"host":"none.example.org"}"#),
+    ("/skydns/org/example/top", r#"{"host":"example.org"}"#),
+    (
+        "/skydns/org/example/srv/1",
+        r#"{"host":"mixed.example.org","port":80}"#,
+    ),
+    (
+        "/skydns/org/example/mx/1",
+        r#"{"host":"mail.example.com","mail":true}"#,
+    ),
+    (
+        "/skydns/arpa/in-addr/10/1/0/4/1f",
+        r#"{"host":"sub.in.example.org","targetstrip":1}"#,
+    ),
 ];
 
 struct Asked {
@@ -90,8 +123,12 @@ impl Asked {
                 unix_s: 1,
             },
         );
-        self.responder
-            .respond(Some(&self.directory), (query, via), now, &mut out);
+        self.responder.respond(
+            Some(&self.directory),
+            (query, via, Some([127, 0, 0, 9].into())),
+            now,
+            &mut out,
+        );
         out
     }
 
@@ -133,6 +170,32 @@ fn each_form_of_name_has_its_answer() {
         ("own.star.example.org", A, "NoError; 10.1.0.2"),
         ("x.own.star.example.org", A, "NXDomain; SOA"),
         ("mixed.example.org", A, "NoError; 10.1.0.3"),
+        ("mixed.example.org", CNAME, "NoError; SOA"),
+        ("in.example.org", A, "NoError; mixed.example.org.; 10.1.0.3"),
+        ("in.example.org", AAAA, "NoError; mixed.example.org.; SOA"),
+        ("in.example.org", CNAME, "NoError; mixed.example.org."),
+        ("lost.example.org", A, "NXDomain; none.example.org.; SOA"),
+        ("srv.example.org", A, "NoError; 10.1.0.3"),
+        ("mx.example.org", A, "NoError; SOA"),
+        ("example.org", NS, "NoError; ns.dns.example.org."),
+        ("ns.dns.example.org", A, "NoError; 127.0.0.9"),
+        ("ns.quorate", A, "NoError; 127.0.0.9"),
+        ("4.0.1.10.in-addr.arpa", PTR, "NoError; sub.in.example.org."),
+        ("9.10.in-addr.arpa", A, "NXDomain; SOA"),
+        ("d.f.ip6.arpa", A, "NoError; SOA"),
+        ("_db._tcp.service.quorate", A, "NoError; SOA"),
+        ("db.service.quorate", CNAME, "NoError; db.example.com."),
+        ("inner.service.quorate", A, "NoError; 10.1.0.3"),
+        (
+            "outer.service.quorate",
+            A,
+            "NoError; out.example.org.; db.example.com.",
+        ),
+        ("my.shop.cart.service.quorate", A, "NoError; 10.0.1.1"),
+        ("v1.2.my.shop.cart.service.quorate", A, "NoError; 10.0.1.1"),
+        ("3.my.shop.cart.service.quorate", A, "NXDomain; SOA"),
+        ("art.service.quorate", A, "NXDomain; SOA"),
+        ("_blue.web._tcp.service.quorate", A, "NoError; 10.0.1.2"),
     ] {
         let answer = asked.ask(name, kind, UDP);
         let mut parts = vec![format!("{:?}", answer.metadata.response_code)];
@@ -146,6 +209,108 @@ fn each_form_of_name_has_its_answer() {
         assert_eq!(parts.join("; "), expected, "{name} {kind}");
         assert_eq!(answer.queries[0].name.to_ascii(), format!("{name}."));
         assert_eq!(answer.metadata.authoritative, expected != "Refused");
+    }
+}
+
+#[test]
+fn a_name_and_its_ancestors_exist_for_every_type_and_a_cname_stands_alone() {
+    let mut asked = Asked::new(KEYS);
+    for leaf in [
+        "v1.2.my.shop.cart.service.dc1.quorate",
+        "_my.shop.cart._tcp.service.quorate",
+        "_my.shop.cart._tcp.quorate",
+        "_db._tcp.service.quorate",
+        "inner.service.quorate",
+        "2f.sub.in.example.org",
+        "x.y.star.example.org",
+        "1.srv.example.org",
+        "1.mx.example.org",
+        "out.example.org",
+        "top.example.org",
+        "ns.dns.example.org",
+        "1.0.0.10.in-addr.arpa",
+        "4.0.1.10.in-addr.arpa",
+    ] {
+        let ancestors = std::iter::successors(Some(leaf), |name| Some(name.split_once('.')?.1));
+        for name in ancestors.take_while(|name| !["org", "in-addr.arpa"].contains(name)) {
+            let is_alias = [A, AAAA, ANY, CNAME, MX, NS, PTR, SOA, SRV, TXT].map(|kind| {
+                let answer = asked.ask(name, kind, Via::Tcp);
+                assert_eq!(
+                    answer.metadata.response_code,
+                    ResponseCode::NoError,
+                    "{name} {kind}"
+                );
+                let own = answer
+                    .answers
+                    .iter()
+                    .filter(|record| record.name == answer.queries[0].name);
+                let kinds: Vec<_> = own.map(|record| record.record_type()).collect();
+                assert!(kinds == [CNAME] || !kinds.contains(&CNAME), "{name} {kind}");
+                kinds == [CNAME]
+            });
+            assert_eq!(is_alias, [is_alias[0]; 10], "{name}");
+        }
+    }
+}
+
+#[test]
+fn host_names_in_other_zones_are_looked_up_again_after_their_ttl() {
+    let mut asked = Asked::new(KEYS);
+    assert_eq!(asked.ask("out.example.org", A, UDP).answers[0].ttl, 0);
+    asked
+        .responder
+        .zones
+        .recursors
+        .push(([127, 0, 0, 1], 53).into());
+    let question = ("db.example.com".to_owned(), A);
+    let found = external::Addresses {
+        ips: vec![[10, 2, 0, 1].into()],
+        ttl_s: 20,
+    };
+    asked
+        .responder
+        .external
+        .insert(question.clone(), Some(found), 0);
+    asked.now_ms = 17_000;
+    for (name, expected) in [
+        ("db.service.quorate", &[(A, 3)][..]),
+        ("out.example.org", &[(CNAME, 300), (A, 3)]),
+    ] {
+        let answers = asked.ask(name, A, UDP).answers;
+        let records: Vec<_> = answers
+            .iter()
+            .map(|record| (record.record_type(), record.ttl))
+            .collect();
+        assert_eq!(records, expected);
+    }
+    asked.now_ms = 20_000;
+    for missing in [vec![question.clone()], Vec::new()] {
+        let answer = asked.ask("out.example.org", A, UDP);
+        assert_eq!(answer.metadata.response_code, ResponseCode::ServFail);
+        assert_eq!(asked.responder.missing, missing);
+        asked
+            .responder
+            .external
+            .insert(question.clone(), None, 20_000);
+    }
+    let answer = asked.ask("db.example.com", A, UDP);
+    assert_eq!(answer.metadata.response_code, ResponseCode::Refused);
+}
+
+#[test]
+fn the_do_and_cd_bits_are_copied() {
+    for (dnssec_ok, checking_disabled) in [(true, false), (false, true)] {
+        let mut message = Message::from_vec(&query("quorate", NS, Some(512))).expect("a query");
+        message.metadata.checking_disabled = checking_disabled;
+        message
+            .edns
+            .as_mut()
+            .expect("EDNS")
+            .set_dnssec_ok(dnssec_ok);
+        let bytes = Asked::new(&[]).bytes(&message.to_vec().expect("a query"), UDP);
+        let answer = Message::from_vec(&bytes).expect("a response");
+        assert_eq!(answer.metadata.checking_disabled, checking_disabled);
+        assert_eq!(answer.edns.expect("EDNS").flags().dnssec_ok, dnssec_ok);
     }
 }
 
@@ -194,7 +359,7 @@ fn ten_thousand_instances_fill_a_message_and_the_log_says_so() {
     asked
         .responder
         .memo
-        .answer(&asked.directory, "web.service.quorate", A, kept);
+        .answer(&asked.directory, "web.service.quorate", A, 0, kept);
 }
 
 #[test]

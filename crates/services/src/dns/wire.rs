@@ -1,6 +1,6 @@
 //! Writes a message, with as many records as fit. Source: RFC 1035, 4.1; RFC 6891 for EDNS.
 
-use hickory_proto::op::ResponseCode;
+use hickory_proto::op::{Edns, ResponseCode};
 
 use super::UDP_BYTES_MAX;
 use super::record::{Answer, Record};
@@ -19,6 +19,9 @@ const RESPONSE: u8 = 0x80;
 const OPCODE_AND_RD: u8 = 0x79;
 const AUTHORITATIVE: u8 = 0x04;
 const TRUNCATED: u8 = 0x02;
+/// Copied from the query: a bit of the fourth byte (RFC 4035, 3.1.6), and one of EDNS (RFC 3225, 3).
+const CHECKING_DISABLED: u8 = 0x10;
+const DNSSEC_OK: u8 = 0x80;
 
 /// The offset of each section's count.
 #[derive(Clone, Copy)]
@@ -41,7 +44,8 @@ pub(super) struct Writer<'a> {
     out: &'a mut Vec<u8>,
     /// Without the room for OPT.
     bytes_max: usize,
-    has_edns: bool,
+    /// The first byte of the flags in OPT. `None`: the query has no EDNS.
+    edns_flags: Option<u8>,
 }
 
 impl<'a> Writer<'a> {
@@ -50,18 +54,19 @@ impl<'a> Writer<'a> {
         out: &'a mut Vec<u8>,
         query: &[u8],
         question: &[u8],
-        has_edns: bool,
+        edns: Option<&Edns>,
         bytes_max: usize,
     ) -> Self {
         out.clear();
         out.extend([query[0], query[1], RESPONSE | query[2] & OPCODE_AND_RD]);
+        out.push(query[3] & CHECKING_DISABLED);
         out.resize(HEADER_BYTES, 0);
         out.extend_from_slice(question);
-        let bytes_max = bytes_max - if has_edns { OPT_BYTES } else { 0 };
+        let bytes_max = bytes_max - if edns.is_some() { OPT_BYTES } else { 0 };
         let mut writer = Writer {
             out,
             bytes_max,
-            has_edns,
+            edns_flags: edns.map(|edns| if edns.flags().dnssec_ok { DNSSEC_OK } else { 0 }),
         };
         if !question.is_empty() {
             writer.count(Section::Question);
@@ -173,10 +178,10 @@ impl<'a> Writer<'a> {
             "{} bytes are too many",
             self.out.len()
         );
-        self.out[3] = code.low();
-        if self.has_edns {
+        self.out[3] |= code.low();
+        if let Some(flags) = self.edns_flags {
             let [high, low] = UDP_BYTES_MAX.to_be_bytes();
-            let opt: [u8; OPT_BYTES] = [0, 0, 41, high, low, code.high(), 0, 0, 0, 0, 0];
+            let opt: [u8; OPT_BYTES] = [0, 0, 41, high, low, code.high(), 0, flags, 0, 0, 0];
             self.out.extend(opt);
             self.count(Section::Additional);
         }

@@ -2,16 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use conformance::server::http;
 use conformance::suite::Dice;
 use serde_json::json;
 
 use super::*;
-
-fn put(server: &Server, key: &str, value: &str) {
-    let reply = http(server.socket(), "PUT", &format!("/v3/text/{key}"), value).expect("an answer");
-    assert!(reply.status < 300, "{reply:?}");
-}
 
 #[test]
 fn kdig_and_the_resolvers_of_go_and_glibc_get_all_of_a_large_answer() {
@@ -258,6 +252,14 @@ fn random_skydns_records_get_the_answers_of_coredns() {
             value[field] = dice.below(bound).into();
         }
         value["mail"] = (dice.below(4) == 0).into();
+        // CoreDNS would add the addresses of a mail server to those of its domain.
+        if value["mail"] == true
+            && value["host"]
+                .as_str()
+                .is_some_and(|host| host.ends_with("test"))
+        {
+            value["host"] = "mail.example.test".into();
+        }
         value["group"] = ["", "", "", "a", "b"][dice.below(5) as usize].into();
         put(
             &server,
@@ -316,10 +318,9 @@ fn random_skydns_records_get_the_answers_of_coredns() {
                 .lines()
                 .skip(1)
                 .filter(|line| !line.is_empty() && !line.starts_with(';'));
-            records
-                .chain(answer.split(',').next())
-                .map(str::to_owned)
-                .collect::<BTreeSet<_>>()
+            let fields = |line: &str| line.split_whitespace().map(str::to_owned).collect();
+            let status = answer.split(',').next().expect("a status").to_owned();
+            (status, records.map(fields).collect::<Vec<Vec<_>>>())
         });
         answers.collect::<Vec<_>>()
     });
@@ -327,14 +328,57 @@ fn random_skydns_records_get_the_answers_of_coredns() {
         (ours.len(), theirs.len()),
         (questions.len(), questions.len())
     );
-    assert!(ours.iter().filter(|answer| answer.len() > 1).count() > 200);
-    for ((ours, theirs), question) in ours.iter().zip(&theirs).zip(&questions) {
-        // With `targetstrip`, CoreDNS gives the address of a mail server a name that is not the target's.
-        let counts = |line: &&String| {
-            !question.ends_with("MX") || line.contains("\tMX\t") || !line.contains('\t')
-        };
-        let [ours, theirs] =
-            [ours, theirs].map(|answer| answer.iter().filter(counts).collect::<Vec<_>>());
+    assert!(
+        ours.iter()
+            .filter(|(_, records)| !records.is_empty())
+            .count()
+            > 200
+    );
+    let mut exists = "";
+    for (((status, ours), (their_status, theirs)), question) in
+        ours.iter().zip(&theirs).zip(&questions)
+    {
+        // CoreDNS denies existing names for some types, against RFC 8020. A is asked first.
+        let (_, kind) = question.split_once(' ').expect("a type");
+        if kind == "A" {
+            exists = their_status;
+        }
+        assert_eq!(status, exists, "{question}");
+        // All these keys have ports and so SRV records, which exclude a CNAME (RFC 2181, 10.1).
+        assert!(ours.iter().all(|record| record[3] != "CNAME"), "{question}");
+        let has_cname = theirs.iter().any(|record| record[3] == "CNAME");
+        if has_cname && kind == "TXT" {
+            assert!(
+                ours.iter()
+                    .all(|record| theirs.iter().any(|other| other[3..] == record[3..])),
+                "{question}"
+            );
+            continue;
+        }
+        let [ours, theirs] = [ours, theirs].map(|records| comparable(records, kind, has_cname));
         assert_eq!(ours, theirs, "{question}");
     }
+}
+
+/// Records without CoreDNS's CNAMEs, and with the shortest TTL of each RRset (RFC 2181, 5.2).
+fn comparable(records: &[Vec<String>], kind: &str, has_cname: bool) -> BTreeSet<String> {
+    // With `targetstrip`, CoreDNS gives the address of a mail server a name that is not the target's.
+    let counted = records
+        .iter()
+        .filter(|record| record[3] != "CNAME" && (kind != "MX" || record[3] == "MX"));
+    let lines = counted.map(|record| {
+        let data = record[3..].join(" ");
+        // Addresses behind a CNAME have another owner.
+        if has_cname && record[3].starts_with('A') {
+            return data;
+        }
+        let set = records
+            .iter()
+            .filter(|other| other[0] == record[0] && other[3] == record[3]);
+        let ttl = set
+            .map(|other| other[1].parse::<u32>().expect("a TTL"))
+            .min();
+        format!("{} {ttl:?} {data}", record[0])
+    });
+    lines.collect()
 }
