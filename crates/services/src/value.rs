@@ -1,16 +1,19 @@
 //! Reads the value of a key, as each writer has it. `docs/services.md` has the table of them.
 //!
 //! Names of fields match in any case, as in Go. Sources: etcd `client/v3/naming/endpoints`; CoreDNS
-//! `plugin/etcd/msg/service.go`; the etcd registries of Kratos and Kitex.
+//! `plugin/etcd/msg/service.go`; the etcd registries of Kratos, Kitex, go-micro and go-zero.
 
 use std::collections::BTreeMap;
 
+use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use crate::names::{Address, Host, quoted};
 
 /// Larger values are left out.
 pub(crate) const VALUE_BYTES_MAX: usize = 16 << 10;
+/// go-micro's values also have the schema of each method, which is skipped.
+const GO_MICRO_BYTES_MAX: usize = 256 << 10;
 
 /// One instance of a service.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,6 +28,8 @@ pub(crate) struct Instance {
     pub ports: Vec<(String, u16)>,
     /// The reason why it is left out of the answers.
     pub failing: Option<String>,
+    /// Whether its registrar runs a health check.
+    pub is_checked: bool,
 }
 
 impl Instance {
@@ -37,10 +42,16 @@ impl Instance {
             metadata: Vec::new(),
             ports: Vec::new(),
             failing: None,
+            is_checked: false,
         }
     }
 
     pub(crate) fn parse(value: &[u8]) -> Result<Instance, String> {
+        Instance::parse_flat(value)
+            .or_else(|why| Instance::parse_flat(flatten_go_micro(value).ok_or(why)?.as_bytes()))
+    }
+
+    fn parse_flat(value: &[u8]) -> Result<Instance, String> {
         let text = text_of(value)?;
         if !text.starts_with(['{', '"']) {
             return Address::parse(text).map(Instance::at);
@@ -57,8 +68,9 @@ impl Instance {
         if let Some(failing) = failing {
             instance.failing = Some(failing.text("reason")?.to_owned());
         }
+        instance.is_checked = fields.get("checked").is_some_and(|checked| checked == true);
         // etcd's naming has room for these only in its metadata.
-        let inner = fields.object("metadata");
+        let inner = fields.object("metadata").or(fields.object("meta"));
         let find = |name| fields.get(name).or_else(|| inner?.get(name));
         let number = |name| Some(find(name).and_then(number_of)?.clamp(0, 0xffff) as u16);
         instance.weight = number("weight").unwrap_or(1);
@@ -78,9 +90,9 @@ impl Instance {
             }
             _ => {}
         }
-        for name in ["metadata", "version", "text"] {
+        for name in ["meta", "metadata", "version", "text"] {
             match fields.get(name) {
-                Some(Value::Object(pairs)) if name == "metadata" => {
+                Some(Value::Object(pairs)) if name.starts_with("meta") => {
                     let pairs = pairs
                         .iter()
                         .map(|(name, value)| (name.clone(), shown(value)));
@@ -112,7 +124,8 @@ impl Instance {
     }
 
     /// The value that `service register` stores. A failing instance has no `Addr`, so that etcd's
-    /// gRPC resolver drops its address.
+    /// gRPC resolver drops its address. It never has `Metadata`: that resolver copies the field into
+    /// an address that grpc-go compares with `==`, which panics on an object.
     pub(crate) fn to_value(&self) -> String {
         let address = self.address.to_string();
         let mut value = match &self.failing {
@@ -122,9 +135,12 @@ impl Instance {
         if !self.tags.is_empty() {
             value["Tags"] = json!(self.tags);
         }
+        if self.is_checked {
+            value["Checked"] = json!(true);
+        }
         value["Weight"] = json!(self.weight);
         for (name, text) in &self.metadata {
-            value["Metadata"][name] = json!(text);
+            value["Meta"][name] = json!(text);
         }
         value.to_string()
     }
@@ -156,6 +172,36 @@ impl Instance {
     }
 }
 
+/// Rewrites go-micro's `registry.Service` as a flat object. Its registry stores one node per key.
+fn flatten_go_micro(value: &[u8]) -> Option<String> {
+    #[derive(Deserialize)]
+    struct Service {
+        version: Option<String>,
+        metadata: Option<BTreeMap<String, String>>,
+        nodes: [Node; 1],
+    }
+    #[derive(Deserialize)]
+    struct Node {
+        address: String,
+        port: Option<u16>,
+        metadata: Option<BTreeMap<String, String>>,
+    }
+    if value.len() > GO_MICRO_BYTES_MAX {
+        return None;
+    }
+    let service: Service = serde_json::from_slice(value).ok()?;
+    let [node] = service.nodes;
+    let mut metadata = service.metadata.unwrap_or_default();
+    metadata.extend(node.metadata.unwrap_or_default());
+    let flat = json!({
+        "address": node.address,
+        "port": node.port,
+        "version": service.version,
+        "metadata": metadata,
+    });
+    Some(flat.to_string())
+}
+
 fn address_in(fields: Fields<'_>) -> Result<Address, String> {
     for name in ["addr", "address"] {
         match fields.text(name)? {
@@ -169,7 +215,12 @@ fn address_in(fields: Fields<'_>) -> Result<Address, String> {
     }
     match (fields.text("host")?, fields.endpoints().next()) {
         ("", Some(endpoint)) => Address::parse(endpoint),
-        ("", None) => Err("the JSON has no Addr, address, host or endpoints".to_owned()),
+        ("", None) => match fields.text("ip")? {
+            "" => {
+                Err("the JSON has no Addr, address, host, ip, endpoints or single node".to_owned())
+            }
+            ip => with_port(ip, fields),
+        },
         (host, _) => with_port(host, fields),
     }
 }
@@ -320,6 +371,21 @@ mod tests {
             r#"{"host":"fd00::7","Port":80,"weight":20}"#,
             "[fd00::7]:80 [] 20 []",
         ),
+        (
+            r#"{"Addr":"10.0.0.7:80","Metadata":{"zone":"a"},"Weight":1}"#,
+            r#"10.0.0.7:80 [] 1 [("zone", "a")]"#,
+        ),
+        (r#"{"ip":"10.0.0.7","port":80}"#, "10.0.0.7:80 [] 1 []"),
+        (r#"{"IP":"fd00::7","Port":"80"}"#, "[fd00::7]:80 [] 1 []"),
+        (
+            r#"{"name":"a.b","version":"v1","metadata":null,"endpoints":[{"name":"A.Call"}],
+                "nodes":[{"metadata":{"protocol":"mucp"},"id":"a.b-1","address":"10.0.0.7:80"}]}"#,
+            r#"10.0.0.7:80 [] 1 [("protocol", "mucp"), ("version", "v1")]"#,
+        ),
+        (
+            r#"{"nodes":[{"address":"10.0.0.7","port":80}]}"#,
+            "10.0.0.7:80 [] 1 []",
+        ),
         (r#"{"host":"a.example."}"#, "a.example [] 1 []"),
         (
             r#"{"Address":"10.0.0.7","Port":80,"Tags":["a"]}"#,
@@ -375,6 +441,7 @@ mod tests {
         let mut instance = Instance {
             tags: vec!["a".to_owned()],
             weight: 7,
+            is_checked: true,
             metadata: vec![("zone".to_owned(), "x".to_owned())],
             ..Instance::at(Address::parse("[::1]:80").expect("an address"))
         };
@@ -383,6 +450,7 @@ mod tests {
             let value = instance.to_value();
             assert_eq!(Instance::parse(value.as_bytes()).as_ref(), Ok(&instance));
             let has_addr = json_of(&value).expect("JSON").get("Addr").is_some();
+            assert!(!value.to_lowercase().contains("metadata"), "{value}");
             assert_eq!(has_addr, instance.failing.is_none());
         }
     }

@@ -23,7 +23,9 @@ Each file in --services-dir has the flags of `quorate service register` as keys:
 
   name: web
   address: 10.0.0.7:8080
-  check: http://10.0.0.7:8080/health";
+  check: http://10.0.0.7:8080/health
+
+Consul's JSON service definitions are read too.";
 
 /// The command, for completion and the manual page too.
 pub(crate) fn command() -> Command {
@@ -38,6 +40,7 @@ pub(crate) fn command() -> Command {
                 "services-dir",
                 "a folder with files of services to register and check",
             ),
+text("advertise-address", "address for Consul service definitions without one (default: that of the default route)"),
             list("listen-dns", "addresses for DNS over UDP and TCP")
                 .default_value("127.0.0.1:8600"),
             text("listen-catalog", "the address for the catalog over HTTP")
@@ -49,6 +52,7 @@ pub(crate) fn command() -> Command {
             .default_value("127.0.0.1:23790"),
             text("dns-domain", "the domain of the services").default_value("quorate"),
             duration("dns-ttl", "the longest TTL of their records").default_value("5s"),
+list("dns-recursor", "resolvers, as IP[:PORT], for host names in other zones"),
             list(
                 "dns-skydns-zone",
                 "zones whose records are below /skydns, as for CoreDNS",
@@ -81,10 +85,11 @@ async fn serve(given: &ArgMatches) -> Result<(), CommandError> {
         listen_catalog: text("listen-catalog"),
         dns_domain: text("dns-domain"),
         dns_ttl: given.duration("dns-ttl"),
+        dns_recursor: list("dns-recursor"),
         dns_skydns_zone: list("dns-skydns-zone"),
         enable_consul_catalog: given.is_on("enable-consul-catalog"),
         services_datacenter: text("services-datacenter"),
-        services_prefix: text("services-prefix"),
+        services_prefix: given.list("services-prefix").join(","),
     });
     let settings = settings.map_err(|why| CommandError::bad_args(why.to_string()))?;
     let cluster = Session::new(given)?.options;
@@ -103,6 +108,7 @@ async fn serve(given: &ArgMatches) -> Result<(), CommandError> {
             Some(gateway.map_err(|why| format!("--listen-gateway: {why}"))?)
         }
     };
+    let advertised = text("advertise-address");
     let agent = Agent::start(Options {
         cluster,
         settings,
@@ -111,6 +117,10 @@ async fn serve(given: &ArgMatches) -> Result<(), CommandError> {
             .filter(|path| !path.is_empty())
             .map(PathBuf::from),
         read_documents: config::read_documents,
+        own_host: Box::new(move || match advertised.trim() {
+            "" => (config::Env::without_variables().default_host)(),
+            host => Some(host.to_owned()),
+        }),
     });
     let agent = agent.await?;
     tokio::select! {

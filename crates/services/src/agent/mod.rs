@@ -3,14 +3,16 @@
 //!
 //! Start with [`Agent::start`].
 
+mod consul;
 pub(crate) mod copy;
 mod files;
+mod json;
 
 use std::convert::Infallible;
 use std::path::PathBuf;
 
 use crate::follow::{Calls as _, Source};
-use crate::layout::Prefix;
+use crate::layout::Prefixes;
 use crate::server::{Host, Ports, Server};
 use crate::settings::Settings;
 use copy::CopyFile;
@@ -25,6 +27,8 @@ pub struct Options {
     /// The folder with the files of services.
     pub services_dir: Option<PathBuf>,
     pub read_documents: ReadDocuments,
+    /// Returns this host's address, for Consul service definitions that name none.
+    pub own_host: Box<dyn Fn() -> Option<String>>,
 }
 
 /// An agent that has started. When it is dropped, its instances stay until their leases end, so that a
@@ -33,9 +37,10 @@ pub struct Agent {
     server: Option<Server>,
     /// A connection apart from the server's, which belongs to another thread.
     source: Source,
-    prefix: Prefix,
+    prefixes: Prefixes,
     services_dir: Option<PathBuf>,
     read_documents: ReadDocuments,
+    own_host: Box<dyn Fn() -> Option<String>>,
 }
 
 impl Agent {
@@ -50,12 +55,13 @@ impl Agent {
             data_dir,
             services_dir,
             read_documents,
+            own_host,
         } = options;
         if let Some(folder) = &services_dir {
             std::fs::read_dir(folder)
                 .map_err(|why| format!("--services-dir {}: {why}", folder.display()))?;
         }
-        let (source, prefix) = (Source::new(cluster.clone())?, settings.prefix.clone());
+        let (source, prefixes) = (Source::new(cluster.clone())?, settings.prefixes.clone());
         let mut server = None;
         if settings.listens() {
             let ports = Ports::bind(&settings)
@@ -74,9 +80,10 @@ impl Agent {
         Ok(Agent {
             server,
             source,
-            prefix,
+            prefixes,
             services_dir,
             read_documents,
+            own_host,
         })
     }
 
@@ -89,7 +96,16 @@ impl Agent {
         let accept = async { Some(self.server.as_ref()?.accept().await) };
         let register = async {
             let folder = self.services_dir.as_ref()?;
-            Some(files::register(&self.source, &self.prefix, folder, self.read_documents).await)
+            Some(
+                files::register(
+                    &self.source,
+                    &self.prefixes,
+                    folder,
+                    self.read_documents,
+                    &*self.own_host,
+                )
+                .await,
+            )
         };
         tokio::select! {
             Some(ended) = accept => ended,

@@ -6,13 +6,14 @@ mod expiry;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 
 use bytes::Bytes;
 
-use crate::layout::{Prefix, SKYDNS, Span};
+use crate::layout::{Prefixes, SKYDNS, Span};
 use crate::value::{Instance, SkyRecord};
 pub(crate) use expiry::{Expiries, Expiry, Holder, Life};
 
@@ -41,6 +42,8 @@ pub(crate) struct Entry {
     pub key: Key,
     /// In small letters.
     pub service: Rc<str>,
+    /// The name of the service as the key spells it.
+    pub spelling: Box<str>,
     pub id: Box<str>,
     pub instance: Instance,
     pub expiry: Option<Rc<Expiry>>,
@@ -87,9 +90,11 @@ enum Content {
 
 #[derive(Debug)]
 pub(crate) struct Directory {
-    prefix: Prefix,
+    prefixes: Prefixes,
     keys: BTreeMap<Key, Stored>,
     services: BTreeMap<Rc<str>, Service>,
+    /// The service names that have a dot, with their bytes reversed for searches by suffix.
+    dotted: BTreeSet<Vec<u8>>,
     /// The passing instances at each address.
     addresses: BTreeMap<IpAddr, BTreeMap<Key, Rc<Entry>>>,
     /// By path, a zero byte and the key, because keys may differ only in their case.
@@ -109,11 +114,12 @@ pub(crate) struct Directory {
 
 impl Directory {
     /// An empty one whose index counts on from `index`.
-    pub(crate) fn new(prefix: Prefix, index: u64, bytes_max: usize) -> Directory {
+    pub(crate) fn new(prefixes: Prefixes, index: u64, bytes_max: usize) -> Directory {
         Directory {
-            prefix,
+            prefixes,
             keys: BTreeMap::new(),
             services: BTreeMap::new(),
+            dotted: BTreeSet::new(),
             addresses: BTreeMap::new(),
             sky: BTreeMap::new(),
             expiries: Expiries::default(),
@@ -191,12 +197,12 @@ impl Directory {
 
     /// Forgets all keys. The index goes on growing.
     pub(crate) fn clear(&mut self) {
-        *self = Directory::new(self.prefix.clone(), self.index + 1, self.bytes_max);
+        *self = Directory::new(self.prefixes.clone(), self.index + 1, self.bytes_max);
     }
 
     /// Enters a key into the tables. `None`: it is below no prefix.
     fn add(&mut self, key: &Key, value: &[u8], life: Life) -> Option<Result<Content, String>> {
-        let Some(parts) = self.prefix.split(&key.bytes) else {
+        let Some(parts) = self.prefixes.split(&key.bytes) else {
             let place = sky_place(key)?;
             return Some(SkyRecord::parse(value).map(|record| {
                 let path = key.bytes[SKYDNS.len()..].to_ascii_lowercase().into();
@@ -217,10 +223,14 @@ impl Directory {
             let entry = Rc::new(Entry {
                 key: key.clone(),
                 service: name.to_ascii_lowercase().into(),
+                spelling: name.into(),
                 id: id.into(),
                 instance,
                 expiry: self.expiries.hold(key, life),
             });
+            if name.contains('.') {
+                self.dotted.insert(reversed(&entry.service));
+            }
             let service = self.services.entry(entry.service.clone()).or_default();
             service.entries.insert(key.clone(), entry.clone());
             service.index = self.index;
@@ -256,6 +266,7 @@ impl Directory {
         service.index = self.index;
         if service.entries.is_empty() {
             self.services.remove(&entry.service);
+            self.dotted.remove(&reversed(&entry.service));
             self.gone_index = self.index;
         }
         if let Some(ip) = passing_ip(entry) {
@@ -306,6 +317,18 @@ impl Directory {
             .map(|(name, service)| (&**name, service))
     }
 
+    /// Whether the name of a service ends with a dot and `suffix`.
+    pub(crate) fn has_service_below(&self, suffix: &str) -> bool {
+        let start = reversed(&format!(".{suffix}"));
+        let next = self.dotted.range(start.clone()..).next();
+        next.is_some_and(|name| name.starts_with(&start))
+    }
+
+    /// Whether a passing instance has one of these addresses.
+    pub(crate) fn has_address_in(&self, range: RangeInclusive<IpAddr>) -> bool {
+        self.addresses.range(range).next().is_some()
+    }
+
     /// The passing instances at an address.
     pub(crate) fn at(&self, ip: IpAddr) -> impl Iterator<Item = &Entry> {
         let there = self.addresses.get(&ip).into_iter();
@@ -340,11 +363,17 @@ impl Directory {
 
 fn size_of_key(key: &Key, value: &[u8], content: &Content) -> usize {
     let parsed = match content {
-        Content::Instance(entry) => key.bytes.len() + entry.instance.heap_bytes(),
+        Content::Instance(entry) => {
+            key.bytes.len() + 2 * entry.service.len() + entry.instance.heap_bytes()
+        }
         Content::Sky => 3 * key.bytes.len() + value.len(),
         Content::LeftOut(why) => why.len(),
     };
     KEY_OVERHEAD + key.bytes.len() + value.len() + parsed
+}
+
+fn reversed(name: &str) -> Vec<u8> {
+    name.bytes().rev().collect()
 }
 
 fn passing_ip(entry: &Entry) -> Option<IpAddr> {
