@@ -1,4 +1,4 @@
-//! Compares the keys of a prefix at two moments, page by page, and keeps the differences in a file.
+//! Compares the keys of a range at two moments, page by page, and keeps the differences in a file.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -43,6 +43,33 @@ pub(super) enum Moment<'a> {
     Restored(&'a ReadView),
 }
 
+impl Moment<'_> {
+    async fn range(self, request: RangeRequest) -> Result<RangeResponse, CommandError> {
+        Ok(match self {
+            Moment::Live(cluster, revision) => {
+                let request = RangeRequest {
+                    revision,
+                    ..request
+                };
+                cluster.call(Method::Range, &request).await?
+            }
+            Moment::Restored(view) => read(view, &request)?,
+        })
+    }
+
+    pub(super) async fn first_key(
+        self,
+        range: RangeRequest,
+    ) -> Result<Option<Bytes>, CommandError> {
+        let request = RangeRequest {
+            limit: 1,
+            keys_only: true,
+            ..range
+        };
+        Ok(self.range(request).await?.kvs.pop().map(|pair| pair.key))
+    }
+}
+
 /// The keys of a range, in their order.
 pub(super) struct Pages<'a> {
     moment: Moment<'a>,
@@ -65,14 +92,8 @@ impl<'a> Pages<'a> {
     }
 
     async fn peek(&mut self) -> Result<Option<Bytes>, CommandError> {
-        if let Some(mut request) = self.next.take_if(|_| self.page.is_empty()) {
-            let page = match self.moment {
-                Moment::Live(cluster, revision) => {
-                    request.revision = revision;
-                    cluster.call(Method::Range, &request).await?
-                }
-                Moment::Restored(view) => read(view, &request)?,
-            };
+        if let Some(request) = self.next.take_if(|_| self.page.is_empty()) {
+            let page = self.moment.range(request.clone()).await?;
             self.next = pages::next(request, &page);
             self.page = page.kvs.into();
         }

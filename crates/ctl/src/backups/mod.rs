@@ -15,11 +15,22 @@ mod verify;
 
 use std::ffi::OsString;
 
-use clap::{Arg, Command};
+use clap::{Arg, ArgAction, Command};
 
 use crate::CommandError;
 use crate::flags::{repeated, switch, text, unsigned};
+use crate::line::{Line, Syntax};
 use crate::online::{chosen, own};
+
+/// Dropping a value of these flags would select other data or other members than the user meant.
+const NEVER_OVERRIDDEN: [&str; 6] = [
+    "at",
+    "revision",
+    "index",
+    "line",
+    "initial-cluster",
+    "kubernetes-prefix",
+];
 
 fn source_flags() -> [Arg; 5] {
     [
@@ -78,6 +89,24 @@ pub(crate) fn command() -> Command {
         .subcommands(commands.map(|command| command.args(source_flags()).arg(crate::flags::rest())))
 }
 
+/// Reports each single-valued flag that has several different values.
+fn check_repeated_flags(args: &[OsString]) -> Result<(), CommandError> {
+    let line = Line::read(own::with_cluster_flags(command()), Syntax::Cobra, args);
+    let flags = line.command().get_arguments();
+    for flag in flags.filter(|flag| !matches!(flag.get_action(), ArgAction::Append)) {
+        let name = flag.get_id().as_str();
+        if line.values(name).windows(2).all(|pair| pair[0] == pair[1]) {
+            continue;
+        }
+        let why = format!("--{name} is repeated with different values");
+        if NEVER_OVERRIDDEN.contains(&name) {
+            return Err(CommandError::bad_args(format!("{why}; give it once")));
+        }
+        eprintln!("warning: {why}; only the last is used");
+    }
+    Ok(())
+}
+
 pub(crate) fn run(args: &[OsString]) -> Result<(), CommandError> {
     let read = match args.iter().any(|arg| arg == "undo") {
         true => own::read,
@@ -92,6 +121,7 @@ pub(crate) fn run(args: &[OsString]) -> Result<(), CommandError> {
             "backup {name} takes only flags; write --from before the URL, and put a time into quotes"
         )));
     }
+    check_repeated_flags(args)?;
     match name {
         "list" => list::run(given),
         "verify" => verify::run(given),

@@ -1,5 +1,7 @@
 //! Reads times as people type them, and prints them with their zone. Times are milliseconds since 1970.
 
+mod zone_names;
+
 use chrono::{
     DateTime, Datelike as _, FixedOffset, Local, MappedLocalTime, NaiveDate, NaiveDateTime,
     NaiveTime, TimeZone,
@@ -24,6 +26,11 @@ pub(super) fn now() -> u64 {
 
 /// A time without a zone is one of `zone`.
 pub(super) fn read(typed: &str, zone: &impl TimeZone, now_ms: u64) -> Result<u64, String> {
+    read_in(typed, zone, &zone_names::local_rule(), now_ms)
+}
+
+/// `rule` supplies the abbreviations of `zone`.
+fn read_in(typed: &str, zone: &impl TimeZone, rule: &str, now_ms: u64) -> Result<u64, String> {
     let text = typed.split_whitespace().collect::<Vec<_>>().join(" ");
     let text = text
         .trim_matches(['"', '\'', '“', '”'])
@@ -38,6 +45,9 @@ pub(super) fn read(typed: &str, zone: &impl TimeZone, now_ms: u64) -> Result<u64
     if let Some(seconds) = text.strip_prefix('@') {
         return length_of(&format!("{seconds}s")).ok_or_else(unknown);
     }
+    if let Some(time_ms) = unix_time(&text) {
+        return Ok(time_ms);
+    }
     let now = DateTime::from_timestamp_millis(now_ms as i64).unwrap_or_default();
     let today = now.with_timezone(zone).date_naive();
     let text = reordered(&text, today.year())
@@ -49,8 +59,9 @@ pub(super) fn read(typed: &str, zone: &impl TimeZone, now_ms: u64) -> Result<u64
             .from_local_datetime(&naive)
             .map(|time| time.timestamp_millis()),
         rest => {
-            let offset = offset_of(rest).ok_or_else(|| {
-                format!("{rest:?} is no zone that is known here; write UTC, or an offset such as +01:00. Hours count to 23")
+            let offset = offset_of(rest).or_else(|| zone_names::offset(rule, rest));
+            let offset = offset.ok_or_else(|| {
+                format!("unknown time zone {rest:?}: expected UTC, the local zone's abbreviation, or an offset such as +01:00")
             })?;
             offset
                 .from_local_datetime(&naive)
@@ -69,6 +80,15 @@ pub(super) fn read(typed: &str, zone: &impl TimeZone, now_ms: u64) -> Result<u64
         MappedLocalTime::None => Err(format!(
             "{naive} does not exist here, because summer time begins"
         )),
+    }
+}
+
+/// Seconds (10 digits) or milliseconds (13 digits) since 1970. Other numbers may be dates or revisions.
+fn unix_time(text: &str) -> Option<u64> {
+    match text.bytes().take_while(u8::is_ascii_digit).count() {
+        10 if text.ends_with(|c: char| c.is_ascii_digit()) => length_of(&format!("{text}s")),
+        13 => text.parse().ok(),
+        _ => None,
     }
 }
 
@@ -119,19 +139,24 @@ fn calendar(text: &str, today: NaiveDate) -> Option<(NaiveDateTime, &str)> {
         return dated.map(|_| (date.and_time(NaiveTime::MIN), rest));
     }
     let rest = rest.trim_start_matches(['t', ' ', '_']);
-    let mut forms = ["%H:%M:%S%.f", "%H:%M"].iter();
+    let mut forms = ["%I:%M:%S%.f %p", "%I:%M %p", "%H:%M:%S%.f", "%H:%M"].iter();
     let (time, rest) = forms.find_map(|form| NaiveTime::parse_and_remainder(rest, form).ok())?;
     (!rest.starts_with([':', '.'])).then_some((date.and_time(time), rest))
 }
 
 fn offset_of(text: &str) -> Option<FixedOffset> {
-    // Go prints the zone's name after the offset.
-    let named = text.split_once(' ').filter(|(_, name)| name.len() > 2);
-    let named = named.filter(|(_, name)| name.bytes().all(|b| b.is_ascii_alphabetic()));
-    match named.map_or(text, |(offset, _)| offset) {
-        "z" | "utc" | "gmt" => FixedOffset::east_opt(0),
-        hours if hours.len() == 3 => format!("{hours}:00").parse().ok(),
-        offset if offset.len() <= 6 => offset.parse().ok(),
+    // Go and JavaScript print the zone's name after the offset.
+    let named = text.split_once(' ').filter(|(offset, name)| {
+        let is_word = name.len() > 2 && name.bytes().all(|b| b.is_ascii_alphabetic());
+        is_word || name.starts_with('(') || offset.starts_with(name)
+    });
+    let text = named.map_or(text, |(offset, _)| offset).replace('−', "-");
+    let offset = text.strip_prefix("utc").or(text.strip_prefix("gmt"));
+    match offset.unwrap_or(&text).trim_start() {
+        "" | "z" => FixedOffset::east_opt(0),
+        offset if offset.starts_with(['+', '-']) => {
+            FixedOffset::east_opt(zone_names::seconds(offset)?)
+        }
         _ => None,
     }
 }
@@ -177,6 +202,26 @@ mod tests {
         FixedOffset::east_opt(3_600).unwrap()
     }
 
+    /// Independent of the machine's zone.
+    fn read(typed: &str, zone: &FixedOffset, now_ms: u64) -> Result<u64, String> {
+        read_in(typed, zone, "CET-1CEST,M3.5.0,M10.5.0/3", now_ms)
+    }
+
+    #[test]
+    fn an_abbreviation_has_the_offset_that_the_local_zone_gives_it() {
+        for (rule, text) in [
+            ("CST-8", "21:03:07 CST"),
+            ("CST6CDT,M3.2.0,M11.1.0", "07:03:07 AM CST"),
+            ("IST-5:30", "18:33:07 IST"),
+            ("IST-1GMT0,M10.5.0,M3.5.0/1", "14:03:07 IST"),
+            ("NST3:30NDT,M3.2.0,M11.1.0", "10:33:07 NDT"),
+            ("AAA-1BBB-3,M3.2.0,M11.1.0", "16:03:07 BBB"),
+            ("<+08>-8", "Sat Dec 26 21:03:07 +08 2026"),
+        ] {
+            assert_eq!(read_in(text, &zone(), rule, NOW), Ok(NOW), "{text}");
+        }
+    }
+
     #[test]
     fn times_are_read_as_people_and_programs_write_them() {
         for (text, before_s) in [
@@ -203,6 +248,22 @@ mod tests {
             ("an hour ago", 3_600),
             ("1.5 hours ago", 5_400),
             ("@1798290180", 7),
+            ("1798290180", 7),
+            ("1798290180.000", 7),
+            ("1798290180000", 7),
+            ("Sat Dec 26 14:03:07 CET 2026", 0),
+            ("Sat Dec 26 02:03:07 PM CET 2026", 0),
+            ("Sat 26 Dec 2026 03:03:07 PM CEST", 0),
+            ("2:03 pm", 7),
+            ("12:03:07PM", 7_200),
+            ("12:03:07 AM", 50_400),
+            ("21:03:07 UTC+8", 0),
+            ("9:33:07 GMT-3:30", 0),
+            ("2026-12-26 21:03:07 +0800 +08", 0),
+            (
+                "Sat Dec 26 2026 14:03:07 GMT+0100 (Central European Standard Time)",
+                0,
+            ),
         ] {
             assert_eq!(
                 read(text, &zone(), NOW),
@@ -224,7 +285,11 @@ mod tests {
             "26-12-26 14:03",
             "12/11/2026",
             "2026-02-30",
-            "2:03 pm",
+            "14:03 am",
+            "20261226",
+            "20261226140307",
+            "14:03 UTC+25",
+            "14:03 8",
             "Monday 14:03",
             "2026-12-26 14:03:07 CST",
             "2026-12-26 14:03:77",
@@ -244,6 +309,7 @@ mod tests {
             b"yesterday 14:03",
         ];
         fuzz::target("backup-time", &samples, |bytes| {
+            let _ = zone_names::offset(&String::from_utf8_lossy(bytes), "cest");
             if let Ok(time) = read(&String::from_utf8_lossy(bytes), &zone(), NOW)
                 && time < 2 * NOW
             {

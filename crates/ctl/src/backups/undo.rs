@@ -1,7 +1,10 @@
-//! `backup undo`: puts the keys of a prefix back as they were, with ordinary transactions. Each change holds
+//! `backup undo`: puts the selected keys back as they were, with ordinary transactions. Each change holds
 //! only if its key is still as it was shown.
 
-use std::collections::BTreeMap;
+mod kubernetes;
+mod selection;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,12 +21,12 @@ use proto::etcdserverpb::{
 use proto::methods::Method;
 use storage::disk::OsDiskUnsynced;
 
+use self::selection::{Selection, Span};
 use super::changes::{Change, Cluster, Moment, Pages, Spool};
 use super::scratch::Scratch;
 use super::source::{self, Source};
 use crate::CommandError;
-use crate::flags::{Given as _, switch, text};
-use crate::online::keys;
+use crate::flags::{Given as _, switch};
 use crate::online::session::Session;
 use crate::print::{Progress, harmless, say};
 
@@ -38,13 +41,12 @@ const UPLOAD_MAX: Duration = Duration::from_secs(3);
 
 pub(super) fn command() -> Command {
     Command::new("undo")
-        .about("Puts the keys of a prefix back as they were, in the running cluster")
+        .about("Puts the selected keys back as they were, in the running cluster")
         .override_usage(
-            "quorate backup undo --prefix PREFIX {--from URL --at TIME | --revision N} [flags]",
+            "quorate backup undo {--prefix PREFIX | --exact-key KEY | --kubernetes-namespace NAME}... {--from URL --at TIME | --revision N} [flags]",
         )
-        .args([
-            text("prefix", "what the keys begin with"),
-            switch("all-keys", "all keys of the v3 API, instead of a prefix"),
+.args(selection::flags()).args(kubernetes::flags()).args([
+switch("only-deleted", "restore deleted keys, and change no existing key"),
             switch("keep-new", "keep the keys that did not exist then"),
             switch("dry-run", "show all that would change, and change nothing"),
             switch("yes", "do not ask").short('y'),
@@ -54,23 +56,14 @@ pub(super) fn command() -> Command {
 }
 
 pub(super) fn run(given: &ArgMatches) -> Result<(), CommandError> {
-    let (wish, prefix) = (source::wish(given)?, given.text("prefix"));
+    let wish = source::wish(given)?;
     if wish.target == Target::Newest {
         return Err(CommandError::bad_args(
             "say which point to go back to, with --at or --revision",
         ));
     }
-    if prefix.is_empty() != given.is_on("all-keys") {
-        return Err(CommandError::bad_args(
-            "say which keys to put back: either --prefix PREFIX or --all-keys",
-        ));
-    }
-    let (key, range_end) = keys(&[prefix.into()], true, false)?;
-    let range = RangeRequest {
-        key: key.into(),
-        range_end: range_end.into(),
-        ..RangeRequest::default()
-    };
+    let selection = Selection::from_flags(given)?;
+    let range = selection.probe_range();
     // A worker keeps the connection alive while this thread restores, or waits for an answer.
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = runtime.worker_threads(1).enable_all().build();
@@ -88,9 +81,11 @@ pub(super) fn run(given: &ArgMatches) -> Result<(), CommandError> {
         Some(view) => Moment::Restored(view),
         None => Moment::Live(&cluster, revision.unwrap_or_default()),
     };
+    let spans = runtime.block_on(selection.resolve(past, Moment::Live(&cluster, 0)))?;
     let mut undo = Undo {
         cluster: &cluster,
         keeps_new: given.is_on("keep-new"),
+        keeps_existing: given.is_on("only-deleted"),
         shown_max: if given.is_on("dry-run") {
             u64::MAX
         } else {
@@ -99,10 +94,10 @@ pub(super) fn run(given: &ArgMatches) -> Result<(), CommandError> {
         leases: BTreeMap::new(),
         done: 0,
         left: 0,
-        too_large: 0,
+        remedies: BTreeSet::new(),
     };
     let mut spool = Spool::new(&scratch.dir.join("changes")).map_err(no_file)?;
-    let count = runtime.block_on(undo.compare(past, &range, &mut spool))?;
+    let count = runtime.block_on(undo.compare(past, &spans, &mut spool))?;
     if count == 0 || given.is_on("dry-run") {
         say!("Nothing was changed.");
         return Ok(());
@@ -114,9 +109,11 @@ pub(super) fn run(given: &ArgMatches) -> Result<(), CommandError> {
     say!("Keys changed: {}. Left alone: {}.", undo.done, undo.left);
     applied
         .map_err(|why| why.within("the undo is not complete; the same command does the rest"))?;
-    if undo.too_large > 0 {
-        let why = "the undo is not complete; raise the members' --max-request-bytes, and the same command does the rest";
-        return Err(why.to_owned().into());
+    if !undo.remedies.is_empty() {
+        let remedies = Vec::from_iter(undo.remedies).join(", and ");
+        return Err(
+            format!("the undo is not complete; {remedies}, then repeat the command").into(),
+        );
     }
     Ok(())
 }
@@ -249,13 +246,14 @@ fn shown(key: &[u8]) -> String {
 struct Undo<'a> {
     cluster: &'a Cluster,
     keeps_new: bool,
+    keeps_existing: bool,
     shown_max: u64,
     /// Whether each lease still exists.
     leases: BTreeMap<i64, bool>,
     done: u64,
     left: u64,
-    /// Part of `left`.
-    too_large: u64,
+    /// Steps that the operator must take for the keys that the cluster rejected.
+    remedies: BTreeSet<&'static str>,
 }
 
 impl Undo<'_> {
@@ -276,7 +274,7 @@ impl Undo<'_> {
     async fn compare(
         &mut self,
         past: Moment<'_>,
-        range: &RangeRequest,
+        spans: &[Span],
         spool: &mut Spool,
     ) -> Result<u64, CommandError> {
         const KINDS: [&str; 4] = [
@@ -285,33 +283,34 @@ impl Undo<'_> {
             "delete",
             "skip, as its lease has ended",
         ];
-        let mut past = Pages::new(past, range);
-        let (mut present, mut counts) = (Pages::new(Moment::Live(self.cluster, 0), range), [0; 4]);
-        for number in 0_u64.. {
-            let [then, now] = past.join(&mut present).await?;
-            if (number, &then, &now) == (0, &None, &None) {
-                say!("No key has this prefix, neither then nor now.");
-            }
-            let (kind, pair) = match (&then, &now) {
-                (None, None) => break,
-                (None, Some(_)) if self.keeps_new => continue,
-                (None, Some(now)) => (2, now),
-                (Some(a), Some(b)) if (&a.value, a.lease) == (&b.value, b.lease) => continue,
-                (Some(then), _) if !self.has_lease(then.lease).await? => (3, then),
-                (Some(then), now) => (usize::from(now.is_some()), then),
-            };
-            counts[kind] += 1;
-            if counts[kind] <= self.shown_max {
-                say!("  {}: {}", KINDS[kind], shown(&pair.key));
-            }
-            let change = Change {
-                key: pair.key.clone(),
-                mod_revision: now.as_ref().map_or(0, |now| now.mod_revision),
-                value: then.as_ref().map(|then| then.value.clone()),
-                lease: pair.lease,
-            };
-            if kind < 3 {
-                spool.add(&change).map_err(no_file)?;
+        let mut counts = [0; 4];
+        for range in spans.iter().map(Span::range) {
+            let mut past = Pages::new(past, &range);
+            let mut present = Pages::new(Moment::Live(self.cluster, 0), &range);
+            loop {
+                let [then, now] = past.join(&mut present).await?;
+                let (kind, pair) = match (&then, &now) {
+                    (None, None) => break,
+                    (_, Some(_)) if self.keeps_existing => continue,
+                    (None, Some(_)) if self.keeps_new => continue,
+                    (None, Some(now)) => (2, now),
+                    (Some(a), Some(b)) if (&a.value, a.lease) == (&b.value, b.lease) => continue,
+                    (Some(then), _) if !self.has_lease(then.lease).await? => (3, then),
+                    (Some(then), now) => (usize::from(now.is_some()), then),
+                };
+                counts[kind] += 1;
+                if counts[kind] <= self.shown_max {
+                    say!("  {}: {}", KINDS[kind], shown(&pair.key));
+                }
+                let change = Change {
+                    key: pair.key.clone(),
+                    mod_revision: now.as_ref().map_or(0, |now| now.mod_revision),
+                    value: then.as_ref().map(|then| then.value.clone()),
+                    lease: pair.lease,
+                };
+                if kind < 3 {
+                    spool.add(&change).map_err(no_file)?;
+                }
             }
         }
         if counts.iter().any(|count| *count > self.shown_max) {
@@ -344,7 +343,7 @@ impl Undo<'_> {
     async fn commit(&mut self, batch: &[Change]) -> Result<(), CommandError> {
         let mut parts = vec![batch];
         while let Some(part) = parts.pop().filter(|part| !part.is_empty()) {
-            let why = match self
+            let (why, remedy) = match self
                 .cluster
                 .call::<TxnResponse>(Method::Txn, &txn(part))
                 .await
@@ -353,16 +352,21 @@ impl Undo<'_> {
                     self.done += part.len() as u64;
                     continue;
                 }
-                Ok(_) => "it has changed meanwhile",
-                Err(why) if why.is(&error::LEASE_NOT_FOUND) => "its lease has ended",
-                Err(why) if why.is_too_large() => {
-                    self.too_large += u64::from(part.len() == 1);
-                    "it is too large for the cluster"
-                }
+                Ok(_) => ("it has changed meanwhile", None),
+                Err(why) if why.is(&error::LEASE_NOT_FOUND) => ("its lease has ended", None),
+                Err(why) if why.is_too_large() => (
+                    "it is too large for the cluster",
+                    Some("raise the members' --max-request-bytes"),
+                ),
+                Err(why) if why.is(&error::PERMISSION_DENIED) => (
+                    "permission is denied",
+                    Some("use a --user who may write the denied keys and all keys of their leases"),
+                ),
                 Err(why) => return Err(why.into()),
             };
             if let [only] = part {
                 self.left += 1;
+                self.remedies.extend(remedy);
                 say!("  left alone, as {why}: {}", shown(&only.key));
             } else {
                 let (first, second) = part.split_at(part.len() / 2);

@@ -1,5 +1,8 @@
 //! `backup undo`.
 
+mod kubernetes;
+mod selection;
+
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::process::Stdio;
 
@@ -192,4 +195,58 @@ fn a_large_value_comes_back_or_is_named_and_fails_the_undo() {
     );
     assert!(said.contains("too large for the cluster: large"), "{said}");
     assert_eq!(keys(&place.ctl(&usual)), "small 1");
+}
+
+/// Runs an undo without a prompt. `flags` are separated by spaces.
+fn undo(place: &Place, server: &Server, flags: &str) -> Answer {
+    let line = format!("undo -y --endpoints {} {flags}", server.address());
+    place.run(&line.split(' ').collect::<Vec<_>>())
+}
+
+/// Puts all keys in one revision.
+fn put_all(ctl: &Ctl, keys: &[&str], value: &str) {
+    let puts: String = keys
+        .iter()
+        .map(|key| format!("put {key} {value}\n"))
+        .collect();
+    ok(ctl.run_with(&["txn"], &format!("\n{puts}\n\n")));
+}
+
+#[test]
+fn a_denied_key_is_named_and_the_others_are_restored() {
+    let place = Place::folder();
+    let server = place.launch().flags(["--bcrypt-cost=4"]).start();
+    let run = |line: &str| ok(place.ctl(&server).run(&line.split(' ').collect::<Vec<_>>()));
+    let granted = run("lease grant 600");
+    let lease = granted.split(' ').nth(1).expect("an id");
+    put_all(&place.ctl(&server), &["s/a", "s/c"], "1");
+    for line in [
+        &format!("put s/b 1 --lease={lease}"),
+        &format!("put foreign 1 --lease={lease}"),
+        "del s/ --prefix",
+        "user add root:pw",
+        "user add al:pw",
+        "role add app",
+        "role grant-permission app readwrite s/ --prefix",
+        "user grant-role al app",
+        "auth enable",
+    ] {
+        run(line);
+    }
+    let answer = undo(&place, &server, "--revision 4 --prefix s/ --user al:pw");
+    assert!(
+        answer.out.contains("denied: s/b\nKeys changed: 2."),
+        "{answer:?}"
+    );
+    assert!(
+        answer.code == 1 && answer.err.contains("--user who may write"),
+        "{answer:?}"
+    );
+    assert_eq!(run("get s/ --prefix --user al:pw"), "s/a\n1\ns/c\n1\n");
+    let rest = ok(undo(
+        &place,
+        &server,
+        "--revision 4 --prefix s/ --user root:pw",
+    ));
+    assert!(rest.contains("Keys changed: 1."), "{rest}");
 }
