@@ -6,6 +6,7 @@
 
 mod age;
 mod bucket;
+mod client;
 mod credentials;
 mod folder;
 mod keys;
