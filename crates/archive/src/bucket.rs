@@ -1,8 +1,10 @@
 //! A repository in a bucket, through `object_store`.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
-use backup::{Listed, StoreError};
+use backup::{Listed, StoreError, StoreErrorKind};
 use bytes::Bytes;
 use contain::Boundary;
 use object_store::list::PaginatedListOptions;
@@ -10,13 +12,40 @@ use object_store::path::Path;
 use object_store::{GetOptions, ObjectStoreExt as _};
 use tokio::runtime::Runtime;
 
-use crate::client::{Client, panicked};
+use crate::client::{Client, hidden, panicked};
+use crate::failure::{Cause, Failure};
 use crate::location::Cloud;
 use crate::wire::Expected;
 use crate::{Access, Place, Visit, lock, validate};
 
 /// Pages of one listing. Each has up to 1,000 objects.
 const PAGES_MAX: usize = 10_000;
+
+const BACKOFF_FIRST: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(3);
+
+/// Bounds the retries of a retryable failure.
+#[derive(Clone, Copy)]
+enum Retry {
+    /// The uploader retries the request later anyway.
+    Brief,
+    /// A failure would waste a restore, or the pages listed so far.
+    Persistent,
+    /// The first request of a command: persistent, unless the address seems to be wrong.
+    IfReachable,
+}
+
+impl Retry {
+    fn allows(self, failure: &Failure, retries: u32, elapsed: Duration) -> bool {
+        let has_budget = match (self, failure.cause) {
+            (Retry::Brief, _) | (Retry::IfReachable, Some(Cause::Unreachable)) => {
+                retries < 3 && elapsed < Duration::from_secs(10)
+            }
+            _ => elapsed < Duration::from_secs(30),
+        };
+        has_budget && failure.kind == StoreErrorKind::Retryable
+    }
+}
 
 pub(crate) struct Bucket {
     cloud: Cloud,
@@ -25,6 +54,9 @@ pub(crate) struct Bucket {
     access: Access,
     boundary: Boundary,
     client: Mutex<Arc<Client>>,
+    /// Set once the bucket asks for checksums. Some S3-compatible servers reject the header.
+    needs_checksum: AtomicBool,
+    first_page_retry: Retry,
     runtime: Option<Runtime>,
 }
 
@@ -36,6 +68,7 @@ impl Bucket {
         prefix: &str,
         access: &Access,
         boundary: &Boundary,
+        is_written: bool,
     ) -> Result<Bucket, String> {
         let owner = boundary.clone();
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -43,7 +76,13 @@ impl Bucket {
             .on_thread_start(move || owner.adopt_thread())
             .build();
         Ok(Bucket {
-            client: Mutex::new(Arc::new(Client::new(cloud, name, access, boundary)?)),
+            client: Mutex::new(Arc::new(Client::new(cloud, name, access, boundary, false)?)),
+            needs_checksum: AtomicBool::new(false),
+            first_page_retry: if is_written {
+                Retry::Brief
+            } else {
+                Retry::IfReachable
+            },
             boundary: boundary.clone(),
             cloud,
             name: name.to_owned(),
@@ -53,33 +92,84 @@ impl Bucket {
         })
     }
 
-    /// After a failure it reads the files of credentials again, for the next request: they may have been renewed.
+    /// Sends an idempotent request. Reloads the credentials after a failure: they may have been renewed.
     fn run<T>(
         &self,
-        request: impl AsyncFnOnce(&Client) -> object_store::Result<T>,
+        retry: Retry,
+        request: impl AsyncFn(&Client) -> Result<T, Failure>,
     ) -> Result<T, StoreError> {
+        let (start, mut retries, mut has_reloaded) = (Instant::now(), 0, false);
+        loop {
+            let failure = match self.attempt(&request) {
+                Ok(response) => return Ok(response),
+                Err(failure) => failure,
+            };
+            if retry.allows(&failure, retries, start.elapsed()) {
+                std::thread::sleep(BACKOFF_MAX.min(BACKOFF_FIRST * 2_u32.saturating_pow(retries)));
+                retries += 1;
+                continue;
+            }
+            let Failure {
+                kind,
+                cause,
+                message,
+            } = failure;
+            if cause == Some(Cause::ChecksumRequired) {
+                self.needs_checksum.store(true, Ordering::Relaxed);
+            }
+            self.reload().map_err(|unusable| {
+                let why = message.trim_end_matches('.');
+                StoreError::new(
+                    kind,
+                    format!("{why}. New credentials can't be used: {unusable}"),
+                )
+            })?;
+            if has_reloaded || !matches!(cause, Some(Cause::ChecksumRequired | Cause::TokenExpired))
+            {
+                return Err(StoreError::new(kind, message));
+            }
+            has_reloaded = true;
+        }
+    }
+
+    fn attempt<T>(
+        &self,
+        request: &impl AsyncFn(&Client) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
         let client = lock(&self.client).clone();
         let runtime = self.runtime.as_ref().expect("until the drop");
-        let outcome = match self.boundary.run(|| runtime.block_on(request(&client))) {
-            Ok(outcome) => outcome.map_err(|failure| client.explain(&failure)),
-            Err(why) => Err(panicked(&why, &client.secrets)),
-        };
-        outcome
-            .map_err(|why| {
-                match Client::new(self.cloud, &self.name, &self.access, &self.boundary) {
-                    Ok(renewed) => *lock(&self.client) = Arc::new(renewed),
-                    Err(unusable) => {
-                        let why = why.trim_end_matches('.');
-                        return format!("{why}. New credentials can't be used: {unusable}");
-                    }
-                }
-                why
-            })
-            .map_err(StoreError::other)
+        match self.boundary.run(|| runtime.block_on(request(&client))) {
+            Ok(outcome) => outcome.map_err(|failure| Failure {
+                message: hidden(failure.message, &client.secrets),
+                ..failure
+            }),
+            Err(why) => Err(Failure::other(panicked(&why, &client.secrets))),
+        }
+    }
+
+    fn reload(&self) -> Result<(), String> {
+        let needs_checksum = self.needs_checksum.load(Ordering::Relaxed);
+        let client = Client::new(
+            self.cloud,
+            &self.name,
+            &self.access,
+            &self.boundary,
+            needs_checksum,
+        )?;
+        *lock(&self.client) = Arc::new(client);
+        Ok(())
     }
 
     fn path(&self, name: &str) -> Path {
         name.split('/').fold(self.prefix.clone(), Path::join)
+    }
+}
+
+/// Turns a missing object into `None`.
+fn found<T>(outcome: object_store::Result<T>) -> Result<Option<T>, Failure> {
+    match outcome.map_err(Failure::from) {
+        Err(failure) if failure.cause == Some(Cause::NoSuchObject) => Ok(None),
+        outcome => outcome.map(Some),
     }
 }
 
@@ -98,9 +188,12 @@ impl Place for Bucket {
         let (folder, mut options) = (folder.as_deref(), PaginatedListOptions::default());
         // Not every Azure server can start a listing at a name.
         let mut can_skip = !matches!(self.cloud, Cloud::Azure);
+        let mut retry = self.first_page_retry;
         for _ in 0..PAGES_MAX {
-            let page = self
-                .run(async |client| client.store.list_paginated(folder, options.clone()).await)?;
+            let page = self.run(retry, async |client| {
+                Ok(client.store.list_paginated(folder, options.clone()).await?)
+            })?;
+            retry = Retry::Persistent;
             let (offset, mut skip_to) = (options.offset.take(), None);
             for object in page.result.objects {
                 // A server that ignores the offset starts over, and is then listed in full.
@@ -141,37 +234,37 @@ impl Place for Bucket {
             max_keys: Some(1),
             ..PaginatedListOptions::default()
         };
-        self.run(async |client| client.store.list_paginated(Some(&prefix), options).await)
-            .map(drop)
+        self.run(Retry::Brief, async |client| {
+            Ok(client
+                .store
+                .list_paginated(Some(&prefix), options.clone())
+                .await?)
+        })
+        .map(drop)
     }
 
     fn get(&self, name: &str, size: u64) -> Result<Option<Bytes>, StoreError> {
         let (path, mut options) = (self.path(name), GetOptions::default());
         options.extensions.insert(Expected(size as usize));
-        self.run(
-            async |client| match client.reader.get_opts(&path, options).await {
-                Err(object_store::Error::NotFound { .. }) => Ok(None),
-                found => found?.bytes().await.map(Some),
-            },
-        )
+        self.run(Retry::Persistent, async |client| {
+            match found(client.store.get_opts(&path, options.clone()).await)? {
+                Some(object) => Ok(Some(object.bytes().await?)),
+                None => Ok(None),
+            }
+        })
     }
 
     fn put(&self, name: &str, bytes: Bytes) -> Result<(), StoreError> {
-        self.run(async |client| {
-            client
-                .store
-                .put(&self.path(name), bytes.into())
-                .await
-                .map(drop)
+        let path = self.path(name);
+        self.run(Retry::Brief, async |client| {
+            client.store.put(&path, bytes.clone().into()).await?;
+            Ok(())
         })
     }
 
     fn remove(&self, name: &str) -> Result<(), StoreError> {
-        self.run(
-            async |client| match client.store.delete(&self.path(name)).await {
-                Err(object_store::Error::NotFound { .. }) => Ok(()),
-                removed => removed,
-            },
-        )
+        self.run(Retry::Brief, async |client| {
+            found(client.store.delete(&self.path(name)).await).map(drop)
+        })
     }
 }

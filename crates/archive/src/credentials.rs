@@ -1,7 +1,11 @@
 //! The settings of a bucket: variables under their usual names, and a file that overrides them.
 
+mod file;
+pub(crate) mod names;
+
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use crate::location::Cloud;
 use crate::read_text;
@@ -17,10 +21,11 @@ pub struct Access {
 }
 
 /// Values by names in lower case, with the cloud's prefix. It has no `Debug`, so that it can't be logged.
+#[derive(Default)]
 pub(crate) struct Settings(pub(crate) BTreeMap<String, String>);
 
 impl Cloud {
-    fn prefix(self) -> &'static str {
+    pub(crate) fn prefix(self) -> &'static str {
         match self {
             Cloud::S3 => "aws_",
             Cloud::Google => "google_",
@@ -39,7 +44,8 @@ impl Cloud {
 }
 
 /// Names of the clouds' own tools, and the library's for them.
-const ALIASES: [(&str, &str); 3] = [
+const ALIASES: [(&str, &str); 4] = [
+    ("aws_addressing_style", "aws_s3_addressing_style"),
     ("aws_ec2_metadata_service_endpoint", "aws_metadata_endpoint"),
     ("azure_storage_account", "azure_storage_account_name"),
     ("azure_storage_key", "azure_storage_account_key"),
@@ -50,7 +56,7 @@ const PROXY_NAMES: [&str; 4] = ["https_proxy", "HTTPS_PROXY", "no_proxy", "NO_PR
 
 impl Settings {
     pub(crate) fn read(cloud: Cloud, access: &Access) -> Result<Settings, String> {
-        let mut settings = Settings(BTreeMap::new());
+        let mut settings = Settings::default();
         for (name, value) in &access.variables {
             if name.to_ascii_lowercase().starts_with(cloud.prefix()) {
                 settings.set(name, value);
@@ -61,25 +67,101 @@ impl Settings {
                 settings.set(name, value);
             }
         }
+        settings.check_variables()?;
         let shared = settings.get("aws_shared_credentials_file");
-        let shared = shared.filter(|_| settings.get("aws_access_key_id").is_none());
+        let shared = shared.filter(|_| !settings.has("aws_access_key_id"));
         if let Some(path) = access.file.clone().or(shared.map(PathBuf::from)) {
             let added = settings.add(cloud, &read_text(&path)?);
             added.map_err(|why| format!("{}: {why}", path.display()))?;
+        } else if settings.has("aws_profile")
+            && settings
+                .first(&["aws_access_key_id", "aws_role_arn", "aws_config_file"])
+                .is_none()
+        {
+            return Err("AWS_PROFILE needs a credentials file or AWS_SHARED_CREDENTIALS_FILE; ~/.aws is not read".to_owned());
+        }
+        settings.add_config_file()?;
+        // The library also prefers a service account.
+        if settings
+            .0
+            .keys()
+            .any(|name| name.starts_with("google_service_account"))
+        {
+            settings.0.remove("google_application_credentials");
         }
         Ok(settings)
+    }
+
+    fn check_variables(&self) -> Result<(), String> {
+        let is_word = |name: &str| {
+            is_secret(name) && names::is_known(name) && name != "google_service_account_key"
+        };
+        match self
+            .0
+            .iter()
+            .find(|(name, value)| is_word(name) && !file::is_bare(value))
+        {
+            Some((name, _)) => Err(format!(
+                "{} contains a quote, a comment or a line break; remove that, or quote the value in the credentials file",
+                name.to_ascii_uppercase()
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Adds defaults from `AWS_CONFIG_FILE`. As in AWS's tools, the file need not exist.
+    fn add_config_file(&mut self) -> Result<(), String> {
+        let path = self.get("aws_config_file").map(Path::new);
+        let Some(path) = path.filter(|path| path.try_exists().unwrap_or(true)) else {
+            return Ok(());
+        };
+        let defaults = file::parse(Cloud::S3, &read_text(path)?, self.profile());
+        let defaults = defaults.map_err(|why| format!("{}: {why}", path.display()))?;
+        let explicit = std::mem::replace(self, defaults);
+        if explicit.has("aws_default_region") {
+            self.0.remove("aws_region");
+        }
+        self.override_with(explicit);
+        Ok(())
+    }
+
+    fn override_with(&mut self, mut other: Settings) {
+        // A token belongs to its key.
+        if other.has("aws_access_key_id") {
+            self.0.remove("aws_session_token");
+        }
+        self.0.append(&mut other.0);
+    }
+
+    fn profile(&self) -> &str {
+        self.get("aws_profile").unwrap_or("default")
+    }
+
+    pub(crate) fn has(&self, name: &str) -> bool {
+        self.0.contains_key(name)
+    }
+
+    /// The value of the first of `names` that is set.
+    pub(crate) fn first(&self, names: &[&str]) -> Option<&str> {
+        names.iter().find_map(|name| self.get(name))
+    }
+
+    pub(crate) fn flag(&self, name: &str) -> Option<bool> {
+        self.get(name).and_then(parse_bool)
+    }
+
+    /// Whether the setting has any value other than false.
+    pub(crate) fn is_on(&self, name: &str) -> bool {
+        self.flag(name).unwrap_or(self.has(name))
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
         self.0.get(name).map(String::as_str)
     }
 
-    fn set(&mut self, name: &str, value: &str) {
-        let name = name.to_ascii_lowercase();
-        let alias = ALIASES.iter().find(|(alias, _)| *alias == name);
-        let name = alias.map_or(name, |(_, ours)| (*ours).to_owned());
+    pub(crate) fn set(&mut self, name: &str, value: &str) {
         if !value.trim().is_empty() {
-            self.0.insert(name, value.trim().to_owned());
+            self.0.insert(canonical(name), value.trim().to_owned());
         }
     }
 
@@ -90,29 +172,8 @@ impl Settings {
             self.set("google_service_account_key", text);
             return Ok(());
         }
-        let profile = self.get("aws_profile").unwrap_or("default").to_owned();
-        let (mut is_wanted, mut found) = (true, Settings(BTreeMap::new()));
-        for (line, number) in text.lines().map(str::trim).zip(1..) {
-            if line.is_empty() || line.starts_with(['#', ';']) {
-                continue;
-            }
-            if let Some((section, _)) = line.strip_prefix('[').and_then(|l| l.split_once(']')) {
-                is_wanted = section.trim().trim_start_matches("profile ") == profile;
-                continue;
-            }
-            let pair = line.trim_start_matches("export ").split_once('=');
-            // A key in base64 may end with that sign.
-            let pair = pair.filter(|(name, _)| !name.trim().contains([' ', '\t', ':']));
-            let (name, value) = pair.ok_or_else(|| format!("line {number} is not NAME=VALUE"))?;
-            let name = name.trim().to_ascii_lowercase();
-            if is_wanted && PROXY_NAMES.contains(&&*name) {
-                found.set(&name, unquoted(value.trim()));
-            } else if is_wanted && !name.starts_with("etcd_") {
-                // It may be the member's file of options.
-                let name = name.strip_prefix(cloud.prefix()).unwrap_or(&name);
-                found.set(&format!("{}{name}", cloud.prefix()), unquoted(value.trim()));
-            }
-        }
+        let profile = self.profile();
+        let found = file::parse(cloud, text, profile)?;
         if found.0.is_empty() {
             let wanted = cloud.usual_variables();
             return Err(match cloud {
@@ -122,33 +183,45 @@ impl Settings {
                 _ => format!("it has no settings; write {wanted} into it"),
             });
         }
-        // A token belongs to its key.
-        if found.get("aws_access_key_id").is_some() {
-            self.0.remove("aws_session_token");
-        }
-        self.0.append(&mut found.0);
+        self.override_with(found);
         Ok(())
     }
 
     /// The values that must never be shown.
     pub(crate) fn secrets(&self) -> Vec<String> {
-        let is_secret = |name: &str| {
-            ["key", "secret", "token"]
-                .iter()
-                .any(|word| name.contains(word))
-                && !name.ends_with("_file")
-        };
         let secrets = self.0.iter().filter(|(name, _)| is_secret(name));
         secrets.map(|(_, value)| value.clone()).collect()
     }
 }
 
-/// A value without its quotes, or without the comment after it.
-fn unquoted(value: &str) -> &str {
-    let quoted = ['"', '\'']
+fn canonical(name: &str) -> String {
+    let name = name.to_ascii_lowercase();
+    let alias = ALIASES.iter().find(|(alias, _)| *alias == name);
+    alias.map_or(name, |(_, ours)| (*ours).to_owned())
+}
+
+fn is_secret(name: &str) -> bool {
+    ["key", "secret", "token"]
         .iter()
-        .find_map(|quote| value.strip_prefix(*quote)?.split_once(*quote));
-    quoted
-        .or_else(|| value.split_once(" #"))
-        .map_or(value, |(value, _)| value)
+        .any(|word| name.contains(word))
+        && !name.ends_with("_file")
+}
+
+/// Accepts the same words as the library.
+pub(crate) fn parse_bool(value: &str) -> Option<bool> {
+    match value.to_ascii_lowercase().as_str() {
+        "true" | "yes" | "y" | "on" | "1" => Some(true),
+        "false" | "no" | "n" | "off" | "0" => Some(false),
+        _ => None,
+    }
+}
+
+/// Parses `90`, `90s` or `5m`.
+pub(crate) fn parse_timeout(value: &str) -> Option<Duration> {
+    let (number, unit) = match value.strip_suffix('m') {
+        Some(minutes) => (minutes, 60),
+        None => (value.strip_suffix('s').unwrap_or(value), 1),
+    };
+    let number: u16 = number.parse().ok()?;
+    (number > 0).then(|| Duration::from_secs(u64::from(number) * unit))
 }

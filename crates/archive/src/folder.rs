@@ -2,14 +2,16 @@
 //! and never removes the halves of files that a crash leaves.
 
 use std::collections::BTreeSet;
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, ErrorKind, Read as _, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{
+    DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown,
+};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use backup::{Listed, Object, StoreError};
+use backup::{Listed, Object, StoreError, StoreErrorKind};
 use bytes::Bytes;
 
 use crate::{Place, Visit};
@@ -29,11 +31,31 @@ pub(crate) struct Folder {
     known: Mutex<BTreeSet<PathBuf>>,
 }
 
-/// Creates a folder for its owner alone, durably. Its parent must exist, because a missing one is most
+/// Gives the group of `parent` access to a new entry, if that group may write to `parent`. Members
+/// with different uids can then share a repository. Other users never get access.
+///
+/// It sets group and mode explicitly, because the systemd unit has `UMask=0077` and forbids setgid
+/// bits. On failure the entry stays private: the user may not be in the group.
+fn share(entry: &File, parent: &Path, mode: u32) {
+    const GROUP_WRITE: u32 = 0o020;
+    const STICKY: u32 = 0o1000;
+    if let Ok(parent) = fs::metadata(parent)
+        && parent.mode() & (GROUP_WRITE | STICKY) == GROUP_WRITE
+        && fchown(entry, None, Some(parent.gid())).is_ok()
+    {
+        let _ = entry.set_permissions(Permissions::from_mode(mode));
+    }
+}
+
+/// Creates a folder durably. Its parent must exist, because a missing one is most
 /// likely a disk that is not mounted.
 fn create(dir: &Path) -> io::Result<()> {
     match DirBuilder::new().mode(0o700).create(dir) {
-        Ok(()) => File::open(dir.join(".."))?.sync_all(),
+        Ok(()) => {
+            let parent = dir.join("..");
+            share(&File::open(dir)?, &parent, 0o770);
+            File::open(parent)?.sync_all()
+        }
         Err(_) if dir.is_dir() => Ok(()),
         Err(why) => Err(why),
     }
@@ -68,22 +90,35 @@ impl Folder {
                 "{} has vanished; mount it again, or create it",
                 dir.display()
             );
-            return Err(io::Error::other(why));
+            return Err(io::Error::new(ErrorKind::NotFound, why));
         }
         Ok(())
     }
 
     fn explain(&self, why: io::Error) -> StoreError {
         let advice = match why.kind() {
-            _ if !self.is_written => "",
+            // An error of our own already has its advice.
+            _ if !self.is_written || why.get_ref().is_some() => "",
             ErrorKind::NotFound => "; create or mount the folder above it",
-            ErrorKind::PermissionDenied => "; give the folder to the user who runs the member",
+            ErrorKind::PermissionDenied => {
+                "; give the folder to the user who runs the member, or with different uids to a group of all members (chgrp -R, chmod -R g+rwX)"
+            }
             ErrorKind::ReadOnlyFilesystem => {
                 "; under systemd, add the folder to ReadWritePaths= of the service"
             }
             _ => "",
         };
-        StoreError::other(format!("{why}{advice}"))
+        let kind = match why.kind() {
+            ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => StoreErrorKind::Denied,
+            ErrorKind::NotFound | ErrorKind::NotADirectory => StoreErrorKind::NotFound,
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => StoreErrorKind::Full,
+            ErrorKind::TimedOut
+            | ErrorKind::StaleNetworkFileHandle
+            | ErrorKind::NotConnected
+            | ErrorKind::ResourceBusy => StoreErrorKind::Retryable,
+            _ => StoreErrorKind::Other,
+        };
+        StoreError::new(kind, format!("{why}{advice}"))
     }
 
     fn walk(&self, below: &str, visit: Visit<'_>) -> io::Result<()> {
@@ -105,7 +140,8 @@ impl Folder {
             let unfinished = name.strip_suffix(UNFINISHED).and_then(Object::parse);
             let age = facts.modified()?.elapsed().unwrap_or_default();
             if self.is_written && unfinished.is_some() && age > ABANDONED {
-                found(fs::remove_file(entry.path()))?;
+                // An append-only directory must still be listed.
+                let _ = fs::remove_file(entry.path());
             }
             let listed = Listed {
                 size: facts.len(),
@@ -145,8 +181,11 @@ impl Folder {
         self.prepare(dir)?;
         // Two members that write one name write the same bytes, so neither may cut the file.
         let mut options = File::options();
-        options.write(true).create(true).truncate(false).mode(0o600);
-        let mut file = options.open(&unfinished)?;
+        options.write(true).mode(0o600);
+        let mut file = match options.clone().create_new(true).open(&unfinished) {
+            Err(why) if why.kind() == ErrorKind::AlreadyExists => options.open(&unfinished)?,
+            created => created.inspect(|file| share(file, dir, 0o660))?,
+        };
         let written = file.write_all(bytes).and_then(|()| file.sync_data());
         if let Err(why) = written.and_then(|()| fs::rename(&unfinished, &path)) {
             let _ = fs::remove_file(&unfinished);

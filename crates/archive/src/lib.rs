@@ -8,9 +8,12 @@ mod age;
 mod bucket;
 mod client;
 mod credentials;
+mod failure;
 mod folder;
 mod keys;
 mod location;
+mod page;
+mod s3;
 mod store;
 #[cfg(test)]
 mod tests;

@@ -88,7 +88,14 @@ impl Archive {
                     name,
                     prefix,
                 } => {
-                    let bucket = Bucket::open(*cloud, name, prefix, access, &boundary);
+                    let bucket = Bucket::open(
+                        *cloud,
+                        name,
+                        prefix,
+                        access,
+                        &boundary,
+                        recipients.is_some(),
+                    );
                     Arc::new(bucket.map_err(|why| format!("{location}: {why}"))?)
                 }
             };

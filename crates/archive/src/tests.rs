@@ -1,5 +1,9 @@
 //! Requests go only to mocks on loopback. The conformance suite has a real server for S3, and Debian's age.
 
+mod errors;
+mod folder;
+mod settings;
+
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpListener;
 use std::sync::{Arc, Mutex};
@@ -7,8 +11,8 @@ use std::sync::{Arc, Mutex};
 use backup::{Kind, Line, Object, Store as _, Unreadable};
 
 use crate::credentials::Settings;
+use crate::failure::reason;
 use crate::location::Cloud;
-use crate::wire::reason;
 use crate::{Access, Archive, Identity, Listing, Location, Recipient, age};
 
 const LINE: Line = Line {
@@ -42,6 +46,13 @@ fn mock_of(
     status: impl Fn(usize) -> &'static str + Send + 'static,
     body: &'static str,
 ) -> (String, Arc<Mutex<String>>) {
+    serve(move |number, _| (status(number), body.to_owned()))
+}
+
+/// The same with a response for each request, by its number and head.
+fn serve(
+    respond: impl Fn(usize, &str) -> (&'static str, String) + Send + 'static,
+) -> (String, Arc<Mutex<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (url, seen) = (
         format!("http://{}", listener.local_addr().unwrap()),
@@ -58,7 +69,8 @@ fn mock_of(
             let length = length.map_or(0, |length| length.parse().unwrap());
             stream.read_exact(&mut vec![0; length]).unwrap();
             heads.lock().unwrap().push_str(&head);
-            let (status, length) = (status(number), body.len());
+            let (status, body) = respond(number, &head);
+            let length = body.len();
             let answer = format!(
                 "HTTP/1.1 {status}\r\nconnection: close\r\netag: x\r\ncontent-length: {length}\r\n\r\n{body}"
             );
@@ -562,7 +574,9 @@ fn changed_files_of_age_never_give_other_content() {
 
 #[test]
 fn changed_settings_never_panic() {
-    let samples: [&[u8]; 4] = [
+    let samples: [&[u8]; 6] = [
+        b"[default]\ns3 =\n  addressing_style = \"virtual\"\t; a\n",
+        b"<ListBucketResult><Contents><Key>a/&#xD;</Key></Contents>",
         b"s3://bucket/a/b",
         b"file:///a%20b",
         b"[default]\nexport aws_token = 'a' # b\n",
@@ -576,6 +590,7 @@ fn changed_settings_never_panic() {
                 .is_none_or(|place| !place.to_string().contains('\n'))
         );
         let _ = Settings(std::collections::BTreeMap::new()).add(Cloud::S3, &text);
-        assert!(!reason(bytes).contains(&b'\n'));
+        assert!(crate::page::sanitize(bytes).unwrap_or_default().len() <= text.len());
+        assert!(!reason(bytes).contains('\n'));
     });
 }

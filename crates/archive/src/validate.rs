@@ -4,11 +4,8 @@
 use std::path::Path;
 
 use http::uri::PathAndQuery;
-use object_store::aws::AmazonS3ConfigKey;
-use object_store::azure::AzureConfigKey;
-use object_store::gcp::GoogleConfigKey;
 
-use crate::credentials::Settings;
+use crate::credentials::{Settings, names, parse_bool, parse_timeout};
 use crate::wire::parse_server;
 
 /// A URL has at most 64 KiB, and escapes may triple a value.
@@ -34,13 +31,25 @@ const IN_HEADERS: [&str; 5] = [
     "cluster_identifier",
 ];
 
+const BOOLEANS: [&str; 13] = [
+    "accelerate_endpoint",
+    "allow_http",
+    "dualstack_endpoint",
+    "fabric_endpoint",
+    "fips_endpoint",
+    "imdsv1_fallback",
+    "key_enabled",
+    "s3_express",
+    "skip_signature",
+    "style_request",
+    "unsigned_payload",
+    "use_azure_cli",
+    "use_emulator",
+];
+
 /// The error names the variable, and shows no value.
 pub(crate) fn settings(settings: &Settings) -> Result<(), String> {
-    let mut known = settings.0.iter().filter(|(name, _)| {
-        name.parse::<AmazonS3ConfigKey>().is_ok()
-            || name.parse::<AzureConfigKey>().is_ok()
-            || name.parse::<GoogleConfigKey>().is_ok()
-    });
+    let mut known = settings.0.iter().filter(|(name, _)| names::is_known(name));
     known.try_for_each(|(name, value)| match mistake(name, value) {
         Some(why) => Err(format!("{} {why}", name.to_ascii_uppercase())),
         None => Ok(()),
@@ -53,7 +62,30 @@ fn mistake(name: &str, value: &str) -> Option<&'static str> {
     let file = Path::new(value);
     let (is_right, why) = match name {
         _ if value.len() > VALUE_BYTES_MAX => (false, "is longer than 16 KiB"),
-        "azure_use_fabric_endpoint" => return None,
+        _ if is_among(&BOOLEANS) => (parse_bool(value).is_some(), "must be true or false"),
+        "aws_s3_addressing_style" => (
+            ["auto", "path", "virtual"].contains(&value),
+            "(addressing_style) must be auto, path or virtual",
+        ),
+        "aws_signature_version" => (
+            ["s3v4", "v4"].contains(&value),
+            "(signature_version) must be s3v4",
+        ),
+        "aws_checksum_algorithm" => (
+            value.parse::<object_store::aws::Checksum>().is_ok(),
+            "must be sha256 or crc64nvme",
+        ),
+        "aws_server_side_encryption" => (
+            ["AES256", "aws:kms", "aws:kms:dsse", "sse-c"].contains(&value),
+            "must be AES256, aws:kms, aws:kms:dsse or sse-c",
+        ),
+        "aws_request_payer" => (
+            value.eq_ignore_ascii_case("requester") || parse_bool(value).is_some(),
+            "must be requester, true or false",
+        ),
+        "aws_timeout" | "google_timeout" | "azure_timeout" => {
+            (parse_timeout(value).is_some(), "must look like 90s or 5m")
+        }
         "aws_container_credentials_relative_uri" => (
             value.starts_with('/') && value.parse::<PathAndQuery>().is_ok(),
             "must look like /PATH",

@@ -1,14 +1,14 @@
 //! Sends the requests of `object_store` through our HTTP client.
 
-use std::io;
 use std::time::Duration;
 
+use backup::StoreErrorKind::Retryable;
 use bytes::Bytes;
-use http::{Request, Response, Uri, header};
+use http::{Request, Response, StatusCode, Uri, header};
 use http_body_util::BodyExt as _;
 use object_store::ClientOptions;
 use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
+    HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService,
 };
 use transport::dial::Dialer;
 use transport::endpoint::Endpoint;
@@ -17,12 +17,25 @@ use transport::http_proxy::{self, HttpProxy};
 use transport::tls::{Connector, ToolOptions};
 use transport::url::Url;
 
-use crate::credentials::Settings;
-use crate::validate;
+use crate::credentials::{Settings, parse_timeout};
+use crate::failure::Failure;
+use crate::location::Cloud;
+use crate::{page, validate};
+
+/// The variables that name another server than the cloud's own.
+const ENDPOINTS: [&str; 5] = [
+    "aws_endpoint_url_s3",
+    "aws_endpoint_url_sts",
+    "google_base_url",
+    "azure_storage_endpoint",
+    "azure_endpoint",
+];
 
 const CONNECT_MAX: Duration = Duration::from_secs(5);
 /// A request has this long, and a second more for each [`BYTES_PER_SECOND_MIN`].
 const ANSWER_MAX: Duration = Duration::from_secs(20);
+/// A versioned bucket may scan delete markers for two minutes to fill one page.
+const LISTING_MAX: Duration = Duration::from_secs(150);
 const BYTES_PER_SECOND_MIN: usize = 64 << 10;
 /// Largest answer besides an object: a page of a listing.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
@@ -37,8 +50,10 @@ pub(crate) struct Wire {
     /// For the servers with TLS that `no_proxy` doesn't name. `None`: the proxy's URL is wrong.
     proxied: Option<Client>,
     no_proxy: String,
-    /// The server that the operator has named.
-    endpoint: Option<Url>,
+    /// The servers that the operator has named.
+    endpoints: Vec<Url>,
+    /// Replaces [`ANSWER_MAX`] and [`LISTING_MAX`].
+    timeout: Option<Duration>,
     pub(crate) uses_metadata: bool,
 }
 
@@ -55,7 +70,7 @@ pub(crate) fn parse_server(url: &str) -> Option<Url> {
 
 impl Wire {
     pub(crate) fn new(
-        endpoint: Option<&str>,
+        cloud: Cloud,
         settings: &Settings,
         uses_metadata: bool,
     ) -> Result<Wire, String> {
@@ -70,27 +85,40 @@ impl Wire {
                 .map(|proxy| client.through(proxy)),
             None => Some(client.clone()),
         };
+        let endpoints = ENDPOINTS
+            .iter()
+            .filter_map(|name| parse_server(settings.get(name)?));
+        let endpoints: Vec<_> = endpoints.collect();
+        let [allow_http, timeout] =
+            ["allow_http", "timeout"].map(|name| format!("{}{name}", cloud.prefix()));
+        if settings.flag(&allow_http) == Some(false) && !endpoints.iter().all(Url::is_tls) {
+            return Err(format!(
+                "{} is false, but an endpoint begins with http://",
+                allow_http.to_ascii_uppercase()
+            ));
+        }
         Ok(Wire {
             client,
             proxied,
             no_proxy: settings.get("no_proxy").unwrap_or_default().to_owned(),
-            endpoint: endpoint.and_then(parse_server),
+            endpoints,
+            timeout: settings.get(&timeout).and_then(parse_timeout),
             uses_metadata,
         })
     }
 
     /// No proxy sees a request without TLS: it may carry credentials, or ask for them.
-    fn client_for(&self, server: &Url) -> Result<&Client, HttpError> {
+    fn client_for(&self, server: &Url) -> Result<&Client, Failure> {
         if !server.is_tls() || http_proxy::is_exempt(&self.no_proxy, server) {
             return Ok(&self.client);
         }
         let why = "HTTPS_PROXY must look like http://HOST:PORT or http://USER:PASSWORD@HOST:PORT";
-        (self.proxied.as_ref()).ok_or_else(|| failed(HttpErrorKind::Unknown, why))
+        (self.proxied.as_ref()).ok_or_else(|| Failure::other(why))
     }
 
     /// Metadata addresses speak no TLS. So whatever the library decides, it can't reach one.
     fn allows(&self, server: &Url) -> bool {
-        server.is_tls() || self.uses_metadata || self.endpoint.as_ref() == Some(server)
+        server.is_tls() || self.uses_metadata || self.endpoints.contains(server)
     }
 }
 
@@ -100,10 +128,6 @@ impl HttpConnector for Wire {
     }
 }
 
-fn failed(kind: HttpErrorKind, why: impl ToString) -> HttpError {
-    HttpError::new(kind, io::Error::other(why.to_string()))
-}
-
 #[async_trait::async_trait]
 impl HttpService for Wire {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
@@ -111,7 +135,7 @@ impl HttpService for Wire {
         let server = server_of(&head.uri).filter(|server| self.allows(server));
         let server = server.ok_or_else(|| {
             let why = "the credentials would come from a metadata address, and that is not allowed";
-            failed(HttpErrorKind::Unknown, why)
+            Failure::other(why)
         })?;
         // The signature covers the host as the URL has it, without the usual port.
         let host = head
@@ -124,8 +148,13 @@ impl HttpService for Wire {
         let body = body.collect().await?.to_bytes();
         let expected = head.extensions.get().map_or(0, |Expected(size)| *size);
         let slow_s = (body.len() + expected) / BYTES_PER_SECOND_MIN;
+        let default = if page::is_requested(&head.uri) {
+            LISTING_MAX
+        } else {
+            ANSWER_MAX
+        };
         let limits = Limits {
-            timeout: ANSWER_MAX + Duration::from_secs(slow_s as u64),
+            timeout: self.timeout.unwrap_or(default) + Duration::from_secs(slow_s as u64),
             bytes_max: ANSWER_BYTES_MAX.max(expected),
         };
         let asked = head.uri.clone();
@@ -133,57 +162,65 @@ impl HttpService for Wire {
         let client = self.client_for(&server)?;
         let answer = client.fetch_idempotent(&server, request, limits).await;
         let answer = answer.map_err(|why| match why {
-            http_client::Error::Dial(_) => failed(HttpErrorKind::Connect, why),
-            http_client::Error::Connection(_) => failed(HttpErrorKind::Request, why),
-            http_client::Error::Timeout(_) if client.has_proxy() => failed(
-                HttpErrorKind::Timeout,
-                format!("{why}, through HTTPS_PROXY"),
-            ),
-            http_client::Error::Timeout(_) => failed(HttpErrorKind::Timeout, why),
-            _ => failed(HttpErrorKind::Unknown, why),
+            http_client::Error::Dial(_) | http_client::Error::Connection(_) => {
+                Failure::unreachable(why)
+            }
+            http_client::Error::Timeout(_) if client.has_proxy() => {
+                Failure::new(Retryable, format!("{why}, through HTTPS_PROXY"))
+            }
+            http_client::Error::Timeout(_) => Failure::new(Retryable, why),
+            _ => Failure::other(why),
         })?;
-        if let Some(what) = stray(&asked, &answer) {
-            let why = format!(
-                "{server} answers with {what}; check the server's address and port, and the region"
-            );
-            return Err(failed(HttpErrorKind::Unknown, why));
-        }
-        if !answer.status().is_success() {
-            return Ok(answer.map(|body| reason(&body).into()));
-        }
-        let (head, body) = answer.into_parts();
-        let valid = validate::answer(asked.path(), &body);
-        let valid = valid.map_err(|why| failed(HttpErrorKind::Unknown, why))?;
-        Ok(HttpResponse::from_parts(head, body.slice_ref(valid).into()))
+        let body = checked_body(&server, &asked, &answer).map_err(|mut failure| {
+            failure.message.extend(region_advice(&answer));
+            failure
+        })?;
+        Ok(answer.map(|_| body.into()))
     }
 }
 
-/// Describes an answer that does not come from the bucket. The library would take a web page for an empty listing.
-fn stray(asked: &Uri, answer: &Response<Bytes>) -> Option<String> {
-    if answer.status().is_redirection() {
+/// The body that the library may parse.
+fn checked_body(server: &Url, asked: &Uri, answer: &Response<Bytes>) -> Result<Bytes, Failure> {
+    let (status, body) = (answer.status(), answer.body());
+    let stray = |what: &str| {
+        Failure::other(format!(
+            "{server} answers with {what}; check the server's address and port, and the region"
+        ))
+    };
+    if status.is_redirection() {
         let target = answer.headers().get(header::LOCATION);
         // Only the server, because the query may have a token.
         let target = target.and_then(|url| parse_server(url.to_str().ok()?));
         let target = target.map_or(String::new(), |server| format!(" to {server}"));
-        return Some(format!("a redirect{target}"));
+        Err(stray(&format!("a redirect{target}")))
+    } else if status == StatusCode::FORBIDDEN && asked.path().ends_with("/latest/api/token") {
+        // The library must see this status to obey AWS_IMDSV1_FALLBACK.
+        Ok(Bytes::new())
+    } else if !status.is_success() {
+        Err(Failure::from_response(status, body, is_object(asked)))
+    } else if asked
+        .query()
+        .is_some_and(|query| query.contains("comp=batch"))
+    {
+        Failure::from_batch(body).map_or_else(|| Ok(body.clone()), Err)
+    } else if page::is_requested(asked) {
+        page::sanitize(body).map(Bytes::from).map_err(stray)
+    } else {
+        let valid = validate::answer(asked.path(), body).map_err(Failure::other)?;
+        Ok(body.slice_ref(valid))
     }
-    let is_listing =
-        (asked.query()?.split('&')).any(|pair| ["list-type=2", "comp=list"].contains(&pair));
-    let start = String::from_utf8_lossy(&answer.body()[..answer.body().len().min(1024)]);
-    let is_listed = ["ListBucket", "ListObjects", "EnumerationResults"]
-        .iter()
-        .any(|root| start.contains(root));
-    (is_listing && answer.status().is_success() && !is_listed)
-        .then(|| "something other than a listing".to_owned())
 }
 
-/// The code and the sentence in an error's body. The rest may repeat the request's credentials.
-pub(crate) fn reason(body: &[u8]) -> Bytes {
-    let body = String::from_utf8_lossy(body);
-    let after = |start: &str, end| Some(body.split_once(start)?.1.split(end).next()?.trim());
-    let xml = ["<Code>", "<Message>"].map(|tag| after(tag, ['<', '\n']));
-    let json = after("\"error_description\":\"", ['"', '\\']);
-    let parts: Vec<&str> = xml.into_iter().chain([json]).flatten().collect();
-    let text = parts.join(": ").replace(char::is_control, " ");
-    text.chars().take(300).collect::<String>().into()
+/// Whether the path ends with the name of a backup object.
+fn is_object(uri: &Uri) -> bool {
+    let path = percent_encoding::percent_decode_str(uri.path()).decode_utf8_lossy();
+    let start = path.rmatch_indices('/').nth(1);
+    start.is_some_and(|(at, _)| backup::Object::parse(&path[at + 1..]).is_some())
+}
+
+/// S3 reports a wrong region with a redirect or with 400.
+fn region_advice(answer: &Response<Bytes>) -> Option<String> {
+    let region = answer.headers().get("x-amz-bucket-region")?.to_str().ok()?;
+    let applies = (300..=400).contains(&answer.status().as_u16()) && validate::is_name(region);
+    applies.then(|| format!("; the bucket needs AWS_REGION={region:.64}"))
 }
