@@ -204,7 +204,8 @@ fn restore(
         if begun.elapsed() > UPLOAD_MAX {
             return Err(format!(
                 "the backups are behind: they end at {}, and the cluster is at revision {}. An undo from them would also take back \
-                 changes from before that time. Find the last good revision with `etcdctl get --rev`, and name it with --revision",
+                 changes from before that time. Retry after one --backup-upload-interval, or \
+                 find the last good revision with `etcdctl get --rev`, and name it with --revision",
                 newest.text(&super::times::show),
                 live.revision
             )
