@@ -20,9 +20,9 @@ pub(crate) fn sanitize(body: &[u8]) -> Result<String, &'static str> {
         return Err("something other than a listing");
     };
     let page = String::from_utf8_lossy(body);
-    let has_token =
-        text_of(&page, "<NextContinuationToken>").is_some_and(|token| !token.is_empty());
-    if text_of(&page, "<IsTruncated>") == Some("true") && !has_token {
+    if page.contains("<IsTruncated>true")
+        && text_of(&page, "<NextContinuationToken>").is_none_or(str::is_empty)
+    {
         return Err("a truncated listing without the continuation token of ListObjectsV2");
     }
     // A key cannot imitate a tag, because XML escapes `<`.
