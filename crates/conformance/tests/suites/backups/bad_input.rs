@@ -1,6 +1,7 @@
 //! Damage, mistakes, and stores that fail.
 
 use std::fs;
+use std::os::unix::fs::{PermissionsExt as _, chown};
 
 use conformance::need;
 use conformance::snapshots::fill;
@@ -317,4 +318,45 @@ fn a_restore_that_is_killed_or_meets_a_full_disk_leaves_no_member() {
         answer.err.matches("the disk is full").count() == 2 && !answer.out.contains("left:"),
         "{answer:?}"
     );
+}
+
+#[test]
+fn members_with_different_uids_share_a_directory_through_its_group() {
+    let place = Place::folder();
+    let [root, data, program] = ["backups", "data", "quorate"].map(|name| place.path(name));
+    for (dir, mode) in [(&place.path(""), 0o755), (&root, 0o770), (&data, 0o700)] {
+        fs::create_dir_all(dir).expect("a directory");
+        fs::set_permissions(dir, fs::Permissions::from_mode(mode)).expect("a mode");
+    }
+    let setpriv = Program {
+        name: "quorate".into(),
+        path: "/usr/bin/setpriv".into(),
+    };
+    need!(
+        "root and setpriv",
+        fs::metadata(&setpriv.path).and_then(|_| chown(&root, None, Some(60_000)))
+    );
+    programs::install(&place.quorate.path, program.as_ref());
+    for uid in ["60001", "60002"] {
+        ok(Command::new("chown")
+            .args(["-R", uid, &data])
+            .output()
+            .expect("chown starts")
+            .into());
+        let user = ["--reuid", uid, "--regid", uid, "--groups=60000", &program];
+        let launch = Launch::new(&setpriv)
+            .before(user.map(String::from))
+            .data_dir(data.as_ref());
+        let mut server = launch.environment("ETCD_BACKUP_URL", &place.url).start();
+        put(&place, &server, uid, "1");
+        server.stop(Signal::TERM).expect("it stops");
+        let mut verify = Command::new(&setpriv.path);
+        verify
+            .env_clear()
+            .env("TMPDIR", &data)
+            .args(user)
+            .args(["backup", "verify", "--from", &root]);
+        ok(verify.output().expect("the tool starts").into());
+    }
+    assert_eq!(place.restored_keys(&[]), "60001 1 60002 1");
 }

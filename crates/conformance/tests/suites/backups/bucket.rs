@@ -1,5 +1,7 @@
 //! Backups in SeaweedFS over TLS, and in a bucket that does not answer. All addresses are on loopback.
 
+mod append_only;
+
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::process::{Child, Stdio};
@@ -55,13 +57,17 @@ fn start(weed: &Program) -> (Weed, Place) {
         .push(("AWS_CA_BUNDLE", place.path("ca.pem")));
     let authority = Authority::new("bucket");
     let issued = authority.issue(&Ask {
-        hosts: &["127.0.0.1", "far.invalid"],
+        hosts: &["127.0.0.1", "far.invalid", "backups.virtual.invalid"],
         ..Ask::default()
     });
     let users = serde_json::json!({ "identities": [{
         "name": "test",
         "credentials": [{ "accessKey": "test", "secretKey": SECRET }],
         "actions": ["Read", "List", "Write"],
+    }, {
+        "name": "admin",
+        "credentials": [{ "accessKey": "admin", "secretKey": SECRET }],
+        "actions": ["Admin"],
     }] });
     for (name, content) in [
         ("users.json", users.to_string()),
@@ -87,6 +93,7 @@ fn start(weed: &Program) -> (Weed, Place) {
             "-volume.minFreeSpace=0",
         ])
         .args(["-s3", "-s3.config=users.json", "-s3.port.iceberg=0"])
+        .arg("-s3.domainName=virtual.invalid")
         .args(["-s3.cert.file=s3.pem", "-s3.key.file=s3.key"])
         .args(
             names
@@ -194,6 +201,14 @@ fn a_bucket_brings_back_everything_and_a_wrong_secret_can_be_replaced() {
     until_stored(server.socket());
     assert!(!server.log().contains("a-wrong-secret") && !server.log().contains(SECRET));
 
+    // The certificate covers this endpoint only with the bucket in the host name.
+    let profile = format!(
+        "[default]\naws_secret_access_key = {SECRET}\t# ours\nendpoint_url = https://virtual.invalid\n\
+         s3 =\n  addressing_style = virtual\n"
+    );
+    std::fs::write(&file, profile).expect("a file");
+    place.ok(&["verify", "--credentials-file", &file]);
+
     std::fs::write(place.path("ca.pem"), Authority::new("other").pem()).expect("a file");
     place.refuses(&["list"], "certificate signed by unknown authority");
 }
@@ -241,6 +256,19 @@ fn check_config_finds_the_credentials_in_its_file_and_asks_no_server() {
             .map(|(name, value)| format!("{name}={value}\n")),
     );
     assert!(!ok(check(&lines)).contains(SECRET));
+    let credentials = place.path("credentials");
+    std::fs::write(&credentials, "AWS_SECRET_ACCESS_KEY=\"abc\n").expect("a file");
+    for more in [
+        &format!("ETCD_BACKUP_CREDENTIALS_FILE={credentials}\n"),
+        "AWS_SECRET_ACCESS_KEY=abc\t# ours\n",
+        "AWS_SECRET_ACCESS_KEY=\"abc\nAWS_REGION=a\n",
+    ] {
+        let answer = check(&format!("{lines}{more}"));
+        assert!(
+            answer.code != 0 && format!("{answer:?}").contains("quote"),
+            "{answer:?}"
+        );
+    }
     listener.set_nonblocking(true).expect("a mode");
     assert!(listener.accept().is_err());
 }

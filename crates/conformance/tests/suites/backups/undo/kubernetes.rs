@@ -113,20 +113,29 @@ impl ApiServer {
         };
         wait::until(3 * LIMIT, "kube-apiserver", || {
             assert_eq!(api.child.try_wait().expect("a status"), None);
-            api.get("readyz").is_some()
+            api.get("readyz").is_ok()
         });
         api
     }
 
-    /// `None`: the request failed.
-    fn send(&self, method: &str, path: &str, body: &Value) -> Option<Value> {
+    /// The error is the message of curl.
+    fn send(&self, method: &str, path: &str, body: &Value) -> Result<Value, String> {
         let output = Command::new("curl")
-            .args(["-sf", "-m30", "--noproxy", "*", "--cacert", &self.ca_file])
+            .args([
+                "-sSf",
+                "--http1.1",
+                "-m30",
+                "--noproxy",
+                "*",
+                "--cacert",
+                &self.ca_file,
+            ])
             .args([
                 "-HAuthorization: Bearer token",
                 "-HContent-Type: application/json",
             ])
-            .args(["-X", method, "-d", &body.to_string()])
+            .args(["-X", method])
+            .args((method != "GET").then(|| format!("-d{body}")))
             .arg(format!("https://127.0.0.1:{}/{path}", self.port))
             .output()
             .expect("curl starts");
@@ -134,18 +143,26 @@ impl ApiServer {
             .status
             .success()
             .then(|| serde_json::from_slice(&output.stdout).unwrap_or_default())
+            .ok_or_else(|| String::from_utf8_lossy(&output.stderr).into_owned())
     }
 
-    fn get(&self, path: &str) -> Option<Value> {
+    fn assert_absent(&self, path: &str) {
+        let why = self.get(path).expect_err(path);
+        assert!(why.contains("error: 404"), "{path}: {why}");
+    }
+
+    fn get(&self, path: &str) -> Result<Value, String> {
         let mut object = self.send("GET", path, &json!({}))?;
         object["metadata"]["resourceVersion"].take();
-        Some(object)
+        Ok(object)
     }
 
     /// Returns the object's path. Retries, because a new custom resource is not served at once.
     fn create(&self, collection: &str, name: &str, mut object: Value) -> String {
         object["metadata"]["name"] = name.into();
-        wait::for_answer(LIMIT, collection, || self.send("POST", collection, &object));
+        wait::for_answer(LIMIT, collection, || {
+            self.send("POST", collection, &object).ok()
+        });
         format!("{collection}/{name}")
     }
 
@@ -234,7 +251,7 @@ fn a_real_api_server_serves_a_restored_namespace() {
             api.send("PUT", &format!("{path}/finalize"), &deleted)
                 .expect(path);
         }
-        assert_eq!(api.get(path), None, "{path}");
+        api.assert_absent(path);
     }
     ok(place
         .ctl(&server)
@@ -250,13 +267,13 @@ fn a_real_api_server_serves_a_restored_namespace() {
         "{said}"
     );
     for (path, object) in inside.iter().zip(before) {
-        assert_eq!(api.get(path), Some(object), "{path}");
+        assert_eq!(api.get(path), Ok(object), "{path}");
         wait::until(LIMIT, "the watch cache", || {
-            api.get(&format!("{path}?resourceVersion=0")).is_some()
+            api.get(&format!("{path}?resourceVersion=0")).is_ok()
         });
     }
     for path in outside {
-        assert_eq!(api.get(&path), None, "{path}");
+        api.assert_absent(&path);
     }
     api.create("api/v1/namespaces/shop/configmaps", "new", json!({}));
 }
