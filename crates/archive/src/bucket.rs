@@ -1,41 +1,51 @@
 //! A repository in a bucket, through `object_store`.
 
-use std::error::Error;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use backup::{Listed, StoreError};
+use backup::{Listed, StoreError, StoreErrorKind};
 use bytes::Bytes;
 use contain::Boundary;
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as S3};
-use object_store::azure::{AzureConfigKey as Azure, MicrosoftAzureBuilder};
-use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey as Google};
-use object_store::list::{PaginatedListOptions, PaginatedListStore};
+use object_store::list::PaginatedListOptions;
 use object_store::path::Path;
-use object_store::{BackoffConfig, GetOptions, ObjectStore, ObjectStoreExt as _, RetryConfig};
+use object_store::{GetOptions, ObjectStoreExt as _};
 use tokio::runtime::Runtime;
 
-use crate::credentials::Settings;
+use crate::client::{Client, hidden, panicked};
+use crate::failure::{Cause, Failure};
 use crate::location::Cloud;
-use crate::wire::{Expected, Wire};
+use crate::wire::Expected;
 use crate::{Access, Place, Visit, lock, validate};
-
-/// The variables that name another server than the cloud's own.
-const ENDPOINTS: [&str; 6] = [
-    "aws_endpoint_url_s3",
-    "aws_endpoint_url",
-    "aws_endpoint",
-    "google_base_url",
-    "azure_storage_endpoint",
-    "azure_endpoint",
-];
 
 /// Pages of one listing. Each has up to 1,000 objects.
 const PAGES_MAX: usize = 10_000;
 
-trait Objects: ObjectStore + PaginatedListStore {}
+const BACKOFF_FIRST: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(3);
 
-impl<T: ObjectStore + PaginatedListStore> Objects for T {}
+/// Bounds the retries of a retryable failure.
+#[derive(Clone, Copy)]
+enum Retry {
+    /// The uploader retries the request later anyway.
+    Brief,
+    /// A failure would waste a restore, or the pages listed so far.
+    Persistent,
+    /// The first request of a command: persistent, unless the address seems to be wrong.
+    IfReachable,
+}
+
+impl Retry {
+    fn allows(self, failure: &Failure, retries: u32, elapsed: Duration) -> bool {
+        let has_budget = match (self, failure.cause) {
+            (Retry::Brief, _) | (Retry::IfReachable, Some(Cause::Unreachable)) => {
+                retries < 3 && elapsed < Duration::from_secs(10)
+            }
+            _ => elapsed < Duration::from_secs(30),
+        };
+        has_budget && failure.kind == StoreErrorKind::Retryable
+    }
+}
 
 pub(crate) struct Bucket {
     cloud: Cloud,
@@ -44,165 +54,10 @@ pub(crate) struct Bucket {
     access: Access,
     boundary: Boundary,
     client: Mutex<Arc<Client>>,
+    /// Set once the bucket asks for checksums. Some S3-compatible servers reject the header.
+    needs_checksum: AtomicBool,
+    first_page_retry: Retry,
     runtime: Option<Runtime>,
-}
-
-/// The library's client, with the credentials of one moment.
-struct Client {
-    store: Box<dyn Objects>,
-    /// The same with [`patience`].
-    reader: Box<dyn Objects>,
-    secrets: Vec<String>,
-}
-
-/// A member repeats what fails, and a tool should name a wrong address soon.
-fn haste() -> RetryConfig {
-    RetryConfig {
-        max_retries: 3,
-        retry_timeout: Duration::from_secs(10),
-        ..RetryConfig::default()
-    }
-}
-
-/// Reads follow a listing that has worked, and a failure ends a whole restore.
-fn patience() -> RetryConfig {
-    RetryConfig {
-        max_retries: 60,
-        retry_timeout: Duration::from_secs(30),
-        backoff: BackoffConfig {
-            init_backoff: Duration::from_millis(500),
-            max_backoff: Duration::from_secs(3),
-            base: 2.0,
-        },
-    }
-}
-
-/// Gives a builder the settings that it knows.
-macro_rules! configured {
-    ($builder:expr, $settings:expr, $wire:expr, $retry:expr) => {{
-        let known = $settings
-            .0
-            .iter()
-            .filter_map(|(name, value)| Some((name.parse().ok()?, value)));
-        let builder = known.fold($builder, |builder, (key, value)| {
-            builder.with_config(key, value)
-        });
-        builder.with_http_connector($wire).with_retry($retry)
-    }};
-}
-
-/// `None`: there are no credentials, so the library would ask the metadata address.
-fn build(
-    cloud: Cloud,
-    name: &str,
-    settings: &Settings,
-    wire: Wire,
-    retry: RetryConfig,
-) -> Option<object_store::Result<Box<dyn Objects>>> {
-    fn boxed(store: impl Objects) -> Box<dyn Objects> {
-        Box::new(store)
-    }
-    let uses_metadata = wire.uses_metadata;
-    match cloud {
-        Cloud::S3 => {
-            let builder = configured!(AmazonS3Builder::new(), settings, wire, retry);
-            let has = |key| builder.get_config_value(&key).is_some();
-            let has_own = has(S3::AccessKeyId)
-                || has(S3::SecretAccessKey)
-                || has(S3::WebIdentityTokenFile) && has(S3::RoleArn);
-            // Objects go one by one, and not every server has the request for many.
-            let builder = builder.with_config(S3::DisableBulkDelete, "true");
-            (has_own || uses_metadata).then(|| builder.with_bucket_name(name).build().map(boxed))
-        }
-        Cloud::Google => {
-            let builder = configured!(GoogleCloudStorageBuilder::new(), settings, wire, retry);
-            let has = |key| builder.get_config_value(&key).is_some();
-            let has_own = has(Google::ServiceAccount)
-                || has(Google::ServiceAccountKey)
-                || has(Google::ApplicationCredentials);
-            (has_own || uses_metadata).then(|| builder.with_bucket_name(name).build().map(boxed))
-        }
-        Cloud::Azure => {
-            let builder = configured!(MicrosoftAzureBuilder::new(), settings, wire, retry);
-            let has = |key| builder.get_config_value(&key).is_some();
-            let has_client = has(Azure::ClientId) && has(Azure::AuthorityId);
-            let has_own = has(Azure::AccessKey)
-                || has(Azure::SasKey)
-                || has(Azure::Token)
-                || has_client && (has(Azure::ClientSecret) || has(Azure::FederatedTokenFile));
-            (has_own || uses_metadata).then(|| builder.with_container_name(name).build().map(boxed))
-        }
-    }
-}
-
-impl Client {
-    fn new(
-        cloud: Cloud,
-        name: &str,
-        access: &Access,
-        boundary: &Boundary,
-    ) -> Result<Client, String> {
-        let settings = Settings::read(cloud, access)?;
-        let made = boundary.run(|| Client::of(cloud, name, access, &settings));
-        made.map_err(|why| panicked(&why, &settings.secrets()))?
-    }
-
-    fn of(
-        cloud: Cloud,
-        name: &str,
-        access: &Access,
-        settings: &Settings,
-    ) -> Result<Client, String> {
-        validate::settings(settings)?;
-        let endpoint = ENDPOINTS.iter().find_map(|name| settings.get(name));
-        let wire = Wire::new(endpoint, settings, access.uses_metadata)?;
-        let secrets = settings.secrets();
-        let [store, reader] =
-            [haste(), patience()].map(|retry| build(cloud, name, settings, wire.clone(), retry));
-        let (store, reader) = store.zip(reader).ok_or_else(|| {
-            if let Some(file) = &access.file {
-                let (file, wanted) = (file.display(), cloud.usual_variables());
-                return format!("{file} lacks credentials; it needs {wanted}, in lines of NAME=value");
-            }
-            format!(
-                "there are no credentials; set {}, or name a credentials file. To use the role of this machine, allow its metadata \
-                 address with ETCD_BACKUP_USE_METADATA=true",
-                cloud.usual_variables()
-            )
-        })?;
-        let explain = |why: object_store::Error| {
-            let (why, usual) = (hidden(why.to_string(), &secrets), cloud.usual_variables());
-            format!("{why}; check {usual}")
-        };
-        let (store, reader) = (store.map_err(explain)?, reader.map_err(explain)?);
-        Ok(Client {
-            store,
-            reader,
-            secrets,
-        })
-    }
-
-    /// Only the cause: the errors around it have the URL, whose query may be a token.
-    fn explain(&self, error: &object_store::Error) -> String {
-        let causes = std::iter::successors(Some(error as &dyn Error), |error| (*error).source());
-        let cause = causes.last().expect("the error itself").to_string();
-        let cause = cause.replace("Server returned non-2xx status code:", "the server answers");
-        hidden(cause, &self.secrets)
-    }
-}
-
-/// The library panics on some values from which it can't make a URL or a header.
-fn panicked(why: &contain::Panicked, secrets: &[String]) -> String {
-    let why = hidden(why.to_string(), secrets);
-    format!(
-        "{why}; check the endpoint and the credentials, also those that a token service returns"
-    )
-}
-
-fn hidden(text: String, secrets: &[String]) -> String {
-    // A short one would hide parts of words, and so show itself.
-    let secrets = secrets.iter().filter(|secret| secret.len() >= 6);
-    secrets.fold(text, |text, secret| text.replace(secret, "[hidden]"))
 }
 
 impl Bucket {
@@ -213,6 +68,7 @@ impl Bucket {
         prefix: &str,
         access: &Access,
         boundary: &Boundary,
+        is_written: bool,
     ) -> Result<Bucket, String> {
         let owner = boundary.clone();
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -220,7 +76,13 @@ impl Bucket {
             .on_thread_start(move || owner.adopt_thread())
             .build();
         Ok(Bucket {
-            client: Mutex::new(Arc::new(Client::new(cloud, name, access, boundary)?)),
+            client: Mutex::new(Arc::new(Client::new(cloud, name, access, boundary, false)?)),
+            needs_checksum: AtomicBool::new(false),
+            first_page_retry: if is_written {
+                Retry::Brief
+            } else {
+                Retry::IfReachable
+            },
             boundary: boundary.clone(),
             cloud,
             name: name.to_owned(),
@@ -230,33 +92,84 @@ impl Bucket {
         })
     }
 
-    /// After a failure it reads the files of credentials again, for the next request: they may have been renewed.
+    /// Sends an idempotent request. Reloads the credentials after a failure: they may have been renewed.
     fn run<T>(
         &self,
-        request: impl AsyncFnOnce(&Client) -> object_store::Result<T>,
+        retry: Retry,
+        request: impl AsyncFn(&Client) -> Result<T, Failure>,
     ) -> Result<T, StoreError> {
+        let (start, mut retries, mut has_reloaded) = (Instant::now(), 0, false);
+        loop {
+            let failure = match self.attempt(&request) {
+                Ok(response) => return Ok(response),
+                Err(failure) => failure,
+            };
+            if retry.allows(&failure, retries, start.elapsed()) {
+                std::thread::sleep(BACKOFF_MAX.min(BACKOFF_FIRST * 2_u32.saturating_pow(retries)));
+                retries += 1;
+                continue;
+            }
+            let Failure {
+                kind,
+                cause,
+                message,
+            } = failure;
+            if cause == Some(Cause::ChecksumRequired) {
+                self.needs_checksum.store(true, Ordering::Relaxed);
+            }
+            self.reload().map_err(|unusable| {
+                let why = message.trim_end_matches('.');
+                StoreError::new(
+                    kind,
+                    format!("{why}. New credentials can't be used: {unusable}"),
+                )
+            })?;
+            if has_reloaded || !matches!(cause, Some(Cause::ChecksumRequired | Cause::TokenExpired))
+            {
+                return Err(StoreError::new(kind, message));
+            }
+            has_reloaded = true;
+        }
+    }
+
+    fn attempt<T>(
+        &self,
+        request: &impl AsyncFn(&Client) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
         let client = lock(&self.client).clone();
         let runtime = self.runtime.as_ref().expect("until the drop");
-        let outcome = match self.boundary.run(|| runtime.block_on(request(&client))) {
-            Ok(outcome) => outcome.map_err(|failure| client.explain(&failure)),
-            Err(why) => Err(panicked(&why, &client.secrets)),
-        };
-        outcome
-            .map_err(|why| {
-                match Client::new(self.cloud, &self.name, &self.access, &self.boundary) {
-                    Ok(renewed) => *lock(&self.client) = Arc::new(renewed),
-                    Err(unusable) => {
-                        let why = why.trim_end_matches('.');
-                        return format!("{why}. New credentials can't be used: {unusable}");
-                    }
-                }
-                why
-            })
-            .map_err(StoreError::other)
+        match self.boundary.run(|| runtime.block_on(request(&client))) {
+            Ok(outcome) => outcome.map_err(|failure| Failure {
+                message: hidden(failure.message, &client.secrets),
+                ..failure
+            }),
+            Err(why) => Err(Failure::other(panicked(&why, &client.secrets))),
+        }
+    }
+
+    fn reload(&self) -> Result<(), String> {
+        let needs_checksum = self.needs_checksum.load(Ordering::Relaxed);
+        let client = Client::new(
+            self.cloud,
+            &self.name,
+            &self.access,
+            &self.boundary,
+            needs_checksum,
+        )?;
+        *lock(&self.client) = Arc::new(client);
+        Ok(())
     }
 
     fn path(&self, name: &str) -> Path {
         name.split('/').fold(self.prefix.clone(), Path::join)
+    }
+}
+
+/// Turns a missing object into `None`.
+fn found<T>(outcome: object_store::Result<T>) -> Result<Option<T>, Failure> {
+    match outcome.map_err(Failure::from) {
+        Err(failure) if failure.cause == Some(Cause::NoSuchObject) => Ok(None),
+        outcome => outcome.map(Some),
     }
 }
 
@@ -275,9 +188,12 @@ impl Place for Bucket {
         let (folder, mut options) = (folder.as_deref(), PaginatedListOptions::default());
         // Not every Azure server can start a listing at a name.
         let mut can_skip = !matches!(self.cloud, Cloud::Azure);
+        let mut retry = self.first_page_retry;
         for _ in 0..PAGES_MAX {
-            let page = self
-                .run(async |client| client.store.list_paginated(folder, options.clone()).await)?;
+            let page = self.run(retry, async |client| {
+                Ok(client.store.list_paginated(folder, options.clone()).await?)
+            })?;
+            retry = Retry::Persistent;
             let (offset, mut skip_to) = (options.offset.take(), None);
             for object in page.result.objects {
                 // A server that ignores the offset starts over, and is then listed in full.
@@ -318,37 +234,37 @@ impl Place for Bucket {
             max_keys: Some(1),
             ..PaginatedListOptions::default()
         };
-        self.run(async |client| client.store.list_paginated(Some(&prefix), options).await)
-            .map(drop)
+        self.run(Retry::Brief, async |client| {
+            Ok(client
+                .store
+                .list_paginated(Some(&prefix), options.clone())
+                .await?)
+        })
+        .map(drop)
     }
 
     fn get(&self, name: &str, size: u64) -> Result<Option<Bytes>, StoreError> {
         let (path, mut options) = (self.path(name), GetOptions::default());
         options.extensions.insert(Expected(size as usize));
-        self.run(
-            async |client| match client.reader.get_opts(&path, options).await {
-                Err(object_store::Error::NotFound { .. }) => Ok(None),
-                found => found?.bytes().await.map(Some),
-            },
-        )
+        self.run(Retry::Persistent, async |client| {
+            match found(client.store.get_opts(&path, options.clone()).await)? {
+                Some(object) => Ok(Some(object.bytes().await?)),
+                None => Ok(None),
+            }
+        })
     }
 
     fn put(&self, name: &str, bytes: Bytes) -> Result<(), StoreError> {
-        self.run(async |client| {
-            client
-                .store
-                .put(&self.path(name), bytes.into())
-                .await
-                .map(drop)
+        let path = self.path(name);
+        self.run(Retry::Brief, async |client| {
+            client.store.put(&path, bytes.clone().into()).await?;
+            Ok(())
         })
     }
 
     fn remove(&self, name: &str) -> Result<(), StoreError> {
-        self.run(
-            async |client| match client.store.delete(&self.path(name)).await {
-                Err(object_store::Error::NotFound { .. }) => Ok(()),
-                removed => removed,
-            },
-        )
+        self.run(Retry::Brief, async |client| {
+            found(client.store.delete(&self.path(name)).await).map(drop)
+        })
     }
 }
