@@ -4,6 +4,9 @@
 //! allows. A call that only reads is repeated at another endpoint when the connection breaks; a
 //! call that writes is not, because the server may have carried it out.
 
+use std::error::Error as _;
+use std::pin::Pin;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -31,6 +34,8 @@ use crate::stream::Stream;
 /// Pause after no endpoint could be connected to. It doubles each time, up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// A call without a deadline reports after this time why it has no connection.
+const REPORT_AFTER: Duration = Duration::from_secs(1);
 /// How long an endpoint may take before the next one is tried beside it.
 pub(crate) const HEAD_START: Duration = Duration::from_millis(100);
 /// The same for the first connection of a channel that spreads. etcd's client connects to all
@@ -124,6 +129,29 @@ pub struct Channel {
     options: Options,
     connections: Connections,
     state: Mutex<State>,
+    on_unreachable: Option<fn(&str)>,
+}
+
+/// A call's wait for a connection. It is reported on drop, so whichever timeout ends the call.
+struct Outage {
+    report: Option<fn(&str)>,
+    reason: Option<String>,
+}
+
+impl Outage {
+    fn report_once(&mut self) {
+        if let Some(reason) = &self.reason
+            && let Some(report) = self.report.take()
+        {
+            report(reason);
+        }
+    }
+}
+
+impl Drop for Outage {
+    fn drop(&mut self) {
+        self.report_once();
+    }
 }
 
 #[derive(Debug, Default)]
@@ -140,9 +168,36 @@ pub(crate) struct Connected {
     requests: SendRequest<Body>,
     /// `http://host:port`.
     base: String,
+    /// Owned by the task that drives it.
+    connection: Weak<std::sync::Mutex<Connection>>,
+}
+
+type Connection = http2::Connection<TokioIo<Greeted<transport::dial::Stream>>, Body, TokioExecutor>;
+
+/// Why a request has no response stream.
+pub(crate) struct SendError {
+    pub(crate) status: Status,
+    /// The server has certainly not processed the request (RFC 9113, section 8.7).
+    pub(crate) is_unprocessed: bool,
+}
+
+impl From<Status> for SendError {
+    fn from(status: Status) -> Self {
+        SendError {
+            status,
+            is_unprocessed: false,
+        }
+    }
 }
 
 impl Connected {
+    /// The server's current limit on concurrent streams; 0 after the connection has closed.
+    pub(crate) fn streams_max(&self) -> usize {
+        self.connection
+            .upgrade()
+            .map_or(0, |connection| lock(&connection).current_max_send_streams())
+    }
+
     pub(crate) fn is_closed(&self) -> bool {
         self.requests.is_closed()
     }
@@ -161,12 +216,19 @@ impl Connected {
         &self,
         request: Builder,
         body: Body,
-    ) -> Result<Response<Incoming>, Error> {
+    ) -> Result<Response<Incoming>, SendError> {
         let request = request
             .body(body)
             .map_err(|why| Status::internal(why.to_string()))?;
-        let answer = self.requests.clone().send_request(request).await;
-        let answer = answer.map_err(|why| broken(&why))?;
+        let answer = self.requests.clone().try_send_request(request).await;
+        let answer = answer.map_err(|mut why| {
+            let is_unsent = why.take_message().is_some();
+            let why = why.into_error();
+            SendError {
+                status: broken(&why),
+                is_unprocessed: is_unsent || is_refused(&why),
+            }
+        })?;
         if let Some(outcome) = Status::read(answer.headers()) {
             outcome?;
         }
@@ -199,6 +261,7 @@ impl Channel {
         Ok(Channel {
             options,
             connections,
+            on_unreachable: None,
             state: Mutex::new(State {
                 token,
                 ..State::default()
@@ -229,6 +292,13 @@ impl Channel {
     /// The same channel with another limit for answers.
     pub fn with_answers_up_to(mut self, bytes: usize) -> Self {
         self.options.message_bytes_max.1 = bytes;
+        self
+    }
+
+    /// Passes the connection error to `report` when a call is given up for lack of a connection, or
+    /// has no deadline and has waited a second for one.
+    pub fn on_unreachable(mut self, report: fn(&str)) -> Self {
+        self.on_unreachable = Some(report);
         self
     }
 
@@ -342,7 +412,7 @@ impl Channel {
             let mut receiver = receiver;
             Body::Whole(receiver.try_recv().ok())
         };
-        let connected = self.connected().await;
+        let connected = self.connected(None).await;
         let answer = self
             .send(&connected, method.info().path, body, None)
             .await?;
@@ -421,7 +491,7 @@ impl Channel {
     ) -> Result<Bytes, Error> {
         let mut repeats = 0;
         loop {
-            let connected = self.connected().await;
+            let connected = self.connected(deadline).await;
             let body = Body::Whole(Some(framed.clone()));
             let answer = match self
                 .send(&connected, method.info().path, body, deadline)
@@ -480,15 +550,29 @@ impl Channel {
         {
             request = request.header("token", token.clone());
         }
-        connected.send(request, body).await
+        connected
+            .send(request, body)
+            .await
+            .map_err(|why| why.status.into())
     }
 
     /// A connection to some endpoint. Waits until there is one.
-    async fn connected(&self) -> Connected {
-        let mut pause = PAUSE_MIN;
+    async fn connected(&self, deadline: Option<Instant>) -> Connected {
+        let (begun, mut pause) = (Instant::now(), PAUSE_MIN);
+        let mut outage = Outage {
+            report: self.on_unreachable,
+            reason: None,
+        };
         loop {
-            if let Ok(connected) = self.try_connect().await {
-                return connected;
+            match self.try_connect().await {
+                Ok(connected) => {
+                    outage.reason = None;
+                    return connected;
+                }
+                Err(why) => outage.reason = Some(why),
+            }
+            if deadline.is_none() && begun.elapsed() >= REPORT_AFTER {
+                outage.report_once();
             }
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(PAUSE_MAX);
@@ -560,7 +644,7 @@ pub(crate) fn open_boxed(
     endpoint: Endpoint,
     keepalive: (Duration, Duration),
     pings_when_idle: bool,
-) -> std::pin::Pin<Box<dyn Future<Output = Result<Connected, String>> + Send>> {
+) -> Pin<Box<dyn Future<Output = Result<Connected, String>> + Send>> {
     Box::pin(open(connections, endpoint, keepalive, pings_when_idle))
 }
 
@@ -590,8 +674,12 @@ async fn open(
     let (stream, greeting) = Greeted::new(stream);
     let opened = settings.handshake(TokioIo::new(stream)).await;
     let (requests, connection) = opened.map_err(|why| format!("{endpoint}: {why}"))?;
+    let driven = Arc::new(std::sync::Mutex::new(connection));
+    let connection = Arc::downgrade(&driven);
     // It ends when the last request and its sender are gone; a failure reaches the calls.
-    tokio::spawn(connection);
+    tokio::spawn(std::future::poll_fn(move |cx| {
+        Pin::new(&mut *lock(&driven)).poll(cx)
+    }));
     let why = match tokio::time::timeout(GREETING_MAX, greeting).await {
         Ok(Ok(Ok(true))) => None,
         Ok(Ok(Ok(false))) => Some("the server does not speak gRPC here".to_owned()),
@@ -607,7 +695,11 @@ async fn open(
         "http"
     };
     let base = format!("{scheme}://{}", endpoint.authority());
-    Ok(Connected { requests, base })
+    Ok(Connected {
+        requests,
+        base,
+        connection,
+    })
 }
 
 /// Whether a call may be made twice. Source: upstream `client/v3/retry.go`.
@@ -632,6 +724,24 @@ pub(crate) fn may_repeat(method: Method) -> bool {
             | Method::RoleGet
             | Method::RoleList
     )
+}
+
+/// Whether the server refused the stream, or excluded it when it closed the connection gracefully.
+fn is_refused(why: &hyper::Error) -> bool {
+    let cause = why.source().and_then(|why| why.downcast_ref::<h2::Error>());
+    cause
+        .filter(|why| why.is_remote())
+        .is_some_and(|why| match why.reason() {
+            Some(h2::Reason::NO_ERROR) => why.is_go_away(),
+            Some(h2::Reason::REFUSED_STREAM) => why.is_reset(),
+            _ => false,
+        })
+}
+
+pub(crate) fn lock<T>(value: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    value
+        .lock()
+        .unwrap_or_else(std::sync::PoisonError::into_inner)
 }
 
 /// A connection that broke, in grpc-go's words.

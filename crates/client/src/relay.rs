@@ -1,13 +1,16 @@
 //! Calls on behalf of others, for a proxy: messages stay encoded, and each call has its own token.
 //!
-//! All calls share one connection. After the status `Unavailable`, or a learner's refusal, new calls go to the next endpoint.
+//! Calls share one connection. Long-lived calls take at most half of the streams that the server
+//! allows on it, and then get additional connections, so that no call waits for them.
+//!
+//! After the status `Unavailable`, or a learner's refusal, new calls go to the next endpoint.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use proto::error::{Code, NOT_SUPPORTED_FOR_LEARNER};
+use proto::error::{Code, NOT_SUPPORTED_FOR_LEARNER, TOO_MANY_REQUESTS};
 use proto::methods::Method;
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -16,12 +19,17 @@ use transport::grpc::metadata::Metadata;
 use transport::grpc::status::Status;
 
 use crate::body::Body;
-use crate::channel::{Connected, HEAD_START, Options, WAITING_MAX, may_repeat, open_boxed};
+use crate::channel::{Connected, HEAD_START, Options, WAITING_MAX, lock, may_repeat, open_boxed};
 use crate::endpoint::{Connections, Endpoint, first_open, shuffle};
 use crate::stream::{Sender, Stream};
 
 /// Shortest time between two attempts to connect, however many calls wait.
 const DIAL_GAP: Duration = Duration::from_millis(100);
+/// Additional connections for long-lived calls. When all are full, such calls are refused.
+const EXTRA_CONNECTIONS_MAX: usize = 1024;
+/// Attempts to resend a request that the server did not process. By default nginx closes a
+/// connection after 1,000 requests.
+const RESENDS_MAX: usize = 8;
 
 /// The way of a proxy to a cluster.
 #[derive(Debug)]
@@ -44,13 +52,21 @@ struct State {
     dialed: Instant,
 }
 
-#[derive(Clone, Debug)]
-struct Link {
-    connected: Connected,
-    has_failed: Arc<AtomicBool>,
+type Link = Arc<Pool>;
+/// A connection. Each long-lived call holds one reference, so the count is the streams they use.
+type Slot = Arc<Connected>;
+
+/// The connections to one endpoint.
+#[derive(Debug)]
+struct Pool {
+    endpoint: usize,
+    connected: Slot,
+    /// For long-lived calls only. Each closes with its last call. Locked while one is opened.
+    extra: Mutex<Vec<Weak<Connected>>>,
+    has_failed: AtomicBool,
 }
 
-impl Link {
+impl Pool {
     fn note(&self, why: impl Into<Status>) -> Status {
         let why = why.into();
         if why.code == Code::Unavailable || is_of_learner(&why) {
@@ -64,6 +80,7 @@ impl Link {
 pub struct Relayed {
     stream: Stream,
     link: Link,
+    _slot: Option<Slot>,
 }
 
 impl Relayed {
@@ -142,9 +159,7 @@ impl Relay {
         loop {
             let link = self.link().await?;
             let answer = async {
-                let (unused, _) = mpsc::channel(1);
-                let body = Body::Whole(Some(framed.clone()));
-                let mut call = self.send(link, method, metadata, body, unused).await?;
+                let mut call = self.send(link, method, metadata, &framed, false).await?;
                 match (call.next().await?, call.next().await?) {
                     (Some(message), None) => Ok(message),
                     _ => Err(Status::internal(
@@ -171,19 +186,9 @@ impl Relay {
         first: &[u8],
     ) -> Result<Relayed, Status> {
         let first = self.framed(first)?;
-        let (sender, receiver) = mpsc::channel(WAITING_MAX);
-        let body = if method.info().kind.client_streams() {
-            sender.try_send(first).expect("a new queue has room");
-            Body::Messages(receiver)
-        } else {
-            Body::Whole(Some(first))
-        };
-        let mut link = self.link().await?;
-        if method == Method::Snapshot {
-            let next = self.state.lock().await.next;
-            link = self.dial(next).await.map_err(unavailable)?.1;
-        }
-        self.send(link, method, metadata, body, sender).await
+        let stays_open = method.info().kind.client_streams();
+        self.send(self.link().await?, method, metadata, &first, stays_open)
+            .await
     }
 
     fn framed(&self, message: &[u8]) -> Result<Bytes, Status> {
@@ -191,25 +196,99 @@ impl Relay {
         Ok(frame::prefixed(message))
     }
 
+    /// Starts a call. `stays_open`: more messages may follow `first`.
     async fn send(
         &self,
-        link: Link,
+        mut link: Link,
         method: Method,
         metadata: &Metadata,
-        body: Body,
-        sender: mpsc::Sender<Bytes>,
+        first: &Bytes,
+        stays_open: bool,
     ) -> Result<Relayed, Status> {
-        let mut request = link.connected.request(method.info().path);
-        if metadata.wants_leader {
-            request = request.header("hasleader", "true");
+        let mut resends = 0;
+        loop {
+            let slot = match method {
+                Method::Snapshot => Some(Arc::new(self.dial_beside(&link).await?)),
+                Method::Watch | Method::Observe | Method::Lock | Method::Campaign => {
+                    Some(self.reserve(&link).await?)
+                }
+                _ => None,
+            };
+            let connected = slot.as_ref().unwrap_or(&link.connected);
+            let mut request = connected.request(method.info().path);
+            if metadata.wants_leader {
+                request = request.header("hasleader", "true");
+            }
+            if let Some(token) = &metadata.token {
+                request = request.header("token", token);
+            }
+            let (sender, receiver) = mpsc::channel(WAITING_MAX);
+            let body = if stays_open {
+                sender
+                    .try_send(first.clone())
+                    .expect("a new queue has room");
+                Body::Messages(receiver)
+            } else {
+                Body::Whole(Some(first.clone()))
+            };
+            let why = match connected.send(request, body).await {
+                Ok(answer) => {
+                    let stream = Stream::new(answer, self.options.message_bytes_max.1, sender);
+                    return Ok(Relayed {
+                        stream,
+                        link,
+                        _slot: slot,
+                    });
+                }
+                Err(why) => why,
+            };
+            let status = link.note(why.status);
+            if !why.is_unprocessed || resends == RESENDS_MAX {
+                return Err(status);
+            }
+            resends += 1;
+            link = self.link().await?;
         }
-        if let Some(token) = &metadata.token {
-            request = request.header("token", token);
-        }
-        let answer = link.connected.send(request, body).await;
-        let answer = answer.map_err(|why| link.note(why))?;
-        let stream = Stream::new(answer, self.options.message_bytes_max.1, sender);
-        Ok(Relayed { stream, link })
+    }
+
+    /// Reserves a stream for a long-lived call, on a new connection if necessary.
+    async fn reserve(&self, pool: &Pool) -> Result<Slot, Status> {
+        let reserve = async {
+            let mut extra = pool.extra.lock().await;
+            // The other half is for short calls, such as the `Unlock` that the long ones wait for.
+            if Arc::strong_count(&pool.connected) <= pool.connected.streams_max() / 2 {
+                return Ok(pool.connected.clone());
+            }
+            extra.retain(|connected| connected.strong_count() > 0);
+            let has_capacity =
+                |slot: &Slot| !slot.is_closed() && Arc::strong_count(slot) <= slot.streams_max();
+            if let Some(slot) = extra
+                .iter()
+                .rev()
+                .filter_map(Weak::upgrade)
+                .find(has_capacity)
+            {
+                return Ok(slot);
+            }
+            if extra.len() >= EXTRA_CONNECTIONS_MAX {
+                return Err(Status::from(&TOO_MANY_REQUESTS));
+            }
+            let slot = Arc::new(self.dial_beside(pool).await?);
+            extra.push(Arc::downgrade(&slot));
+            tracing::info!(
+                limit = slot.streams_max(),
+                connections = extra.len() + 1,
+                "opened another connection, because the server limits concurrent streams"
+            );
+            Ok(slot)
+        };
+        let reserved = timeout(self.options.dial_timeout, reserve).await;
+        reserved.map_err(|_| unavailable("i/o timeout".to_owned()))?
+    }
+
+    /// Opens another connection, to the pool's endpoint if possible.
+    async fn dial_beside(&self, pool: &Pool) -> Result<Connected, Status> {
+        Ok(self.dial(pool.endpoint).await.map_err(unavailable)?.1)
     }
 
     /// The shared connection.
@@ -227,7 +306,13 @@ impl Relay {
             loop {
                 state.dialed = Instant::now();
                 match self.dial(state.next).await {
-                    Ok((index, link)) => {
+                    Ok((index, connected)) => {
+                        let link = Arc::new(Pool {
+                            endpoint: index,
+                            connected: Arc::new(connected),
+                            extra: Mutex::default(),
+                            has_failed: AtomicBool::new(false),
+                        });
                         *lock(&self.unreachable) = None;
                         state.next = index;
                         return state.link.insert(link).clone();
@@ -251,20 +336,12 @@ impl Relay {
         })
     }
 
-    async fn dial(&self, first: usize) -> Result<(usize, Link), String> {
+    async fn dial(&self, first: usize) -> Result<(usize, Connected), String> {
         let open = |endpoint| {
             let (connections, keepalive) = (self.connections.clone(), self.options.keepalive);
             open_boxed(connections, endpoint, keepalive, self.pings_when_idle)
         };
-        let (index, connected) = first_open(&self.endpoints(), first, HEAD_START, open).await?;
-        let has_failed = Arc::default();
-        Ok((
-            index,
-            Link {
-                connected,
-                has_failed,
-            },
-        ))
+        first_open(&self.endpoints(), first, HEAD_START, open).await
     }
 }
 
@@ -278,10 +355,6 @@ fn unavailable(why: String) -> Status {
         Code::Unavailable,
         format!("the proxy reaches no member: {why}"),
     )
-}
-
-fn lock<T>(value: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    value.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

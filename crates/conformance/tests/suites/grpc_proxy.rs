@@ -1,6 +1,7 @@
 //! The gRPC proxy: its command line, namespace, cache, leases, registration, TLS and HTTP. Its watches
 //! are in [`watches`].
 
+mod streams;
 mod watches;
 
 use std::net::SocketAddr;

@@ -8,22 +8,22 @@ use pb::watch_request::RequestUnion;
 
 use super::*;
 
-struct Watch(Call);
+pub(super) struct Watch(pub(super) Call);
 
 impl Watch {
-    async fn open(client: &Grpc) -> Watch {
+    pub(super) async fn open(client: &Grpc) -> Watch {
         Watch(client.open(grpc::WATCH).await.expect("a stream"))
     }
 
     /// A stream with one watcher.
-    async fn of(client: &Grpc, request: pb::WatchCreateRequest) -> Watch {
+    pub(super) async fn of(client: &Grpc, request: pb::WatchCreateRequest) -> Watch {
         let mut watch = Watch::open(client).await;
         let created = watch.create(request).await;
         assert!(!created.canceled, "{created:?}");
         watch
     }
 
-    async fn send(&mut self, request: RequestUnion) {
+    pub(super) async fn send(&mut self, request: RequestUnion) {
         let request_union = Some(request);
         self.0
             .send(&pb::WatchRequest { request_union })
@@ -31,19 +31,19 @@ impl Watch {
             .expect("sent");
     }
 
-    async fn create(&mut self, request: pb::WatchCreateRequest) -> pb::WatchResponse {
+    pub(super) async fn create(&mut self, request: pb::WatchCreateRequest) -> pb::WatchResponse {
         self.send(RequestUnion::CreateRequest(request)).await;
         let answer = self.next().await;
         assert!(answer.created, "{answer:?}");
         answer
     }
 
-    async fn next(&mut self) -> pb::WatchResponse {
+    pub(super) async fn next(&mut self) -> pb::WatchResponse {
         self.0.next().await.expect("an answer").expect("no end")
     }
 
     /// Checks that the next events have exactly these revisions.
-    async fn expect(&mut self, revisions: impl IntoIterator<Item = i64>) {
+    pub(super) async fn expect(&mut self, revisions: impl IntoIterator<Item = i64>) {
         let (expected, mut seen) = (Vec::from_iter(revisions), Vec::new());
         while seen.len() < expected.len() {
             let answer = self.next().await;
@@ -60,7 +60,7 @@ impl Watch {
     }
 }
 
-fn key(key: &'static str) -> pb::WatchCreateRequest {
+pub(super) fn key(key: &'static str) -> pb::WatchCreateRequest {
     pb::WatchCreateRequest {
         key: key.into(),
         ..Default::default()
@@ -76,7 +76,7 @@ fn from(start_revision: i64) -> pb::WatchCreateRequest {
     }
 }
 
-async fn member_has(member: &Server, watches: u64) {
+pub(super) async fn member_has(member: &Server, watches: u64) {
     let count = || {
         metric(
             member.socket(),

@@ -2,26 +2,17 @@
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::{Rc, Weak};
-use std::time::Duration;
 
-use client::Relayed;
-use proto::etcdserverpb::watch_request::RequestUnion;
-use proto::etcdserverpb::{WatchProgressRequest, WatchRequest, WatchResponse};
+use proto::etcdserverpb::WatchResponse;
 use tokio::sync::Notify;
-use tokio::task::{AbortHandle, spawn_local, yield_now};
+use tokio::task::{AbortHandle, spawn_local};
 use tokio::time::{Instant, sleep_until};
-use transport::grpc::status::Status;
 
 use super::group::{self, Group};
 use super::outbox::Batch;
+use super::upstream::{Failure, PROGRESS_TIMEOUT, Watch};
 use super::{NO_ID, Progress, State, Watcher};
 use crate::grpc::namespace;
-
-/// A request for progress is repeated after this time. etcd drops those that it can't answer yet.
-const PROGRESS_TIMEOUT: Duration = Duration::from_millis(500);
-/// After this many answers or bytes of a member, the clients' connections have their turn.
-const ANSWERS_AT_ONCE: usize = 16;
-const BYTES_AT_ONCE: usize = 128 << 10;
 
 pub struct Feed {
     group: Rc<Group>,
@@ -44,7 +35,7 @@ impl Drop for Feed {
 
 impl Feed {
     /// A feed from revision `next` on. `call` is an open watch that begins there, at the present.
-    pub fn start(group: &Rc<Group>, next: i64, call: Option<Relayed>) -> Rc<Feed> {
+    pub fn start(group: &Rc<Group>, next: i64, call: Option<Watch>) -> Rc<Feed> {
         let count = &group.proxy.watches.feeds;
         count.set(count.get() + 1);
         let feed = Rc::new(Feed {
@@ -120,8 +111,8 @@ impl Feed {
         watchers
     }
 
-    /// Passes on an answer of the member. Returns its size.
-    fn receive(self: &Rc<Self>, mut answer: WatchResponse) -> usize {
+    /// Passes on an answer of the member.
+    fn receive(self: &Rc<Self>, mut answer: WatchResponse) {
         let proxy = &self.group.proxy;
         let header = answer.header.unwrap_or_default();
         for event in &mut answer.events {
@@ -133,7 +124,7 @@ impl Feed {
         let batch = Batch::new(answer);
         if is_canceled {
             self.cancel(&batch, compacted);
-            return 0;
+            return;
         }
         proxy.watches.header.set(header);
         match batch.revisions() {
@@ -156,7 +147,6 @@ impl Feed {
                 self.advance(header.revision + 1);
             }
         }
-        batch.len()
     }
 
     fn send_events(&self, batch: &Rc<Batch>, first: i64) {
@@ -249,8 +239,7 @@ impl Feed {
 }
 
 /// Reads the member's answers until the feed is dropped.
-async fn follow(feed: &Weak<Feed>, mut call: Relayed, wanted: &Notify) -> Result<(), Status> {
-    let (mut answers, mut bytes) = (0, 0);
+async fn follow(feed: &Weak<Feed>, mut call: Watch, wanted: &Notify) -> Result<(), Failure> {
     // When the open request for progress was sent. One at a time, so that no answer is too old.
     let mut asked: Option<Instant> = None;
     loop {
@@ -261,7 +250,7 @@ async fn follow(feed: &Weak<Feed>, mut call: Relayed, wanted: &Notify) -> Result
             }
         };
         let answer = tokio::select! {
-            answer = group::next(&mut call) => Some(answer?),
+            answer = call.next() => Some(answer?),
             () = progress_is_due => None,
         };
         let Some(feed) = feed.upgrade() else {
@@ -271,8 +260,7 @@ async fn follow(feed: &Weak<Feed>, mut call: Relayed, wanted: &Notify) -> Result
             asked = feed.begin_progress().then(Instant::now);
             drop(feed);
             if asked.is_some() {
-                let request_union = Some(RequestUnion::ProgressRequest(WatchProgressRequest {}));
-                call.sender().send(&WatchRequest { request_union }).await;
+                call.request_progress();
             }
             continue;
         };
@@ -280,11 +268,6 @@ async fn follow(feed: &Weak<Feed>, mut call: Relayed, wanted: &Notify) -> Result
         if answer.watch_id == NO_ID && revision + 1 >= feed.next.get() {
             asked = None;
         }
-        (answers, bytes) = (answers + 1, bytes + feed.receive(answer));
-        drop(feed);
-        if answers >= ANSWERS_AT_ONCE || bytes >= BYTES_AT_ONCE {
-            (answers, bytes) = (0, 0);
-            yield_now().await;
-        }
+        feed.receive(answer);
     }
 }

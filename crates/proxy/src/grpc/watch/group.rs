@@ -8,26 +8,21 @@ use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-use client::Relayed;
 use http::HeaderValue;
 use prost::Message as _;
-use proto::error::{self, Code};
-use proto::etcdserverpb::watch_request::RequestUnion;
-use proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
-use proto::methods::Method;
-use tokio::time::{sleep, timeout};
-use transport::grpc::frame;
+use proto::error::Code;
+use proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
+use tokio::time::sleep;
 use transport::grpc::metadata::Metadata;
 use transport::grpc::status::Status;
 
 use super::feed::Feed;
 use super::outbox::Batch;
+use super::upstream::{Failure, Kind, Watch};
 use super::{NO_ID, State, Watcher};
 use crate::grpc::shared::{Entry, Shared};
 use crate::grpc::{Proxy, namespace};
 
-/// Time for a member to create a watch.
-const TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause after a watch has failed.
 const PAUSE: Duration = Duration::from_millis(250);
 
@@ -46,6 +41,8 @@ pub struct Watchers {
     waiting: RefCell<Vec<Weak<Watcher>>>,
     is_admitting: Cell<bool>,
     has_failed: Cell<bool>,
+    /// Whether its watches get streams of their own.
+    is_isolated: Cell<bool>,
 }
 
 /// The group for a client's request.
@@ -80,6 +77,7 @@ pub fn of(
             waiting: RefCell::default(),
             is_admitting: Cell::new(false),
             has_failed: Cell::new(false),
+            is_isolated: Cell::new(false),
         }
     })
 }
@@ -116,7 +114,7 @@ async fn admit_all(group: Rc<Group>) {
 fn place(
     group: &Rc<Group>,
     watchers: impl Iterator<Item = Rc<Watcher>>,
-    call: Relayed,
+    call: Watch,
     created: WatchResponse,
 ) {
     let header = created.header.unwrap_or_default();
@@ -165,32 +163,35 @@ pub fn refuse(watchers: impl Iterator<Item = Rc<Watcher>>, refusal: WatchRespons
 
 impl Watchers {
     /// Opens a watch at a member, and waits for its first answer.
-    pub async fn open(&self, start_revision: i64) -> Result<(Relayed, WatchResponse), Status> {
+    pub async fn open(&self, start_revision: i64) -> Result<(Watch, WatchResponse), Failure> {
         let create = WatchCreateRequest {
             start_revision,
             ..self.request.clone()
         };
-        let request_union = Some(RequestUnion::CreateRequest(create));
-        let request = WatchRequest { request_union }.encode_to_vec();
-        let open = async {
-            let mut call = self
-                .proxy
-                .relay
-                .stream(Method::Watch, &self.metadata, &request)
-                .await?;
-            let first = next(&mut call).await?;
-            Ok((call, first))
+        let kind = match start_revision {
+            _ if self.is_isolated.get() => Kind::Isolated,
+            0 => Kind::Live,
+            _ => Kind::History,
         };
-        timeout(TIMEOUT, open)
-            .await
-            .map_err(|_| Status::from(&error::TIMEOUT))?
+        Watch::open(&self.proxy, &self.metadata, kind, create).await
     }
 
     /// Lets watchers try again after a failure, or ends their streams. `is_new`: the watch could not
     /// even be opened.
-    pub fn fail(&self, watchers: impl Iterator<Item = Rc<Watcher>>, why: &Status, is_new: bool) {
+    pub fn fail(
+        &self,
+        watchers: impl Iterator<Item = Rc<Watcher>>,
+        failure: &Failure,
+        is_new: bool,
+    ) {
+        let why = &failure.status;
         tracing::debug!(error = %why.message, "a watch at a member has failed");
         self.has_failed.set(true);
+        if failure.is_shared && why.code == Code::ResourceExhausted {
+            // An oversized response ends the whole stream. On separate streams only its watch fails.
+            self.is_isolated.set(true);
+            return watchers.for_each(|watcher| admit(&watcher));
+        }
         // A member that stops cancels its calls.
         let may_pass = matches!(why.code, Code::Unavailable | Code::Canceled);
         for watcher in watchers {
@@ -216,10 +217,4 @@ impl Watchers {
         feeds.retain(|feed| feed.strong_count() > 0);
         feeds.push(Rc::downgrade(feed));
     }
-}
-
-/// The next answer of a watch.
-pub async fn next(call: &mut Relayed) -> Result<WatchResponse, Status> {
-    let ended = || Status::new(Code::Unavailable, "the member has ended the watch");
-    frame::decode(call.next().await?.ok_or_else(ended)?)
 }

@@ -1,5 +1,5 @@
 //! Serves watch streams. Watchers that ask for the same events with the same token form a [`group`],
-//! and share a [`feed`]: one watch at a member.
+//! and share a [`feed`]: one watch at a member. Feeds share the streams of [`upstream`].
 //!
 //! ```text
 //! member ──> feed ──one encoded batch──> the outbox of each stream ──> client
@@ -14,6 +14,7 @@
 mod feed;
 mod group;
 mod outbox;
+mod upstream;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -47,6 +48,7 @@ const NO_ID: i64 = -1;
 #[derive(Default)]
 pub struct Watches {
     groups: Groups,
+    streams: upstream::Streams,
     /// The last header of a member, for answers of the proxy itself.
     header: Cell<ResponseHeader>,
     pub watchers: Cell<u64>,
