@@ -134,6 +134,15 @@ impl Fault {
         )
     }
 
+    /// A data file is a symbolic link.
+    pub(crate) fn symlink(path: impl std::fmt::Display) -> Fault {
+        let text = format!(
+            "{path} is a symbolic link, which is not followed; stop the member and replace the link with the file that it points to. \
+             To keep the data on another disk, link or mount the whole data directory."
+        );
+        Fault::new(FaultKind::ReadFailed, text)
+    }
+
     /// The disk that holds `object` is full.
     pub fn no_space(object: impl Display, error: &io::Error) -> Fault {
         Fault::new(

@@ -81,7 +81,7 @@ pub(super) fn generations(disk: &dyn Disk, dir: &Path) -> Result<Generations, Fa
 pub(super) fn check(disk: &dyn Disk, path: &Path, generation: u64, end: u64) -> Result<(), Fault> {
     let read_failed = |error: std::io::Error| Fault::read_failed(path.display(), &error);
     let file = disk.open(path, disk::Open::Read).map_err(read_failed)?;
-    file.uncache(0, end.next_multiple_of(4096));
+    file.uncache(0, end);
     let mut log = begin_log(&*file, path, generation)?;
     while log.end < end {
         let Some((payload, writer)) = next_frame(&*file, &log).map_err(read_failed)? else {

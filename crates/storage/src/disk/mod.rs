@@ -27,10 +27,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 pub use memory::MemDisk;
+pub(crate) use os::is_symlink_error;
 pub use os::{OsDisk, OsDiskUnsynced};
 
 /// Unit of atomic writes: after a crash, a sector is either old or new, never mixed.
 pub const SECTOR_BYTES: usize = 512;
+
+/// The largest folio of Linux's page cache with 4 KiB pages. The kernel evicts only whole folios.
+pub const CACHE_UNIT_BYTES: u64 = 2 << 20;
 
 /// Modes of [`Disk::open`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,11 +118,16 @@ pub trait File: Send + Sync {
     fn sync(&self) -> io::Result<()>;
 
     /// Asks that the next read of these bytes comes from the disk, not from a copy in memory.
+    /// The range is rounded outwards to [`CACHE_UNIT_BYTES`].
     fn uncache(&self, _offset: u64, _bytes: u64) {}
 }
 
 /// A held lock. Dropping it releases the lock.
-pub trait Lock: Send + Sync {}
+pub trait Lock: Send + Sync {
+    /// Removes the file when the lock is dropped, unless its path names another file by then. No effect
+    /// on a simulated disk, where dropping a lock stands for the death of its process.
+    fn remove_on_release(&mut self) {}
+}
 
 /// Fills `buffer` from `offset`, or fails with `UnexpectedEof`.
 pub fn read_exact_at(file: &dyn File, offset: u64, buffer: &mut [u8]) -> io::Result<()> {

@@ -8,7 +8,7 @@
 use std::fs::{DirBuilder, OpenOptions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::{Disk, File, Lock, Open};
@@ -28,9 +28,27 @@ struct OsFile(std::fs::File);
 struct OsFileUnsynced(OsFile);
 
 /// The open file; closing it releases the `flock`.
-struct OsLock(
-    #[expect(dead_code, reason = "kept open: closing it releases the lock")] std::fs::File,
-);
+struct OsLock {
+    file: std::fs::File,
+    path: PathBuf,
+    removes_file: bool,
+}
+
+impl OsLock {
+    fn has_its_name(&self) -> io::Result<bool> {
+        let held = self.file.metadata()?;
+        match std::fs::metadata(&self.path) {
+            Ok(named) => Ok((named.dev(), named.ino()) == (held.dev(), held.ino())),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// Whether a file could not be opened because it is a symbolic link.
+pub(crate) fn is_symlink_error(error: &io::Error) -> bool {
+    error.raw_os_error() == Some(rustix::io::Errno::LOOP.raw_os_error())
+}
 
 impl Disk for OsDisk {
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -82,14 +100,13 @@ impl Disk for OsDisk {
             file.try_lock()?;
             // The previous holder may have removed the file just before it released the lock. Then
             // this lock is on a file without a name, so try again.
-            let held = file.metadata()?;
-            match std::fs::metadata(path) {
-                Ok(named) if (named.dev(), named.ino()) == (held.dev(), held.ino()) => {
-                    return Ok(Box::new(OsLock(file)));
-                }
-                Ok(_) => {}
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                Err(error) => return Err(error),
+            let lock = OsLock {
+                file,
+                path: path.to_owned(),
+                removes_file: false,
+            };
+            if lock.has_its_name()? {
+                return Ok(Box::new(lock));
             }
         }
     }
@@ -174,6 +191,10 @@ impl File for OsFileUnsynced {
     fn sync(&self) -> io::Result<()> {
         Ok(())
     }
+
+    fn uncache(&self, offset: u64, bytes: u64) {
+        File::uncache(&self.0, offset, bytes);
+    }
 }
 
 fn options(how: Open) -> OpenOptions {
@@ -216,11 +237,26 @@ impl File for OsFile {
 
     #[cfg(target_os = "linux")]
     fn uncache(&self, offset: u64, bytes: u64) {
-        if let Some(bytes) = std::num::NonZero::new(bytes) {
+        if bytes > 0 {
+            let start = offset - offset % super::CACHE_UNIT_BYTES;
+            let end = (offset + bytes).next_multiple_of(super::CACHE_UNIT_BYTES);
+            let length = std::num::NonZero::new(end - start);
             // Only advice: a file system may refuse it.
-            let _ = rustix::fs::fadvise(&self.0, offset, Some(bytes), rustix::fs::Advice::DontNeed);
+            let _ = rustix::fs::fadvise(&self.0, start, length, rustix::fs::Advice::DontNeed);
         }
     }
 }
 
-impl Lock for OsLock {}
+impl Lock for OsLock {
+    fn remove_on_release(&mut self) {
+        self.removes_file = true;
+    }
+}
+
+impl Drop for OsLock {
+    fn drop(&mut self) {
+        if self.removes_file && self.has_its_name().unwrap_or(false) {
+            let _ = std::fs::remove_file(&self.path);
+        }
+    }
+}

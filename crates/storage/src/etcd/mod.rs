@@ -85,6 +85,9 @@ fn write_new(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<(), Fault> {
 }
 
 fn unreadable(path: &Path, error: &io::Error) -> Fault {
+    if crate::disk::is_symlink_error(error) {
+        return Fault::symlink(path.display());
+    }
     let kind = match error.kind() {
         io::ErrorKind::PermissionDenied => FaultKind::Permission,
         _ => FaultKind::ReadFailed,

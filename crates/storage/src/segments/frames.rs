@@ -87,10 +87,12 @@ impl Frames {
         (places, stored)
     }
 
-    /// See [`File::uncache`].
+    /// Evicts the units of the page cache that begin within these bytes. A pass over the file thus
+    /// evicts each unit once, and does not discard its own readahead.
     pub(super) fn uncache(&self, file: &dyn File, offset: u64, length: usize) {
         let (_, stored) = self.around(offset, length);
-        file.uncache(stored.start, stored.end - stored.start);
+        let start = stored.start.next_multiple_of(crate::disk::CACHE_UNIT_BYTES);
+        file.uncache(start, stored.end.saturating_sub(start));
     }
 
     /// Reads plain bytes with one read of the file. A frame that does not unpack is `InvalidData`.

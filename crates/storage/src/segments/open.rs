@@ -245,7 +245,7 @@ impl Reader {
         end.end = end.end.min(segment.flushed);
         segment.file.close();
         if let Ok(file) = segment.file.file() {
-            file.uncache(0, 2 * 4096);
+            file.uncache(0, HEADER_BYTES);
             file.uncache(end.end, segment.footer.unwrap_or(0));
         }
         let mut reader = Reader::of(&segment.shared, segment.file.clone(), &end)?;

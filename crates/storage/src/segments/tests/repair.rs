@@ -194,3 +194,52 @@ fn headers_and_footers_are_made_again_from_sound_records_only() {
         assert!(content(&cut, path) == sound);
     }
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+#[allow(clippy::disallowed_methods, reason = "reads the kernel's I/O counters")]
+fn a_scrub_reads_everything_from_the_device() {
+    use crate::disk::{Disk as _, Open, OsDisk};
+    let device_bytes = |work: &dyn Fn()| {
+        let count = || {
+            let text = std::fs::read_to_string("/proc/thread-self/io").unwrap_or_default();
+            text.lines()
+                .find_map(|line| line.strip_prefix("read_bytes: ")?.parse::<u64>().ok())
+                .unwrap_or(0)
+        };
+        let before = count();
+        work();
+        count() - before
+    };
+    let dir = tempfile::tempdir().unwrap();
+    let probe = OsDisk
+        .open(&dir.path().join("probe"), Open::Create)
+        .unwrap();
+    probe
+        .write_at(0, &[1; 8192])
+        .and_then(|()| probe.sync())
+        .unwrap();
+    probe.uncache(0, 2 << 20);
+    if device_bytes(&|| assert!(probe.read_at(0, &mut [0]).is_ok())) == 0 {
+        return eprintln!("skipped: this file system counts no device reads");
+    }
+    let options = SegmentsOptions {
+        segment_bytes: 64 << 20,
+        ..small()
+    };
+    let mut segments =
+        Segments::create(Arc::new(OsDisk), dir.path().join("store"), options).unwrap();
+    for main in 1..=900 {
+        segments.append(rev(main), false, kv("k", main, main, 1, &[7; 10_000]));
+    }
+    flush(&MemDisk::new(), &mut segments);
+    let view = segments.view();
+    let read = device_bytes(&|| {
+        let mut next = Some(Revision::default());
+        while let Some(from) = next {
+            next = view.scrub(from).next;
+        }
+    });
+    println!("{read} bytes came from the device");
+    assert!(read >= 9_000_000);
+}
