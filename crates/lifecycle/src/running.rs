@@ -183,7 +183,11 @@ impl Running {
             End::Fault(_) | End::Restart(_) | End::DataGone(_) => {
                 threads.abort();
                 member.close_records();
-                return Remains { threads, data };
+                return Remains {
+                    threads,
+                    data,
+                    is_aborted: true,
+                };
             }
         }
         log_closing(&config, "closing etcd server");
@@ -216,7 +220,11 @@ impl Running {
         }
         member.close_records();
         log_closing(&config, "closed etcd server");
-        Remains { threads, data }
+        Remains {
+            threads,
+            data,
+            is_aborted: false,
+        }
     }
 }
 
@@ -225,11 +233,16 @@ impl Running {
 pub struct Remains {
     threads: Threads,
     data: Data,
+    /// Whether the threads have not been waited for yet.
+    is_aborted: bool,
 }
 
 impl Remains {
-    /// Waits for nothing and frees nothing, because the process ends.
+    /// Removes the lock file if it can, and frees nothing, because the process ends.
     pub fn leave(mut self) {
+        if self.is_aborted {
+            self.threads.wait_for_end(member::threads::END_TIMEOUT);
+        }
         // Threads that are left may still write, and then the directory stays locked.
         if self.threads.have_ended() {
             self.data.dir = None;

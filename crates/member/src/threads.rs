@@ -88,8 +88,8 @@ pub const NO_SPACE_RETRY: Duration = Duration::from_millis(500);
 
 /// Give up the last checkpoint if the disk finishes no write or sync for this long.
 const DISK_TIMEOUT: Duration = Duration::from_millis(1_400);
-/// Time limit for the threads to end after the last checkpoint.
-const END_TIMEOUT: Duration = Duration::from_millis(500);
+/// Time limit for the threads to end if there was no last checkpoint.
+pub const END_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time until the log says that the last checkpoint is still being written,
 /// and until each repetition.
 const REPORT_FIRST: Duration = Duration::from_secs(1);
@@ -300,9 +300,9 @@ impl Threads {
             alarm: alarm.clone(),
         };
         threads.spawn("log", move || log.run())?;
-        let installer = log_inbox.clone();
+        let (installer, spare_alarm) = (log_inbox.clone(), alarm.clone());
         threads.spawn("log-spare", move || {
-            prepare_spares(&spare_inbox, &installer)
+            prepare_spares(&spare_inbox, &installer, &spare_alarm)
         })?;
         replica.install(ReplicaDriver {
             replica: core,
@@ -368,11 +368,21 @@ impl Threads {
         self.apply.send(ApplyInput::Stop(done));
         let left_out = self.wait_for_checkpoint(&written, timeout).err();
         self.abort();
-        let deadline = Instant::now() + END_TIMEOUT;
+        // A disk that has just written the checkpoint does not hang, so its last sync is worth the wait.
+        self.wait_for_end(if left_out.is_none() {
+            DISK_TIMEOUT
+        } else {
+            END_TIMEOUT
+        });
+        left_out
+    }
+
+    /// Waits until the threads have ended after [`Threads::abort`], at most `timeout`.
+    pub fn wait_for_end(&self, timeout: Duration) {
+        let deadline = Instant::now() + timeout;
         while !self.have_ended() && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(2));
         }
-        left_out
     }
 
     /// Lets the threads end without a checkpoint, and does not wait for them.
@@ -593,9 +603,13 @@ fn warn_if_slow(began: Instant) {
     }
 }
 
-fn prepare_spares(jobs: &Receiver<SpareJob>, log: &Inbox<LogInput>) {
+fn prepare_spares(jobs: &Receiver<SpareJob>, log: &Inbox<LogInput>, alarm: &Alarm) {
     for job in jobs {
-        log.push(LogInput::Spare(job.run()));
+        let spare = job.run_until(&|| alarm.is_stopping());
+        if alarm.is_stopping() {
+            return;
+        }
+        log.push(LogInput::Spare(spare));
     }
 }
 

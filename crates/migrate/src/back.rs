@@ -93,7 +93,7 @@ pub fn back(
 impl Member {
     pub(crate) fn read(disk: &Arc<dyn Disk>, layout: &Layout) -> Result<Member, Fault> {
         need_log(&**disk, layout)?;
-        let Opened { mut state, log, .. } = open(disk, &layout.store_dir(), &layout.wal_dir())?;
+        let Opened { mut state, log, .. } = open(disk, &layout.store_dir(), layout)?;
         let mut uncommitted = Vec::new();
         for entry in log.entries {
             // Nobody can contradict a sole voter.

@@ -83,7 +83,7 @@ fn copy(disk: &Arc<dyn Disk>, from: &Layout, wal: &mut Wal, store: &Path) -> Res
         mut catalog,
         mut state,
         log,
-    } = open(disk, store, &from.wal_dir())?;
+    } = open(disk, store, from)?;
     // As with --force-new-cluster: the commit index on disk may be behind what was acknowledged.
     for entry in &log.entries {
         state.apply(entry)?;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use state::{Params, State};
 use storage::catalog::{Catalog, Recovered};
+use storage::datadir::{Layout, check_log_owner};
 use storage::disk::Disk;
 use storage::fault::Fault;
 use storage::segments::SegmentsOptions;
@@ -18,16 +19,17 @@ pub(crate) struct Opened {
     pub(crate) log: wal::Recovered,
 }
 
-/// Opens the store in `store_dir` and reads the log in `wal_dir`.
+/// Opens the store in `store_dir` and reads the log of `layout`.
 ///
 /// # Errors
 /// One of them is damaged; the log is another member's; entries are missing between the two.
 pub(crate) fn open(
     disk: &Arc<dyn Disk>,
     store_dir: &Path,
-    wal_dir: &Path,
+    layout: &Layout,
 ) -> Result<Opened, Fault> {
-    let mut log = wal::read(&**disk, wal_dir)?;
+    let wal_dir = layout.wal_dir();
+    let mut log = wal::read(&**disk, &wal_dir)?;
     let (catalog, recovered) = Catalog::open(disk.clone(), store_dir)?;
     let replaces_log = recovered.as_ref().is_some_and(Recovered::replaces_log);
     let params = Params::default();
@@ -40,6 +42,10 @@ pub(crate) fn open(
         Some(recovered) => State::open(params, recovered, disk.clone(), store_dir, options)?,
         None => State::create(params, disk.clone(), store_dir, options)?,
     };
+    // Only segments name their member, and a store without v3 keys may have none.
+    if state.view().key_count() == 0 {
+        check_log_owner(&**disk, layout, log.identity)?;
+    }
     let applied = state.applied().0;
     if replaces_log && !log.holds(state.applied()) {
         (log.entries, log.last_index) = (Vec::new(), applied);

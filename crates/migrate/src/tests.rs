@@ -236,6 +236,42 @@ fn a_takeover_may_be_interrupted_anywhere() {
     }
 }
 
+/// On overlayfs etcd's files are moved one by one into a new directory.
+#[test]
+fn a_move_file_by_file_may_be_interrupted_anywhere() {
+    let [layout, _] = &layouts();
+    let (expected, disk) = (picture(&ours(layout), layout), theirs(layout));
+    let before = files(&disk, &layout.etcds_dir());
+    let [kept, _] = Owner::Etcd.kept_dirs(layout);
+    disk.record();
+    start(&disk, layout).unwrap();
+    let recording = disk.recording();
+    let mut states = recording.iter().map(|(_, after)| after.fork());
+    let committed = states
+        .find(|disk| storage::datadir::switch::is_interrupted(disk, layout).unwrap())
+        .unwrap();
+    committed.kill();
+    committed.sync_dir(&layout.wal_dir()).unwrap();
+    committed.create_dir_all(&kept).unwrap();
+    committed.record();
+    start(&committed, layout).unwrap();
+    for ((_, after), seed) in committed.recording().iter().zip(0..) {
+        crash_states(
+            after,
+            &Limits {
+                states_max: 4,
+                seed,
+            },
+            |crashed| {
+                startable_by(&crashed, layout);
+                start(&crashed, layout).unwrap();
+                assert_eq!(picture(&crashed, layout), expected);
+                assert!(files(&crashed, &kept).values().eq(before.values()));
+            },
+        );
+    }
+}
+
 #[test]
 fn the_way_back_may_be_interrupted_anywhere() {
     for layout in &layouts() {

@@ -1,7 +1,7 @@
 //! The data directory of a member: access and lock, layout, and how a member is created in it.
 //!
 //! ```text
-//!   <data-dir>/lock                held by the process that uses the directory
+//!   <data-dir>/lock                exists while a process uses the directory
 //!   <data-dir>/member/wal/         the raft log (or elsewhere: --wal-dir)
 //!   <data-dir>/member/store/       segments and catalog
 //!   <data-dir>/member/wal-dir      where the raft log lies, if --wal-dir was given
@@ -25,6 +25,7 @@
 //! never decides which member this should be, and never touches the contents of the store. Start
 //! with [`DataDir::acquire`].
 
+mod lock;
 pub mod notes;
 pub mod switch;
 
@@ -32,9 +33,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::disk::{self, Disk, Lock, Open, parent_of};
+use crate::disk::{self, Disk, Open, parent_of};
 use crate::fault::{Fault, FaultKind};
 use crate::wal::{self, Identity, Recovered, Wal};
+
+pub use lock::DirLock;
 
 /// An empty directory in `member.tmp/`: see [`Layout::is_half_restored`].
 const RESTORE_MARK: &str = "restore";
@@ -58,6 +61,11 @@ impl Layout {
     /// The data directory itself.
     pub fn data_dir(&self) -> &Path {
         &self.data_dir
+    }
+
+    /// The file of [`DirLock`].
+    pub fn lock_file(&self) -> PathBuf {
+        self.data_dir.join("lock")
     }
 
     /// The directory whose existence means that there is a member.
@@ -147,21 +155,20 @@ pub struct DataDir {
     state: State,
     warnings: Vec<String>,
     made: Made,
-    _lock: Box<dyn Lock>,
+    lock: DirLock,
 }
 
 /// A locked directory and what was found in it.
 struct Prepared {
     state: State,
     warnings: Vec<String>,
-    lock: Box<dyn Lock>,
+    lock: DirLock,
 }
 
-/// Directories and files that [`DataDir::acquire`] created, innermost first.
+/// Directories that [`DataDir::acquire`] created, innermost first.
 #[derive(Default)]
 struct Made {
     dirs: Vec<PathBuf>,
-    lock: Option<PathBuf>,
 }
 
 impl Made {
@@ -177,9 +184,6 @@ impl Made {
     /// Removes them again. If another program has put files there meanwhile, they stay, and so do
     /// the directories around them.
     fn undo(&self, disk: &dyn Disk) {
-        if let Some(lock) = &self.lock {
-            let _ = disk.remove(lock);
-        }
         for dir in &self.dirs {
             let _ = disk.remove(dir);
         }
@@ -201,7 +205,7 @@ impl DataDir {
         permissions: Permissions,
     ) -> Result<DataDir, Fault> {
         let mut made = Made::default();
-        let acquired = prepare(&*disk, &layout, permissions, &mut made);
+        let acquired = prepare(&disk, &layout, permissions, &mut made);
         match acquired {
             Ok(Prepared {
                 state,
@@ -213,7 +217,7 @@ impl DataDir {
                 state,
                 warnings,
                 made,
-                _lock: lock,
+                lock,
             }),
             Err(fault) => {
                 made.undo(&*disk);
@@ -317,7 +321,7 @@ impl DataDir {
     ///
     /// # Panics
     /// If there is a member.
-    pub fn abandon(self) -> Result<(), Fault> {
+    pub fn abandon(mut self) -> Result<(), Fault> {
         assert_eq!(self.state, State::Fresh, "a member is not thrown away");
         let (staging, member) = (self.layout.staging_dir(), self.layout.member_dir());
         let failed = |error: io::Error| Fault::write_failed(member.display(), &error);
@@ -326,7 +330,8 @@ impl DataDir {
             self.disk.rename(&member, &staging).map_err(failed)?;
         }
         discard_unfinished(&*self.disk, &self.layout)?;
-        // We still hold the lock here; it is released at the end of this function.
+        self.lock.discard_file();
+        drop(self.lock);
         self.made.undo(&*self.disk);
         Ok(())
     }
@@ -380,11 +385,12 @@ pub fn check_identity(layout: &Layout, found: Identity, expected: Identity) -> R
 
 /// The steps of [`DataDir::acquire`].
 fn prepare(
-    disk: &dyn Disk,
+    shared: &Arc<dyn Disk>,
     layout: &Layout,
     permissions: Permissions,
     made: &mut Made,
 ) -> Result<Prepared, Fault> {
+    let disk = &**shared;
     let mut warnings = Vec::new();
     let wal_dir = layout.wal_dir.iter();
     for dir in std::iter::once(&layout.data_dir).chain(wal_dir) {
@@ -395,28 +401,18 @@ fn prepare(
         made.dirs.splice(0..0, missing.dirs);
         prepare_dir(disk, dir, permissions, &mut warnings)?;
     }
-    let path = lock_path(layout);
-    let has_lock = disk
-        .exists(&path)
-        .map_err(|error| no_access(&layout.data_dir, &error))?;
-    let lock = take_lock(disk, layout)?;
-    if !has_lock {
-        made.lock = Some(path);
-    }
+    let mut lock = DirLock::take(shared.clone(), layout)?;
     check_foreign(disk, layout, &mut warnings)?;
     let state = find_state(disk, layout)?;
     if state == State::Fresh {
         discard_unfinished(disk, layout)?;
     }
+    lock.hold_until_exit();
     Ok(Prepared {
         state,
         warnings,
         lock,
     })
-}
-
-fn lock_path(layout: &Layout) -> PathBuf {
-    layout.data_dir.join("lock")
 }
 
 /// Creates the directory if needed, makes its name durable, and checks which users may enter it.
@@ -472,22 +468,6 @@ fn prepare_dir(
         }
     }
     Ok(())
-}
-
-fn take_lock(disk: &dyn Disk, layout: &Layout) -> Result<Box<dyn Lock>, Fault> {
-    let path = lock_path(layout);
-    disk.lock(&path).map_err(|error| match error.kind() {
-        io::ErrorKind::WouldBlock => Fault::new(
-            FaultKind::Locked,
-            format!(
-                "data directory {}: used by another process (it holds {}); stop that one, or name another directory.",
-                layout.data_dir.display(),
-                path.display()
-            ),
-        ),
-        _ if disk.exists(&path).unwrap_or(false) => no_access(&path, &error),
-        _ => no_access(&layout.data_dir, &error),
-    })
 }
 
 /// Refuses a directory with data of etcd or its proxy, and warns about files that we don't know.
@@ -606,6 +586,40 @@ pub fn need_log(disk: &dyn Disk, layout: &Layout) -> Result<(), Fault> {
     }
     let object = format!("data directory {}", layout.data_dir.display());
     Err(log_elsewhere(disk, layout, &object)?)
+}
+
+/// Rejects the log of member `found` if the data directory contains, or points to, another member's.
+///
+/// # Errors
+/// A fault of kind `Identity`; those of the disk.
+pub fn check_log_owner(disk: &dyn Disk, layout: &Layout, found: Identity) -> Result<(), Fault> {
+    let member = layout.member_dir();
+    let (own, advice) = match recorded_wal_dir(disk, &member)? {
+        _ if layout.wal_dir.is_none() => return Ok(()),
+        Some(dir) => {
+            let note = member.join(WAL_DIR_NAME);
+            let advice = format!(
+                "use --wal-dir={}, or delete {} if the log was moved",
+                dir.display(),
+                note.display()
+            );
+            (dir, advice)
+        }
+        None => (member.join("wal"), "omit --wal-dir".to_owned()),
+    };
+    match Wal::identity_of(disk, &own) {
+        Ok(own) if own != found => Err(Fault::new(
+            FaultKind::Identity,
+            format!(
+                "the log in {} belongs to another member ({:x}) than data directory {} ({:x}); {advice}.",
+                layout.wal_dir().display(),
+                found.member_id,
+                layout.data_dir.display(),
+                own.member_id,
+            ),
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// The fault of a member whose log is not where the flags say. It names the right flag if the log
@@ -735,6 +749,9 @@ fn sync_dir(disk: &dyn Disk, dir: &Path) -> Result<(), Fault> {
 
 /// The fault for a directory that cannot be used. The text is upstream's where it has one.
 fn no_access(dir: &Path, error: &io::Error) -> Fault {
+    if disk::is_symlink_error(error) {
+        return Fault::symlink(dir.display());
+    }
     let why = format!("cannot access data directory: {}: {error}", dir.display());
     let (kind, advice) = match error.kind() {
         io::ErrorKind::ReadOnlyFilesystem => (

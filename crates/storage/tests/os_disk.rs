@@ -152,3 +152,21 @@ fn a_data_directory_is_made_and_found_on_the_real_disk() {
     );
     assert!(disk.exists(Path::new(&layout.store_dir())).unwrap());
 }
+
+#[test]
+fn a_member_removes_only_its_own_lock_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let layout = Layout::new(dir.path().join("data"), None);
+    let acquire = || DataDir::acquire(Arc::new(OsDisk), layout.clone(), Permissions::Warn);
+    let first = acquire().unwrap();
+    OsDisk
+        .rename(layout.data_dir(), &dir.path().join("old"))
+        .unwrap();
+    let second = acquire().unwrap();
+    drop(first);
+    for _ in 0..2 {
+        assert_eq!(acquire().err().unwrap().kind(), FaultKind::Locked);
+    }
+    drop(second);
+    assert!(OsDisk.list(layout.data_dir()).unwrap().is_empty());
+}

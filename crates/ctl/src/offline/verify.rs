@@ -4,12 +4,14 @@
 //! also finds what would stop a start: a missing part, or a log and a store that do not belong
 //! together.
 
+use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
 
 use clap::Parser;
 use storage::catalog::{Catalog, Recovered};
-use storage::datadir::Layout;
-use storage::disk::{Disk, Lock, OsDisk};
+use storage::datadir::{DirLock, Layout};
+use storage::disk::{Disk, OsDisk};
+use storage::fault::FaultKind;
 use storage::segments;
 use storage::wal::{Tail, Verified as Log, Wal};
 
@@ -72,7 +74,7 @@ pub(crate) fn run(args: &[String]) -> Result<(), CommandError> {
 }
 
 /// Checks that the directory has a member of ours, and locks it against other processes.
-fn reserve(layout: &Layout) -> Result<Option<Box<dyn Lock>>, String> {
+fn reserve(layout: &Layout) -> Result<Option<DirLock>, String> {
     let data_dir = layout.data_dir();
     let kind = std::fs::metadata(data_dir).map_err(|error| os_error("stat", data_dir, &error))?;
     if !kind.is_dir() {
@@ -101,24 +103,26 @@ fn reserve(layout: &Layout) -> Result<Option<Box<dyn Lock>>, String> {
             data_dir.display()
         ));
     }
-    let lock = data_dir.join("lock");
-    if !exists(&lock)? {
-        // No lock file: this is a copy, and no process uses it. Creating a lock file would change
-        // the copy.
-        return Ok(None);
-    }
-    match OsDisk.lock(&lock) {
-        Ok(held) => Ok(Some(held)),
-        Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => Err(format!(
+    let lock = layout.lock_file();
+    let existed = exists(&lock)?;
+    match DirLock::take(std::sync::Arc::new(OsDisk), layout) {
+        Ok(held) => {
+            if !existed {
+                // If root's run is interrupted, the member must be able to open the file.
+                let _ = lchown(&lock, Some(kind.uid()), Some(kind.gid()));
+            }
+            Ok(Some(held))
+        }
+        Err(fault) if fault.kind() == FaultKind::Locked => Err(format!(
             "{}: used by another process (it holds {}); stop that one first, or verify a copy",
             data_dir.display(),
             lock.display()
         )),
-        Err(error) => {
-            eprintln!(
-                "warn\t{}; going on without it",
-                os_error("lock", &lock, &error)
-            );
+        // A read-only copy, for example.
+        Err(_) => {
+            if existed {
+                eprintln!("warn\tcannot lock {}; going on without it", lock.display());
+            }
             Ok(None)
         }
     }

@@ -19,8 +19,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::{
-    Layout, WAL_DIR_NAME, create_dir, lock_path, name_wal_dir, no_access, recorded_wal_dir,
-    remove_all, sync_dir, take_lock,
+    DirLock, Layout, WAL_DIR_NAME, create_dir, name_wal_dir, no_access, recorded_wal_dir,
+    remove_all, sync_dir,
 };
 use crate::disk::{Disk, Lock, Open};
 use crate::etcd;
@@ -90,9 +90,8 @@ pub fn is_interrupted(disk: &dyn Disk, layout: &Layout) -> Result<bool, Fault> {
 pub struct Switch {
     disk: Arc<dyn Disk>,
     layout: Layout,
-    /// Whether the file of our lock is to stay.
-    keeps_lock_file: bool,
-    _locks: Vec<Box<dyn Lock>>,
+    lock: DirLock,
+    _backend_lock: Option<Box<dyn Lock>>,
 }
 
 /// Empty directories for the new owner's files.
@@ -108,10 +107,10 @@ impl Switch {
     /// # Errors
     /// A fault of kind `Locked` if etcd or Quorate uses it; those of the disk.
     pub fn lock(disk: Arc<dyn Disk>, layout: Layout) -> Result<Switch, Fault> {
-        let mut locks = Vec::new();
+        let mut backend_lock = None;
         let backend = etcd::backend_path(&layout.etcds_dir());
         if exists(&*disk, &backend)? {
-            locks.push(disk.lock(&backend).map_err(|error| match error.kind() {
+            backend_lock = Some(disk.lock(&backend).map_err(|error| match error.kind() {
                 io::ErrorKind::WouldBlock => Fault::new(
                     FaultKind::Locked,
                     format!(
@@ -123,13 +122,12 @@ impl Switch {
                 _ => no_access(&backend, &error),
             })?);
         }
-        let keeps_lock_file = exists(&*disk, &lock_path(&layout))?;
-        locks.push(take_lock(&*disk, &layout)?);
+        let lock = DirLock::take(disk.clone(), &layout)?;
         let mut switch = Switch {
             disk,
             layout,
-            keeps_lock_file,
-            _locks: locks,
+            lock,
+            _backend_lock: backend_lock,
         };
         if is_interrupted(&*switch.disk, &switch.layout)? {
             switch.finish()?;
@@ -287,7 +285,7 @@ impl Switch {
             }
         }
         remove(disk, &committed)?;
-        self.keeps_lock_file &= self.owner()? == Some(Owner::Quorate);
+        self.lock.discard_file();
         Ok(())
     }
 
@@ -317,8 +315,8 @@ impl Switch {
         if !exists(disk, &staged)? {
             return Ok(());
         }
-        if !exists(disk, &kept)? {
-            self.rename(&old, &kept)?;
+        if exists(disk, &old)? {
+            self.move_tree(&old, &kept)?;
         }
         // An etcd that was started by mistake makes its directory before it fails.
         remove(disk, &Owner::Etcd.data_dir(layout))?;
@@ -326,21 +324,40 @@ impl Switch {
         self.rename(&staged, &new.data_dir(layout))
     }
 
+    /// Moves a file or directory, or resumes that after a crash. Files that `to` already has are kept.
+    ///
+    /// overlayfs cannot rename a directory of a lower layer, so its entries are moved one by one.
+    fn move_tree(&self, from: &Path, to: &Path) -> Result<(), Fault> {
+        assert!(!to.starts_with(from), "the source is removed afterwards");
+        let disk = &*self.disk;
+        let is_dir = disk.is_dir(from).map_err(|error| no_access(from, &error))?;
+        if !exists(disk, to)? {
+            match disk.rename(from, to) {
+                Ok(()) => return self.sync_parents(from, to),
+                Err(error) if is_dir && error.kind() == io::ErrorKind::CrossesDevices => {}
+                Err(error) => return Err(Fault::write_failed(to.display(), &error)),
+            }
+        }
+        if is_dir {
+            create_dir(disk, to)?;
+            for name in list(disk, from)? {
+                self.move_tree(&from.join(&name), &to.join(&name))?;
+            }
+            sync_dir(disk, to)?;
+        }
+        remove(disk, from).map(drop)
+    }
+
     /// Renames durably.
     fn rename(&self, from: &Path, to: &Path) -> Result<(), Fault> {
         let renamed = self.disk.rename(from, to);
         renamed.map_err(|error| Fault::write_failed(to.display(), &error))?;
+        self.sync_parents(from, to)
+    }
+
+    fn sync_parents(&self, from: &Path, to: &Path) -> Result<(), Fault> {
         sync_dir(&*self.disk, crate::disk::parent_of(to))?;
         sync_dir(&*self.disk, crate::disk::parent_of(from))
-    }
-}
-
-impl Drop for Switch {
-    fn drop(&mut self) {
-        // etcd warns of files that it does not know.
-        if !self.keeps_lock_file {
-            let _ = self.disk.remove(&lock_path(&self.layout));
-        }
     }
 }
 

@@ -107,9 +107,14 @@ impl SpareJob {
     /// If the disk is full, the fault is [`crate::fault::FaultKind::NoSpace`] and the unfinished
     /// file is removed.
     pub fn run(self) -> Result<Spare, Fault> {
+        self.run_until(&|| false)
+    }
+
+    /// The same, but fails after the current slice once `is_cancelled` returns true.
+    pub fn run_until(self, is_cancelled: &dyn Fn() -> bool) -> Result<Spare, Fault> {
         let tmp = self.dir.join(format!("{:016x}.tmp", self.number));
         let name = spare_name(self.number);
-        let prepared = fill(&*self.disk, &tmp, self.bytes).and_then(|file| {
+        let prepared = fill_until(&*self.disk, &tmp, self.bytes, is_cancelled).and_then(|file| {
             // No sync of the directory: if a crash loses the name, only a spare is lost.
             let renamed = self.disk.rename(&tmp, &self.dir.join(&name));
             renamed
@@ -134,6 +139,15 @@ impl SpareJob {
 
 /// A new file of `bytes` zeros, written and synced.
 pub(super) fn fill(disk: &dyn Disk, path: &Path, bytes: u64) -> Result<Arc<dyn File>, Fault> {
+    fill_until(disk, path, bytes, &|| false)
+}
+
+fn fill_until(
+    disk: &dyn Disk,
+    path: &Path,
+    bytes: u64,
+    is_cancelled: &dyn Fn() -> bool,
+) -> Result<Arc<dyn File>, Fault> {
     let object = path.display();
     if let Err(error) = disk.remove(path)
         && error.kind() != io::ErrorKind::NotFound
@@ -145,6 +159,12 @@ pub(super) fn fill(disk: &dyn Disk, path: &Path, bytes: u64) -> Result<Arc<dyn F
         .map_err(|error| Fault::write_failed(path.display(), &error))?;
     let mut at = 0;
     while at < bytes {
+        if is_cancelled() {
+            return Err(Fault::write_failed(
+                object,
+                &io::Error::from(io::ErrorKind::Interrupted),
+            ));
+        }
         let end = bytes.min(at + SLICE_BYTES);
         write_zeros(&*file, at, end)
             .map_err(|error| Fault::write_failed(path.display(), &error))?;
@@ -241,6 +261,21 @@ pub(super) fn sync_names(disk: &dyn Disk, dir: &Path) -> Result<(), Fault> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_cancelled_spare_job_stops_and_leaves_no_file() {
+        let (disk, dir) = (Arc::new(crate::disk::MemDisk::new()), Path::new("wal"));
+        disk.create_dir_all(dir).unwrap();
+        let job = SpareJob {
+            disk: disk.clone(),
+            dir: dir.into(),
+            number: 1,
+            bytes: 3 * SLICE_BYTES,
+        };
+        let has_begun = std::cell::Cell::new(false);
+        assert!(job.run_until(&|| has_begun.replace(true)).is_err());
+        assert!(disk.list(dir).unwrap().is_empty());
+    }
 
     #[test]
     fn only_names_we_write_are_ours() {

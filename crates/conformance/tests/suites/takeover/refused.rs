@@ -258,3 +258,52 @@ fn the_way_back_and_a_backup_need_the_log_of_this_member() {
     done(&went, "etcd 3.5");
     refuses("clean", &[], &flag("a"));
 }
+
+#[test]
+fn a_backup_without_v3_keys_also_needs_the_log_of_this_member() {
+    let ours = need!("a backup with a wrong log", programs::quorate());
+    let scratch = tempfile::tempdir().expect("a folder");
+    let flag = |name: &str| format!("--wal-dir={}", scratch.path().join(name).display());
+    let servers =
+        [None, Some(flag("a")), Some(flag("b"))].map(|flag| Launch::new(&ours).flags(flag).start());
+    let backup = |server: &Server| {
+        let mut command = Command::new(&ours.path);
+        command
+            .env("ETCDCTL_API", "2")
+            .args(["etcdctl", "backup", &flag("b")]);
+        command.arg("--data-dir").arg(server.data_dir());
+        command
+            .arg("--backup-dir")
+            .arg(scratch.path().join("backup"));
+        Answer::from(command.output().expect("it starts"))
+    };
+    for (server, advice) in servers.iter().zip(["omit --wal-dir", &flag("a")]) {
+        let answer = backup(server);
+        assert!(
+            answer.code != 0 && answer.err.contains(advice),
+            "{answer:?}"
+        );
+    }
+    done(&backup(&servers[2]), "");
+}
+
+#[test]
+fn a_symbolic_link_in_the_place_of_a_data_file_is_named() {
+    let programs = need!("takeover of a link", Programs::of("etcd-3.5.1"));
+    let mut server = programs.launch().start();
+    server.kill();
+    let target = server.data_dir().join("elsewhere");
+    for name in ["snap/db", "wal/0000000000000000-0000000000000000.wal"] {
+        let link = server.data_dir().join("member").join(name);
+        fs::rename(&link, &target).expect("moved");
+        std::os::unix::fs::symlink(&target, &link).expect("a link");
+        is_refused(
+            &programs,
+            server.data_dir(),
+            &format!("{name} is a symbolic link"),
+        );
+        fs::rename(&target, &link).expect("moved back");
+    }
+    server.switch_to(&programs.ours);
+    server.start_again().expect("it serves");
+}

@@ -1,4 +1,5 @@
-//! Directories that tools have made: `snapshot restore`, `etcdctl backup` and `etcdutl migrate`.
+//! Directories that tools have made: `snapshot restore`, `etcdctl backup`, `etcdutl migrate` and
+//! the build of a container image.
 
 use super::*;
 use rustix::process::Signal;
@@ -211,4 +212,72 @@ fn etcdutl_migrate_sets_the_storage_version_or_leads_back() {
         assert_eq!(programs.picture(server.socket()), picture);
         server.kill();
     }
+}
+
+/// An overlayfs mount that makes the content of a directory its lower layer.
+struct Overlay<'a> {
+    dir: &'a Path,
+    _upper: tempfile::TempDir,
+}
+
+impl<'a> Overlay<'a> {
+    fn over(dir: &'a Path) -> Result<Self, String> {
+        let scratch = tempfile::tempdir().map_err(|why| why.to_string())?;
+        let mut options = format!("redirect_dir=off,lowerdir={}", text(dir));
+        for name in ["upperdir", "workdir"] {
+            let path = scratch.path().join(name);
+            std::fs::create_dir(&path).expect("a folder");
+            options += &format!(",{name}={}", text(&path));
+        }
+        match Command::new("mount")
+            .args(["-t", "overlay", "overlay", "-o", &options, text(dir)])
+            .output()
+        {
+            Ok(output) if output.status.success() => Ok(Overlay {
+                dir,
+                _upper: scratch,
+            }),
+            failed => Err(format!("cannot mount overlayfs: {failed:?}")),
+        }
+    }
+}
+
+impl Drop for Overlay<'_> {
+    fn drop(&mut self) {
+        let _ = Command::new("umount").arg("-l").arg(self.dir).status();
+    }
+}
+
+#[test]
+fn data_in_a_lower_layer_of_overlayfs_is_migrated_and_rolled_back() {
+    let suite = "takeover on overlayfs";
+    let programs = need!(suite, Programs::of("etcd-3.5.1"));
+    let mut server = programs.launch().start();
+    let dir = server.data_dir().to_owned();
+    programs.ctl(server.socket(), "put a b");
+    server.stop(Signal::TERM).expect("it stops");
+    std::fs::create_dir_all(dir.join("member/snap/old/copies")).expect("a folder");
+    let mut serves = |program: &Program| {
+        server.switch_to(program);
+        server.start_again().unwrap_or_else(|why| panic!("{why}"));
+        assert_eq!(programs.ctl(server.socket(), "get a"), "a\nb\n");
+        server.kill();
+    };
+    let overlay = need!(suite, Overlay::over(&dir));
+    let renamed = std::fs::rename(dir.join("member/snap"), dir.join("member/moved"));
+    assert_eq!(
+        renamed.map_err(|why| why.kind()),
+        Err(std::io::ErrorKind::CrossesDevices)
+    );
+    serves(&programs.ours);
+    for name in ["db", "old/copies"] {
+        assert!(dir.join("member/etcd-kept").join(name).exists(), "{name}");
+    }
+    drop(overlay);
+    // Now the lower layer gets Quorate's files.
+    serves(&programs.ours);
+    let _overlay = need!(suite, Overlay::over(&dir));
+    done(&programs.migrate("back", &dir, &["--to=3.5"]), "etcd 3.5");
+    serves(&programs.theirs);
+    done(&programs.migrate("clean", &dir, &[]), "");
 }

@@ -1,0 +1,69 @@
+//! The lock file that gives one process exclusive use of a data directory.
+//!
+//! It exists only while it is held, or after a crash: restore scripts delete `member/` and then
+//! expect an empty directory, as with etcd. Its path cannot change, because earlier releases lock it.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use super::{Layout, no_access};
+use crate::disk::{Disk, Lock};
+use crate::fault::{Fault, FaultKind};
+
+/// The held lock. Dropping it removes the file, unless that existed before.
+pub struct DirLock {
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+    removes_file: bool,
+    lock: Box<dyn Lock>,
+}
+
+impl DirLock {
+    /// Locks the data directory.
+    ///
+    /// # Errors
+    /// A fault of kind `Locked` if another process holds the lock; those of the disk.
+    pub fn take(disk: Arc<dyn Disk>, layout: &Layout) -> Result<DirLock, Fault> {
+        let (dir, path) = (layout.data_dir(), layout.lock_file());
+        let existed = disk.exists(&path).map_err(|error| no_access(dir, &error))?;
+        let lock = disk.lock(&path).map_err(|error| match error.kind() {
+            io::ErrorKind::WouldBlock => Fault::new(
+                FaultKind::Locked,
+                format!(
+                    "data directory {}: used by another process (it holds {}); stop that one, or name another directory.",
+                    dir.display(),
+                    path.display()
+                ),
+            ),
+            _ if existed => no_access(&path, &error),
+            _ => no_access(dir, &error),
+        })?;
+        Ok(DirLock {
+            disk,
+            path,
+            removes_file: !existed,
+            lock,
+        })
+    }
+
+    /// Removes the file on drop even if an earlier process left it.
+    pub(super) fn discard_file(&mut self) {
+        self.removes_file = true;
+    }
+
+    /// The same for a member's lifetime, during which the directory may be replaced.
+    pub(super) fn hold_until_exit(&mut self) {
+        self.removes_file = false;
+        self.lock.remove_on_release();
+    }
+}
+
+impl Drop for DirLock {
+    fn drop(&mut self) {
+        // The lock is still held here.
+        if self.removes_file {
+            let _ = self.disk.remove(&self.path);
+        }
+    }
+}
