@@ -2,6 +2,8 @@
 //! copied from a stopped member. Our tool must judge them as etcd's own tool does, restore them,
 //! and serve the same data. Our snapshots of that data go back to etcd.
 
+mod runbooks;
+
 use conformance::ctl::Ctl;
 use conformance::need;
 use conformance::programs::{self, Program};

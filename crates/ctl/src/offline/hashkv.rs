@@ -14,11 +14,12 @@ use storage::disk::MemDisk;
 use storage::segments::SegmentsOptions;
 
 use super::snapshot_file::{SnapshotFile, Stop, feed};
+use crate::CommandError;
 use crate::print::columns::{Column, Printer};
-use crate::{CommandError, os_error};
 
 pub(crate) fn run(path: &Path, revision: i64, printer: Printer) -> Result<(), CommandError> {
-    std::fs::metadata(path).map_err(|error| os_error("stat", path, &error))?;
+    std::fs::metadata(path)
+        .map_err(|error| super::snapshot_file::not_found("stat", path, &error))?;
     let reader = SnapshotFile::open(path)?.reader()?;
     let options = SegmentsOptions::default();
     let mut importer = Importer::new(

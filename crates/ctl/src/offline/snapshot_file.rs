@@ -8,13 +8,45 @@ use std::sync::Arc;
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
 use storage::bolt::{Entry, Reader};
-use storage::disk::{Disk, File, Open, OsDisk, read_exact_at};
+use storage::datadir::Layout;
+use storage::disk::{Disk, File, Open, OsDisk, read_exact_at, read_full_at};
 use storage::fault::{Fault, FaultKind};
 
 use crate::os_error;
 
 /// Size of the hash at the end of a snapshot.
 const HASH_BYTES: u64 = 32;
+
+/// Formats in which backup jobs store snapshots: offset, magic number, description, unpacking command.
+/// A backend file has zeros at these offsets.
+const CONTAINERS: [(usize, &[u8], &str, &str); 8] = [
+    (0, b"\x1f\x8b", "compressed with gzip", "gunzip"),
+    (0, b"PK\x03\x04", "a zip archive", "unzip"),
+    (0, b"\x28\xb5\x2f\xfd", "compressed with zstd", "unzstd"),
+    (0, b"\xfd7zXZ\0", "compressed with xz", "unxz"),
+    (0, b"BZh", "compressed with bzip2", "bunzip2"),
+    (0, b"\x04\x22\x4d\x18", "compressed with lz4", "unlz4"),
+    (0, b"age-encryption.org/", "encrypted with age", "age -d"),
+    (257, b"ustar", "a tar archive", "tar -xf"),
+];
+
+/// The error for a missing snapshot. If `path` is etcd's backend file in a data directory of Quorate,
+/// it says how to recover from that directory.
+pub(crate) fn not_found(operation: &str, path: &Path, error: &std::io::Error) -> String {
+    let text = os_error(operation, path, error);
+    let path = std::path::absolute(path).unwrap_or_default();
+    let dir = path.ancestors().nth(3).filter(|dir| {
+        path.ends_with("member/snap/db") && Layout::new(dir, None).store_dir().exists()
+    });
+    match dir.map(Path::display) {
+        Some(dir) => format!(
+            "{text}\n{dir} is a data directory of Quorate, which has no such file. To recover its data, run \
+             `ETCDCTL_API=2 quorate etcdctl backup --data-dir {dir} --backup-dir NEW`, then start a member with \
+             `--data-dir NEW --force-new-cluster`. For a snapshot file, run `etcdctl snapshot save` against that member."
+        ),
+        None => text,
+    }
+}
 
 /// An open file, and the position where its pages end.
 pub(crate) struct SnapshotFile {
@@ -29,7 +61,9 @@ impl SnapshotFile {
     pub(crate) fn open(path: &Path) -> Result<SnapshotFile, String> {
         let wrong = |error: &std::io::Error| os_error("open", path, error);
         // `Disk` follows no symbolic links, but an operator's path may well be one ("latest.db").
-        let real = path.canonicalize().map_err(|error| wrong(&error))?;
+        let real = path
+            .canonicalize()
+            .map_err(|error| not_found("open", path, &error))?;
         // Only regular files: opening a pipe would wait for a writer.
         let kind = std::fs::metadata(&real).map_err(|error| wrong(&error))?;
         if kind.is_dir() {
@@ -42,6 +76,17 @@ impl SnapshotFile {
             .open(&real, Open::Read)
             .map_err(|error| wrong(&error))?;
         let len = file.len().map_err(|error| wrong(&error))?;
+        let mut head = [0; 512];
+        read_full_at(&*file, 0, &mut head).map_err(|error| wrong(&error))?;
+        if let Some((.., format, command)) = CONTAINERS
+            .iter()
+            .find(|(at, magic, ..)| head[*at..].starts_with(magic))
+        {
+            return Err(format!(
+                "{} is {format}; unpack it with `{command}` first",
+                path.display()
+            ));
+        }
         // Pages are multiples of 512 bytes, so this remainder can only be the hash.
         let has_hash = len % 512 == HASH_BYTES;
         Ok(SnapshotFile {

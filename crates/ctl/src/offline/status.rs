@@ -13,11 +13,12 @@ use storage::bolt::Entry;
 use storage::human;
 
 use super::snapshot_file::SnapshotFile;
+use crate::CommandError;
 use crate::print::columns::{Column, Printer, Value};
-use crate::{CommandError, os_error};
 
 pub(crate) fn run(path: &Path, write_out: &str) -> Result<(), CommandError> {
-    std::fs::metadata(path).map_err(|error| os_error("stat", path, &error))?;
+    std::fs::metadata(path)
+        .map_err(|error| super::snapshot_file::not_found("stat", path, &error))?;
     let printer = Printer::new(write_out)?;
     let reader = SnapshotFile::open(path)?.reader()?;
     let mut status = Status {
