@@ -322,8 +322,8 @@ fn bind(url: &Url) -> Result<(), String> {
 }
 
 fn is_in_use(url: &Url) -> bool {
-    let bound = std::net::TcpListener::bind(url.host_port());
-    bound.is_err_and(|why| why.kind() == io::ErrorKind::AddrInUse)
+    let bound = transport::dns::first_address(url.host_port()).map(std::net::TcpListener::bind);
+    matches!(bound, Some(Err(why)) if why.kind() == io::ErrorKind::AddrInUse)
 }
 
 /// Fails as it would to bind a Unix socket. One that exists is replaced, or is the running member's.

@@ -37,6 +37,8 @@ pub async fn addresses(host_port: &str) -> Result<Vec<SocketAddr>, String> {
     if let Some(address) = with_interface(host, port) {
         return Ok(vec![address.into()]);
     }
+    // Go accepts brackets around any host, so templates write them for both address families.
+    let host = crate::url::split_host_port(host_port).map_or(host, |(host, _)| host);
     let found = lookup_host(host).await?;
     Ok(found.into_iter().map(|ip| (ip, port).into()).collect())
 }
