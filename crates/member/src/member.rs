@@ -550,6 +550,7 @@ impl Member {
             member_id: self.member_id,
             revision,
             raft_term: self.raft.get().term,
+            leader_id: self.raft.leader.load(Ordering::Relaxed),
         })
     }
 

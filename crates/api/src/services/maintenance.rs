@@ -111,13 +111,14 @@ pub(crate) async fn alarm(
     }
 }
 
-/// Frees disk space now. The response has no header, as in etcd.
+/// Frees disk space now.
 pub(crate) async fn defragment(
     call: &Call,
     _request: pb::DefragmentRequest,
 ) -> Result<pb::DefragmentResponse, Error> {
     admitted(call, Cost::LongCall, defragment::defragment(call.member())).await?;
-    Ok(pb::DefragmentResponse::default())
+    let header = call.member().header(call.member().view.load().revision());
+    Ok(pb::DefragmentResponse { header })
 }
 
 /// Hashes all data. This takes long, so it does not run on the connection's thread.
@@ -175,7 +176,9 @@ pub(crate) async fn move_leader(
     }
     let target = MemberId(target);
     match call.shard.ask(call, Request::MoveLeader { target }).await? {
-        Reply::LeaderMoved => Ok(pb::MoveLeaderResponse::default()),
+        Reply::LeaderMoved => Ok(pb::MoveLeaderResponse {
+            header: call.member().header(call.member().view.load().revision()),
+        }),
         other => Err(Error::internal(format!(
             "a transfer was answered with {other:?}"
         ))),
@@ -259,8 +262,12 @@ pub(crate) async fn snapshot(call: Rc<Call>, requests: Requests) -> Result<Respo
         begun: Instant::now(),
     };
     let view = call.member().view.load_full();
-    let version = storage_version(&view);
-    snapshot::stream_of(Arc::new(Backup(view)), version, place)
+    let template = pb::SnapshotResponse {
+        header: call.member().header(view.revision()),
+        version: storage_version(&view),
+        ..Default::default()
+    };
+    snapshot::stream_of(Arc::new(Backup(view)), template, place)
 }
 
 /// Permit of a running snapshot. Records its duration when dropped.

@@ -17,21 +17,22 @@ use crate::message::{Encoded, Responses};
 
 /// Streams a snapshot of `view`: the file in parts, then the SHA-256 of all of them. `place` is
 /// dropped when the work has ended.
+/// Each message has the header and the version of `template`.
 ///
 /// # Errors
 /// No thread can be started.
 pub(crate) fn stream_of(
     view: Arc<impl Source>,
-    version: String,
+    template: SnapshotResponse,
     place: impl Send + 'static,
 ) -> Result<Responses, Error> {
-    stream_with(spawn, view, version, place)
+    stream_with(spawn, view, template, place)
 }
 
 fn stream_with(
     spawn: Spawn,
     view: Arc<impl Source>,
-    version: String,
+    template: SnapshotResponse,
     place: impl Send + 'static,
 ) -> Result<Responses, Error> {
     let reading = Some(Reading {
@@ -40,7 +41,7 @@ fn stream_with(
         left: None,
     });
     Ok(Box::pin(stream::unfold(reading, move |reading| {
-        next(reading, version.clone())
+        next(reading, template.clone())
     })))
 }
 
@@ -54,7 +55,7 @@ struct Reading {
 
 async fn next(
     reading: Option<Reading>,
-    version: String,
+    template: SnapshotResponse,
 ) -> Option<(Result<Encoded, Error>, Option<Reading>)> {
     let mut reading = reading?;
     let (blob, remaining_bytes, after) = match (reading.inbox.recv().await, reading.left) {
@@ -74,10 +75,9 @@ async fn next(
         }
     };
     let message = SnapshotResponse {
-        header: None,
         remaining_bytes,
         blob,
-        version,
+        ..template
     };
     Some((Ok(Encoded::of(&message)), after))
 }

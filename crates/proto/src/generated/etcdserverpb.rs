@@ -13,6 +13,9 @@ pub struct ResponseHeader {
     /// Raft term when the request was applied.
     #[prost(uint64, tag = "4")]
     pub raft_term: u64,
+    /// The leader that the member knows, or 0. A hint, not a fencing token. From etcd 3.8.
+    #[prost(uint64, tag = "5")]
+    pub leader_id: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RangeRequest {

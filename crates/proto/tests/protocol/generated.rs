@@ -42,6 +42,9 @@ const SECRET: [&str; 6] = [
     ".etcdserverpb.InternalAuthenticateRequest",
 ];
 
+/// Fields that the JSON gateway omits, because strict parsers reject names that they do not know.
+const NOT_IN_JSON: [(&str, &str); 1] = [(".etcdserverpb.ResponseHeader", "leader_id")];
+
 const HEAD: &str = "// Generated from protos/ by tests/protocol/generated.rs. Do not edit.\n";
 
 #[test]
@@ -241,7 +244,9 @@ impl<'a> Schema<'a> {
                 .collect();
             text += &format!("Message {{ oneofs: &{oneofs:?}, fields: &[\n");
             for field in &message.field {
-                text += &self.field(field);
+                if !NOT_IN_JSON.contains(&(name.as_str(), field.name())) {
+                    text += &self.field(field);
+                }
             }
             text += "] },\n";
             done += 1;

@@ -69,7 +69,7 @@ async fn read(mut pieces: Responses) -> (Vec<SnapshotResponse>, Option<Error>) {
 }
 
 async fn snapshot(source: Arc<Fake>) -> (Vec<SnapshotResponse>, Option<Error>) {
-    let pieces = stream_of(source, "3.7".into(), permit().await).expect("threads");
+    let pieces = stream_of(source, Default::default(), permit().await).expect("threads");
     read(pieces).await
 }
 
@@ -128,9 +128,9 @@ async fn a_thread_that_cannot_be_started_is_an_error_whichever_it_is() {
         }
     }
     let source = || fake(usize::MAX, || Ok(ControlFlow::Continue(())));
-    assert!(stream_with(none, source(), String::new(), permit().await).is_err());
+    assert!(stream_with(none, source(), Default::default(), permit().await).is_err());
     let pieces =
-        stream_with(one, source(), String::new(), permit().await).expect("the first thread");
+        stream_with(one, source(), Default::default(), permit().await).expect("the first thread");
     let (messages, failed) = read(pieces).await;
     assert_eq!(messages, []);
     assert!(failed.is_some_and(|status| status.message().contains("no thread")));
@@ -141,7 +141,7 @@ async fn the_place_is_free_again_when_the_client_has_gone() {
     let places = Arc::new(Semaphore::new(1));
     let permit = places.clone().acquire_owned().await.expect("open");
     let source = fake(usize::MAX, || Ok(ControlFlow::Continue(())));
-    let mut pieces = stream_of(source, String::new(), permit).expect("threads");
+    let mut pieces = stream_of(source, Default::default(), permit).expect("threads");
     assert!(pieces.next().await.is_some());
     assert_eq!(places.available_permits(), 0);
     drop(pieces);
