@@ -114,13 +114,24 @@ fn end(result: Result<(), CommandError>) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             if let Some(reason) = &failure.reason {
-                eprintln!("warning: {reason}");
+                warn_unreachable(reason);
             }
             if !failure.text.is_empty() {
                 eprintln!("{}{}", failure.prefix, failure.text);
             }
             ExitCode::from(failure.code)
         }
+    }
+}
+
+/// Prints why no endpoint can be reached, unless that repeats the last such warning.
+fn warn_unreachable(reason: &str) {
+    static LAST: std::sync::Mutex<String> = std::sync::Mutex::new(String::new());
+    if let Ok(mut last) = LAST.lock()
+        && *last != reason
+    {
+        eprintln!("warning: {reason}");
+        reason.clone_into(&mut last);
     }
 }
 

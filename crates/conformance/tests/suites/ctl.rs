@@ -9,6 +9,8 @@
 //! For the v2 API both tools run, each on a new server of etcd 3.4. And etcd's tools of 3.4 and 3.5
 //! run on that server and on ours.
 
+mod connections;
+mod headers;
 mod scripts;
 
 use conformance::ctl::lines::{

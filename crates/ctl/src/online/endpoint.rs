@@ -132,7 +132,9 @@ async fn hashes(
     failure.map_or(Ok(()), |why| Err(why.into()))
 }
 
-async fn health(session: Session, endpoints: Vec<Endpoint>) -> Result<(), CommandError> {
+async fn health(mut session: Session, endpoints: Vec<Endpoint>) -> Result<(), CommandError> {
+    // The reasons follow the report, whose first line scripts read.
+    session.on_unreachable = |_| {};
     let session = Arc::new(session);
     let asked = endpoints.into_iter().map(|endpoint| {
         let session = session.clone();
@@ -145,6 +147,10 @@ async fn health(session: Session, endpoints: Vec<Endpoint>) -> Result<(), Comman
     // etcd's tool prints in the order of the answers, so endpoints that are down come last.
     answers.sort_by_key(|health| !health.error.is_empty());
     session.printer.print(&answers)?;
+    answers
+        .iter()
+        .filter_map(|health| health.unreachable.as_deref())
+        .for_each(crate::warn_unreachable);
     if answers.iter().all(|health| health.error.is_empty()) {
         Ok(())
     } else {
@@ -157,6 +163,7 @@ async fn health_of(session: &Session, endpoint: Endpoint) -> Health {
         endpoint: endpoint.to_string(),
         took: String::new(),
         error: String::new(),
+        unreachable: None,
     };
     match session.channel_to(vec![endpoint]).await {
         Ok(channel) => {
@@ -165,17 +172,20 @@ async fn health_of(session: &Session, endpoint: Endpoint) -> Health {
             health.took = go::show_elapsed(begun.elapsed());
             let outcome = match committed {
                 Ok(()) => alarms(session, &channel).await,
-                failed => failed,
+                Err(why) => {
+                    health.unreachable = why.reason;
+                    Err(why.text)
+                }
             };
             health.error = outcome.err().unwrap_or_default();
         }
-        Err(why) => health.error = why.text,
+        Err(why) => (health.error, health.unreachable) = (why.text, why.reason),
     }
     health
 }
 
 /// Reads some key, which needs a leader and a quorum.
-async fn commits(session: &Session, channel: &Channel) -> Result<(), String> {
+async fn commits(session: &Session, channel: &Channel) -> Result<(), CommandError> {
     let request = RangeRequest {
         key: "health".into(),
         ..RangeRequest::default()
@@ -188,7 +198,7 @@ async fn commits(session: &Session, channel: &Channel) -> Result<(), String> {
         Ok(_) => Ok(()),
         // The refusal itself went through the cluster.
         Err(why) if why.is(&error::PERMISSION_DENIED) => Ok(()),
-        Err(why) => Err(why.to_string()),
+        Err(why) => Err(why.into()),
     }
 }
 

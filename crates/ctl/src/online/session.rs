@@ -105,6 +105,8 @@ pub(crate) struct Session {
     command_timeout: Duration,
     /// Whether the user asked for a time limit.
     is_limited: bool,
+    /// Gets the reason why a channel cannot connect.
+    pub(super) on_unreachable: fn(&str),
 }
 
 impl Session {
@@ -160,6 +162,7 @@ impl Session {
             printer,
             options,
             command_timeout: given.duration("command-timeout"),
+            on_unreachable: crate::warn_unreachable,
             is_limited: given.value_source("command-timeout") == Some(ValueSource::CommandLine),
         })
     }
@@ -195,6 +198,7 @@ impl Session {
             ..self.options.clone()
         };
         let channel = Channel::new(options).map_err(CommandError::bad_args)?;
+        let channel = channel.on_unreachable(self.on_unreachable);
         let logged_in = channel.log_in().await;
         logged_in.map_err(|why| CommandError::from(why).with_code(EXIT_BAD_CONNECTION))?;
         Ok(channel)

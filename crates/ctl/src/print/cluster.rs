@@ -44,6 +44,8 @@ pub(crate) struct Health {
     pub(crate) took: String,
     /// Empty if it does.
     pub(crate) error: String,
+    /// Why no connection could be made.
+    pub(crate) unreachable: Option<String>,
 }
 
 /// The status of an endpoint.
@@ -208,6 +210,7 @@ impl Printable for Vec<Health> {
             endpoint,
             took,
             error,
+            ..
         } in self
         {
             match error.as_str() {
@@ -308,7 +311,6 @@ impl Printable for Vec<StatusOf> {
             line!(out, "\"Leader\" : {}", status.leader);
             line!(out, "\"IsLearner\" : {}", status.is_learner);
             line!(out, "\"RaftIndex\" : {}", status.raft_index);
-            line!(out, "\"RaftTerm\" : {}", status.raft_term);
             line!(out, "\"RaftAppliedIndex\" : {}", status.raft_applied_index);
             line!(out, "\"Errors\" : [{}]", status.errors.join(" "));
             line!(out, "\"Endpoint\" : {}", quoted(endpoint));
