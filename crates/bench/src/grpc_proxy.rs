@@ -1,4 +1,4 @@
-//! Two gRPC proxies in turn, each with many watchers of one prefix while keys are put.
+//! Two gRPC proxies in turn, each with many watchers of one prefix, or of distinct keys, while keys are put.
 //!
 //! The member counts the watches that a proxy has there.
 
@@ -26,6 +26,12 @@ pub struct Settings {
     /// Number of watchers, each on a stream of its own
     #[arg(long, default_value_t = 10_000)]
     pub watchers: u32,
+    /// Each watcher watches a key of its own, not the common prefix
+    #[arg(long)]
+    pub distinct: bool,
+    /// Program of the member, if not that of proxy B
+    #[arg(long)]
+    pub member: Option<String>,
     /// Connections of the watchers
     #[arg(long, default_value_t = 100)]
     pub connections: u32,
@@ -41,13 +47,14 @@ pub struct Settings {
 }
 
 /// The figures of a run, in the order of [`measure`].
-const FIGURES: [&str; 6] = [
+const FIGURES: [&str; 7] = [
     "watches at the member",
     "events delivered per second",
     "CPU per event, us",
     "memory without mapped files, MB",
     "peak memory, MB",
     "time from put to event, p99, ms",
+    "member's memory without mapped files, MB",
 ];
 
 /// Measures both proxies, and returns the table.
@@ -75,7 +82,10 @@ fn measure(settings: &Settings, program: &str) -> Result<[f64; FIGURES.len()]> {
             &std::env::temp_dir(),
         )
     };
-    let member = start("the member", settings.b.clone())?;
+    let member = start(
+        "the member",
+        settings.member.as_ref().unwrap_or(&settings.b).clone(),
+    )?;
     let (endpoint, own) = (member.endpoint(), "127.0.0.1:{client}");
     let flags = format!("--endpoints={endpoint} --listen-addr={own} --advertise-client-url={own}");
     let proxy = start("the proxy", format!("{program} grpc-proxy start {flags}"))?;
@@ -87,9 +97,13 @@ fn measure(settings: &Settings, program: &str) -> Result<[f64; FIGURES.len()]> {
         rate: Some(settings.rate),
         warmup: Duration::from_secs(2),
         measure: Duration::from_secs(settings.duration),
-        // All of them have the watched prefix.
+        // All of them are watched.
         keys: Keyspace {
-            count: 1000,
+            count: if settings.distinct {
+                settings.watchers.into()
+            } else {
+                1000
+            },
             key_bytes: 32,
         },
         value_bytes: 256,
@@ -102,13 +116,18 @@ fn measure(settings: &Settings, program: &str) -> Result<[f64; FIGURES.len()]> {
     let load = Workload::Watch {
         watchers: settings.watchers,
         connections: settings.connections,
-        watched: Watched::Prefix,
+        watched: if settings.distinct {
+            Watched::OwnKey
+        } else {
+            Watched::Prefix
+        },
     };
-    let mut watches = Vec::new();
+    let (mut watches, mut member_bytes) = (Vec::new(), 0);
     let report = std::thread::scope(|scope| {
         let run = scope.spawn(|| workload::run(load, &options));
         while !run.is_finished() {
             watches.push(watches_at(&endpoint)?);
+            member_bytes = member.usage()?.rss_anon.max(member_bytes);
             std::thread::sleep(Duration::from_secs(1));
         }
         run.join().expect("the load does not panic")
@@ -128,6 +147,7 @@ fn measure(settings: &Settings, program: &str) -> Result<[f64; FIGURES.len()]> {
         memory.rss_anon as f64 / 1e6,
         memory.rss_max as f64 / 1e6,
         report.event_latency_us.context("no event came")?.p99 / 1e3,
+        member_bytes as f64 / 1e6,
     ])
 }
 
