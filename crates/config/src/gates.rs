@@ -1,4 +1,4 @@
-//! Parses feature gates, which enable the optional features of etcd 3.7.
+//! Parses feature gates, which enable the optional features of etcd 3.7 and 3.8.
 //!
 //! Source: upstream `server/features/etcd_features.go`, `pkg/featuregate`.
 
@@ -13,7 +13,7 @@ pub(crate) enum Stage {
     Beta,
 }
 
-/// A feature of etcd 3.7.
+/// A feature of etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Gate {
     /// Name in `--feature-gates`.
@@ -59,6 +59,7 @@ pub(crate) const GATES: &[Gate] = &[
     Gate { name: "SetMemberLocalAddr", stage: Stage::Alpha, effect: Effect::Works },
     Gate { name: "FastLeaseKeepAlive", stage: Stage::Beta, effect: Effect::None("a keepalive waits only for entries that may end its lease") },
     Gate { name: "PriorityRequest", stage: Stage::Alpha, effect: Effect::NotYet("requests take fair turns, and leases never wait behind writes") },
+    Gate { name: "NonBlockingDefrag", stage: Stage::Beta, effect: Effect::None("defragmentation never blocks requests") },
 ];
 
 /// State of all gates.
@@ -177,6 +178,14 @@ mod tests {
                 .on("FastLeaseKeepAlive")
         );
         assert!(FeatureGates::default().on("FastLeaseKeepAlive"));
+    }
+
+    #[test]
+    fn non_blocking_defragmentation_is_accepted_and_cannot_be_turned_off() {
+        for (value, warnings) in [(true, 0), (false, 1)] {
+            let gates = set(&format!("NonBlockingDefrag={value}")).expect("valid");
+            assert_eq!(gates.without_effect().count(), warnings);
+        }
     }
 
     #[test]
