@@ -10,8 +10,8 @@ use std::sync::Mutex;
 use arc_swap::ArcSwap;
 use state::membership::id_to_hex;
 use state::version::Version;
+use storage::datadir::notes::Note;
 use storage::disk::OsDisk;
-use storage::peer_notes;
 
 /// Advice for a peer that runs a release before 3.4.
 pub(crate) const OLD_ETCD: &str = "etcd 3.2 and 3.3 apply some entries differently, so Quorate takes no part beside them; stop \
@@ -57,10 +57,13 @@ pub struct Programs {
 impl Programs {
     /// Reads what the last process has noted: a line with id and program for each member.
     pub fn load(member_dir: PathBuf) -> Programs {
-        let saved = peer_notes::read(&OsDisk, &member_dir).unwrap_or_else(|why| {
-            tracing::warn!(error = %why, "cannot read which programs the other members run");
-            String::new()
-        });
+        let saved = Note::Peers
+            .read(&OsDisk, &member_dir)
+            .map(Option::unwrap_or_default)
+            .unwrap_or_else(|why| {
+                tracing::warn!(error = %why, "cannot read which programs the other members run");
+                String::new()
+            });
         let known = saved.lines().filter_map(|line| {
             let (id, name) = line.split_once(' ')?;
             let program = Program::ALL.into_iter().find(|one| one.name() == name)?;
@@ -93,7 +96,7 @@ impl Programs {
         if text == *saved {
             return;
         }
-        match peer_notes::write(&OsDisk, &self.member_dir, &text) {
+        match Note::Peers.write(&OsDisk, &self.member_dir, &text) {
             Ok(()) => *saved = text,
             Err(why) => {
                 tracing::warn!(error = %why, "cannot note which programs the other members run");

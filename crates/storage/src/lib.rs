@@ -23,7 +23,6 @@ pub mod fault;
 pub mod human;
 pub mod outdated;
 mod paced;
-pub mod peer_notes;
 #[cfg(any(test, planted))]
 pub mod planted;
 pub mod segments;

@@ -18,6 +18,8 @@ pub enum Note {
     Forced,
     /// Another member had different data, and no majority has decided which is right.
     Disputed,
+    /// The program that each other member runs.
+    Peers,
 }
 
 impl Note {
@@ -28,6 +30,7 @@ impl Note {
             Note::Fence => "fenced",
             Note::Forced => "forced",
             Note::Disputed => "disputed",
+            Note::Peers => "peers",
         }
     }
 

@@ -18,6 +18,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::notes::Note;
 use super::{
     DirLock, Layout, WAL_DIR_NAME, create_dir, name_wal_dir, no_access, recorded_wal_dir,
     remove_all, sync_dir,
@@ -25,7 +26,6 @@ use super::{
 use crate::disk::{Disk, Lock, Open};
 use crate::etcd;
 use crate::fault::{Fault, FaultKind};
-use crate::peer_notes;
 
 const STAGED: &str = "switch.tmp";
 const COMMITTED: &str = "ffffffffffffffff-0000000000000000.wal";
@@ -320,7 +320,7 @@ impl Switch {
         }
         // An etcd that was started by mistake makes its directory before it fails.
         remove(disk, &Owner::Etcd.data_dir(layout))?;
-        remove(disk, &layout.member_dir().join(peer_notes::NAME))?;
+        remove(disk, &Note::Peers.path(&layout.member_dir()))?;
         self.rename(&staged, &new.data_dir(layout))
     }
 
