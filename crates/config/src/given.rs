@@ -42,15 +42,20 @@ pub(crate) enum Origin {
 }
 
 impl Given {
-    /// Stores a value. A later value replaces an earlier one, but feature gates are combined.
+    /// Stores a value. A later value replaces an earlier one, but feature gates are combined, and
+    /// so are repeated `--services-prefix` flags.
     pub(crate) fn set(&mut self, row: &'static Row, value: Value, origin: Origin) {
-        let value = match (
-            row.kind,
-            value,
-            self.given.get(row.name).map(|setting| &setting.value),
-        ) {
+        let earlier = self.given.get(row.name);
+        let is_repeated_flag =
+            origin == Origin::Flag && earlier.is_some_and(|setting| setting.origin == origin);
+        let value = match (row.kind, value, earlier.map(|setting| &setting.value)) {
             (Kind::Gates, Value::Text(new), Some(Value::Text(old))) => {
                 Value::Text(format!("{old},{new}"))
+            }
+            (_, Value::List(new), Some(Value::List(old)))
+                if is_repeated_flag && row.name == "services-prefix" =>
+            {
+                Value::List([old.clone(), new].concat())
             }
             // An empty text was already replaced by the default, as in etcd's lists of URLs.
             (_, value, _) => value,

@@ -26,6 +26,8 @@ fn flags_follow_go() {
     assert!(config.unsafe_no_fsync);
     // The last value wins, but feature gates are combined.
     assert_eq!(run(&["--name=a", "--name=b"]).name, "b");
+    let prefixes = run(&["--services-prefix=a", "--services-prefix=b,c"]);
+    assert_eq!(prefixes.services.prefix, "a,b,c");
     let gates = run(&[
         "--feature-gates=AllBeta=false",
         "--feature-gates=FastLeaseKeepAlive=true",
