@@ -95,6 +95,20 @@ impl Folder {
         Ok(())
     }
 
+    /// Files on tmpfs are charged to the member's cgroup, and may take a quarter of its limit.
+    fn check_memory(&self, bytes: u64) -> Result<(), StoreError> {
+        if machine::memory::is_on_tmpfs(&self.root)
+            && let Some(group) = machine::memory::group()
+            && group
+                .tmpfs_bytes()
+                .is_some_and(|used| used + bytes > group.limit / 4)
+        {
+            let why = "files on tmpfs have reached a quarter of the memory limit; move the backups to a disk";
+            return Err(StoreError::new(StoreErrorKind::Full, why));
+        }
+        Ok(())
+    }
+
     fn explain(&self, why: io::Error) -> StoreError {
         let advice = match why.kind() {
             // An error of our own already has its advice.
@@ -219,6 +233,7 @@ impl Place for Folder {
     }
 
     fn put(&self, name: &str, bytes: Bytes) -> Result<(), StoreError> {
+        self.check_memory(bytes.len() as u64)?;
         self.write(name, &bytes).map_err(|why| self.explain(why))
     }
 

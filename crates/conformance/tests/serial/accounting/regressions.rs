@@ -135,3 +135,28 @@ fn data_on_tmpfs_counts_against_the_limit_of_the_cgroup() {
     }
     capped.check();
 }
+
+#[test]
+fn backups_on_tmpfs_fail_before_they_exhaust_the_cgroup() {
+    let program = need!(SUITE, programs::quorate());
+    let mounts = std::fs::read_to_string("/proc/mounts").unwrap_or_default();
+    if !mounts.contains(" /dev/shm tmpfs ") {
+        return suite::skip(SUITE, "/dev/shm is no tmpfs");
+    }
+    let folder = tempfile::tempdir_in("/dev/shm").expect("a folder");
+    let url = format!("--backup-url=file://{}", folder.path().display());
+    let flags = [url.as_str(), "--backup-interval=2s"];
+    let mut capped = Capped::within(&program, 128 << 20, |launch| launch.flags(flags));
+    if !capped.has_cgroup() {
+        return suite::skip(SUITE, "this user may not make a cgroup");
+    }
+    let member = capped.server.socket();
+    for number in 0..600 {
+        let put = || admin::put(member, &format!("{number}"), values::noise(number, 200_000));
+        admin::persist(conformance::several::TIMEOUT, put).expect("a put");
+    }
+    conformance::wait::until(conformance::several::TIMEOUT, "a warning", || {
+        capped.server.log().contains("move the backups to a disk")
+    });
+    restart(&mut capped, Signal::KILL);
+}
