@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # The long forms of the suites that .ci/run keeps short, for an idle machine and several hours:
 #
-#   scripts/long-tests.sh [v2] [v3] [lost] [overload] [accounting] [operator] [large] [decoders] [simulator] [packages]      (default: all)
+#   scripts/long-tests.sh [v2] [v3] [lost] [overload] [accounting] [operator] [large] [integrations] [decoders] [simulator] [packages]      (default: all)
 #
 # They test the release binary, with new seeds; `packages` builds the packages and runs all suites on their binary.
 # Each failure prints the seed that repeats it.
@@ -20,7 +20,7 @@ suite() {
     cargo test --locked --workspace --test "$1" "$2" -- --nocapture ${3:+"$3"}
 }
 
-[ $# -gt 0 ] || set -- v2 v3 lost overload accounting operator large decoders simulator packages
+[ $# -gt 0 ] || set -- v2 v3 lost overload accounting operator large integrations decoders simulator packages
 for part in "$@"; do
     case $part in
         v2)
@@ -44,15 +44,25 @@ for part in "$@"; do
             QUORATE_ITEM_BYTES=64 QUORATE_MEMORY_MIB=256 suite serial accounting::
             QUORATE_ALONE=1 suite serial accounting::
             ;;
-        operator) QUORATE_SEEDS=100 suite workloads operator::any --ignored ;;
+        operator)
+            # Seeds that have found bugs, then fresh ones.
+            for seed in 441928{470,478,498,505,518,523,539}; do QUORATE_SEED=$seed suite workloads operator::any --ignored; done
+            QUORATE_SEEDS=100 suite workloads operator::any --ignored
+            ;;
         large) suite serial large_store:: --ignored ;;
+        integrations)
+            for peer in kube-apiserver go-client-3.5 go-client-3.6; do scripts/install-peers.sh "$QUORATE_PEERS" "$peer"; done
+            suite suites a_real_api_server --ignored
+            suite suites metadata_does_not_crash_later --ignored
+            cargo test --locked -p archive --lib a_command_waits_for_a_slow_page -- --ignored
+            ;;
         decoders)
             QUORATE_MUTATIONS=1000000 cargo test --locked --workspace changed_
             scripts/fuzz.sh
             ;;
         simulator)
             target/release/quorate-sim --ci --fresh
-            QUORATE_SEEDS=2000 cargo test --locked -p sim --lib backups
+            QUORATE_SEEDS=2000 cargo test --locked -p sim --lib backups -- --include-ignored
             scripts/planted-defects.sh --search
             ;;
         packages)
