@@ -172,6 +172,7 @@ fn fill_until(
             .map_err(|error| Fault::sync_failed(path.display(), &error))?;
         at = end;
     }
+    assert_eq!(at, bytes, "only a complete file becomes a segment");
     Ok(file)
 }
 
