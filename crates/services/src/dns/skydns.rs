@@ -48,9 +48,14 @@ pub(super) fn find(search: &mut Search<'_>, zone: &str, name: &str, kind: Record
     let is_reverse = ["in-addr.arpa", "ip6.arpa"]
         .iter()
         .any(|tree| below(name, tree).is_some());
+    // CoreDNS merges the records of deeper names into this one's, but not external-dns's CNAMEs.
+    let is_deeper = |entry: &SkyEntry| {
+        (1..depth_of(entry).saturating_sub(depth)).contains(&entry.record.target_strip)
+    };
+    let inherits = own.is_empty() && !hosts.iter().any(|entry| is_deeper(entry));
     if name != zone
         && !is_reverse
-        && let Some((target, ttl)) = alias_in(if own.is_empty() { &hosts } else { &own })
+        && let Some((target, ttl)) = alias_in(if inherits { &hosts } else { &own })
     {
         return Some(search.alias(name, target, kind, ttl));
     }
@@ -65,6 +70,7 @@ pub(super) fn find(search: &mut Search<'_>, zone: &str, name: &str, kind: Record
                     {
                         None
                     }
+                    Host::Name(_) if is_deeper(entry) && !entry.record.text.is_empty() => None,
                     host => Some((host, ttl(entry))),
                 });
             search.addresses(name, &hosts.collect::<Vec<_>>(), kind)

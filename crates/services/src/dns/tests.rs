@@ -51,6 +51,18 @@ const KEYS: &[(&str, &str)] = &[
         "/skydns/org/example/out/1f",
         r#"{"host":"db.example.com","targetstrip":1}"#,
     ),
+    (
+        "/skydns/org/example/shop/1f",
+        r#"{"host":"10.1.0.5","targetstrip":1}"#,
+    ),
+    (
+        "/skydns/org/example/shop/www/1f",
+        r#"{"host":"mixed.example.org","text":"owner=x","targetstrip":1}"#,
+    ),
+    (
+        "/skydns/org/example/team/old/1f",
+        r#"{"host":"none.example.org","targetstrip":1}"#,
+    ),
     ("/skydns/org/example/lost", r#"{"host":"none.example.org"}"#),
     ("/skydns/org/example/top", r#"{"host":"example.org"}"#),
     (
@@ -174,6 +186,9 @@ fn each_form_of_name_has_its_answer() {
         ("in.example.org", A, "NoError; mixed.example.org.; 10.1.0.3"),
         ("in.example.org", AAAA, "NoError; mixed.example.org.; SOA"),
         ("in.example.org", CNAME, "NoError; mixed.example.org."),
+        ("shop.example.org", A, "NoError; 10.1.0.5"),
+        ("team.example.org", CNAME, "NoError; SOA"),
+        ("team.example.org", A, "NoError; SOA"),
         ("lost.example.org", A, "NXDomain; none.example.org.; SOA"),
         ("srv.example.org", A, "NoError; 10.1.0.3"),
         ("mx.example.org", A, "NoError; SOA"),
