@@ -121,6 +121,11 @@ impl Settings {
         if explicit.has("aws_default_region") {
             self.0.remove("aws_region");
         }
+        // As in AWS's tools, an explicit key takes precedence over the role of a profile.
+        if explicit.has("aws_access_key_id") {
+            self.0.remove("aws_source_profile");
+            self.0.remove("aws_credential_source");
+        }
         self.override_with(explicit);
         Ok(())
     }

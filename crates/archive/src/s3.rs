@@ -54,7 +54,8 @@ fn bucket_endpoint(settings: &mut Settings, bucket: &str) -> Result<(), String> 
     }
     let endpoint = given.map_or_else(|| amazon_endpoint(settings, "s3"), str::to_owned);
     let mut url = Url::parse(&endpoint).map_err(|why| format!("AWS_REGION is invalid: {why}"))?;
-    let style = settings.get("aws_s3_addressing_style");
+    let forced = settings.is_on("aws_s3_force_path_style").then_some("path");
+    let style = settings.get("aws_s3_addressing_style").or(forced);
     let is_virtual = match (style, settings.flag(VIRTUAL_HOSTED)) {
         (Some("virtual"), Some(false)) | (Some("path"), Some(true)) => {
             return Err(

@@ -17,6 +17,7 @@ const OWN: &[&str] = &[
     "ec2_metadata_disabled",
     "profile",
     "s3_addressing_style",
+    "s3_force_path_style",
     "shared_credentials_file",
     "signature_version",
 ];
@@ -68,6 +69,7 @@ const IRRELEVANT: &[&str] = &[
     "duration_seconds",
     "etcd_*",
     "expir*",
+    "granted_*",
     "max_*",
     "mfa_serial",
     "multipart_*",
@@ -80,6 +82,7 @@ const IRRELEVANT: &[&str] = &[
     "resource_group",
     "response_checksum_validation",
     "retry_mode",
+    "s3_bucket*",
     "sdk_*",
     "security_token",
     "session_expiration",
@@ -87,6 +90,7 @@ const IRRELEVANT: &[&str] = &[
     "subscription_id",
     "tcp_keepalive",
     "toolkit_*",
+    "type",
     "x_*",
 ];
 
@@ -139,6 +143,7 @@ pub(crate) fn check_support(settings: &Settings, access: &Access) -> Result<(), 
             .iter()
             .find(|[one, other]| one == name && !settings.has(other));
         let why = match (unsupported, unpaired) {
+            _ if is_satisfied(name, value, settings) => continue,
             (Some((_, advice)), _) => format!("is not supported; {advice}"),
             _ if has_key => continue,
             (_, Some([_, other])) => format!("needs {}", other.to_ascii_uppercase()),
@@ -155,6 +160,21 @@ pub(crate) fn check_support(settings: &Settings, access: &Access) -> Result<(), 
         return Err(format!("{} {why}", name.to_ascii_uppercase()));
     }
     Ok(())
+}
+
+/// Whether an unsupported setting asks for the default, or an explicit endpoint overrides it.
+fn is_satisfied(name: &str, value: &str, settings: &Settings) -> bool {
+    match name {
+        "aws_storage_class" => value.eq_ignore_ascii_case("standard"),
+        "aws_acl" => value == "private",
+        "aws_use_fips_endpoint"
+        | "aws_use_dualstack_endpoint"
+        | "aws_use_accelerate_endpoint"
+        | "aws_services" => settings
+            .first(&["aws_endpoint_url_s3", "aws_endpoint_url"])
+            .is_some(),
+        _ => false,
+    }
 }
 
 fn is_google_federation(name: &str, value: &str) -> bool {

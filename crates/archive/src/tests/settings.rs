@@ -216,6 +216,25 @@ fn a_setting_that_would_be_ignored_is_rejected_by_name() {
     }
 }
 
+#[test]
+fn settings_without_an_effect_are_accepted() {
+    let (_file, path) = file(
+        "[default]\nsource_profile = a\nrole_arn = r\ngranted_sso_region = x\nAWS_S3_FORCE_PATH_STYLE=true\nAWS_S3_BUCKET=b",
+    );
+    for line in [
+        "AWS_STORAGE_CLASS=STANDARD AWS_ACL=private",
+        "AWS_USE_DUALSTACK_ENDPOINT=true AWS_ENDPOINT_URL_S3=http://127.0.0.1",
+        &format!("AWS_CONFIG_FILE={path}"),
+    ] {
+        let line = format!("{KEYS} {line}");
+        assert_eq!(
+            writer("s3://b", &variables(&line), false).err(),
+            None,
+            "{line}"
+        );
+    }
+}
+
 /// Uploads one object, and returns the heads of all requests. The mock, `@` in `line`, is the
 /// bucket, every token service and the proxy, so no request can leave the machine.
 fn upload(line: &str, uses_metadata: bool) -> Result<String, String> {
