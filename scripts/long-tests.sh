@@ -41,8 +41,8 @@ for part in "$@"; do
             ;;
         accounting)
             # Millions of small items; then each row on a member of its own.
-            QUORATE_ITEM_BYTES=64 QUORATE_MEMORY_MIB=256 suite serial accounting::
-            QUORATE_ALONE=1 suite serial accounting::
+            QUORATE_ITEM_BYTES=64 QUORATE_MEMORY_MIB=256 suite serial accounting:: --include-ignored
+            QUORATE_ALONE=1 suite serial accounting:: --include-ignored
             ;;
         operator)
             # Seeds that have found bugs, then fresh ones.

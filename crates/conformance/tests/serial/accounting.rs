@@ -152,8 +152,9 @@ fn check(data: Data) {
 
 /// A test for each kind of data. The match makes a new kind without one fail to compile.
 macro_rules! kinds {
-    ($($test:ident: $data:ident,)*) => {
+    ($($(#[$attribute:meta])? $test:ident: $data:ident,)*) => {
         $(#[test]
+        $(#[$attribute])?
         fn $test() {
             check(Data::$data);
         })*
@@ -166,7 +167,9 @@ macro_rules! kinds {
 
 kinds! {
     keys_are_accounted_for: Keys,
+    #[ignore = "takes half a minute; scripts/long-tests.sh runs it"]
     history_is_accounted_for: History,
+    #[ignore = "takes a minute; scripts/long-tests.sh runs it"]
     leases_are_accounted_for: Leases,
     leased_keys_are_accounted_for: LeasedKeys,
     users_and_roles_are_accounted_for: Users,
