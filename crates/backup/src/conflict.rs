@@ -8,7 +8,7 @@ use crate::{Inventory, JUMP_MS, Line, Point, Span};
 pub enum Conflict {
     /// The other timeline was written after this one began.
     Concurrent,
-    /// The cluster started over with less data, and not through `quorate backup restore`.
+    /// The cluster started over, empty or with older data, and not through `quorate backup restore`.
     StartedOver,
 }
 
@@ -32,12 +32,16 @@ impl Inventory {
         };
         // Writes to v2 keys and users do not raise the revision.
         let has_less = revision < end.revision || revision <= 1 && start.index < end.index;
+        // A cluster leaves its own timeline only under a new leader, and with a longer log.
+        let is_fork = other.cluster_id == line.cluster_id
+            && !is_from_snapshot
+            && (start.term <= end.term || start.index <= end.index);
         if other == line {
             None
         } else if end.time_ms > start.time_ms + JUMP_MS {
             Some(Conflict::Concurrent)
         } else {
-            (reuses_id && has_less).then_some(Conflict::StartedOver)
+            (reuses_id && (has_less || is_fork)).then_some(Conflict::StartedOver)
         }
     }
 }

@@ -62,8 +62,9 @@ pub struct Options {
     pub upload_interval_ms: u64,
     /// The repository is a directory, so the same URL may name a different one on each machine.
     pub is_directory: bool,
-    /// The timeline of this member's last [`Note::Began`] or [`Note::Continued`], if that is known.
-    pub previous_line: Option<Line>,
+    /// The timeline of this member's last [`Note::Began`] or [`Note::Continued`], and the term
+    /// in which it led then, if they are known.
+    pub previous_line: Option<(Line, u64)>,
     pub proves: bool,
     pub retention: Retention,
     pub sizes: Sizes,

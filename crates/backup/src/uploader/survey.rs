@@ -13,10 +13,15 @@ impl Uploader {
     }
 
     pub(super) fn choose_timeline(&mut self, inventory: &Inventory) -> Choice {
+        // A sole member whose timeline has a later term may run on an old copy of its directory.
+        let previous = self.options.previous_line.filter(|(line, term)| {
+            let tip = inventory.lines.get(line).and_then(History::tip);
+            !self.is_sole_member() || tip.is_none_or(|tip| tip.term <= *term)
+        });
         let writer = Writer {
             cluster_id: self.options.cluster_id,
             current: self.state.cursor().map(|cursor| cursor.line),
-            previous: self.options.previous_line,
+            previous: previous.map(|(line, _)| line),
             is_sole_member: self.is_sole_member(),
         };
         timeline::choose(&timeline::tips(inventory, &mut self.tail), writer)
@@ -77,7 +82,7 @@ impl Uploader {
         let is_gap = !is_new && !cursor.is_streaming() && !cursor.is_suspect();
         let (base, restorable) = (cursor.base, cursor.restorable);
         self.enter(State::Uploading(leadership, Box::new(cursor)));
-        self.options.previous_line = Some(line);
+        self.options.previous_line = Some((line, leadership.term));
         let based = base.map_or(now.mono_ms, |base| now.at(base.time_ms));
         self.schedule.based = (based, self.tail.total_bytes);
         self.schedule.hashed = (restorable.map_or(0, |point| point.index), now.mono_ms);

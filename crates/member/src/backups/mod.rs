@@ -173,7 +173,7 @@ impl Backups {
         });
         for note in notes.iter().flatten() {
             if let Note::Began(line) | Note::Continued(line) = note {
-                self.timeline_file.write(*line);
+                self.timeline_file.write(*line, raft.term);
             }
             lines::log(note);
         }

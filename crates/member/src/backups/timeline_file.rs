@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use archive::Location;
 use backup::Line;
 
-/// Has the URL of the timeline's directory.
+/// Has the URL of the timeline's directory, and on a second line the term.
 pub(super) struct TimelineFile {
     path: PathBuf,
     repository: String,
@@ -23,14 +23,16 @@ impl TimelineFile {
     }
 
     /// `None` also if the file names another repository.
-    pub(super) fn read(&self) -> Option<Line> {
+    pub(super) fn read(&self) -> Option<(Line, u64)> {
         let text = String::from_utf8(machine::text_file::read(&self.path).ok()?).ok()?;
-        Line::parse(text.trim_end().strip_prefix(&self.repository)?)
+        let (line, term) = text.strip_prefix(&self.repository)?.split_once('\n')?;
+        Line::parse(line).zip(term.trim_end().parse().ok())
     }
 
-    pub(super) fn write(&self, line: Line) {
-        if self.read() != Some(line)
-            && let Err(error) = std::fs::write(&self.path, format!("{}{line}\n", self.repository))
+    pub(super) fn write(&self, line: Line, term: u64) {
+        if self.read() != Some((line, term))
+            && let Err(error) =
+                std::fs::write(&self.path, format!("{}{line}\n{term}\n", self.repository))
         {
             tracing::warn!(path = %self.path.display(), %error, "failed to record the backup timeline");
         }

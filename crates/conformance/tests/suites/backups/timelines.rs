@@ -49,6 +49,45 @@ fn a_member_that_starts_empty_warns_and_the_original_keeps_its_timeline() {
 }
 
 #[test]
+fn an_old_copy_that_overtakes_the_backups_does_not_continue_their_timeline() {
+    let (place, [port]) = (Place::folder(), free_ports());
+    let start = |launch, name| twin(launch, &place.path(name), port);
+    for key in ["a", "b", "c"] {
+        let mut first = start(place.launch(), "first");
+        put(&place, &first, key, "1");
+        until_logged(&first, "v1-line0001");
+        first.stop(Signal::TERM).expect("it stops");
+        if key == "a" {
+            let mut copy = std::process::Command::new("cp");
+            copy.args(["-a", &place.path("first"), &place.path("copy")]);
+            assert!(copy.status().expect("it starts").success());
+        }
+    }
+    // Without the repository it passes the revision and the index of the backups.
+    let mut copy = start(Launch::new(&place.quorate), "copy");
+    (0..20).for_each(|_| _ = ok(place.ctl(&copy).run(&["put", "x", "2"])));
+    copy.stop_with_checkpoint();
+    let mut copy = start(place.launch(), "copy");
+    until_logged(&copy, "quorate backup restore --line 1");
+    until_stored(copy.socket());
+    copy.stop(Signal::TERM).expect("it stops");
+    place.refuses(&["restore", "--dry-run"], "choose one");
+    // Now it has passed their term too, and its hint names the original's timeline again.
+    let hint = |name| format!("{}/member/backup-timeline", place.path(name));
+    let original = fs::read_to_string(hint("first")).expect("a hint");
+    let url = original.lines().next().expect("a URL");
+    fs::write(hint("copy"), format!("{url}\n2\n")).expect("written");
+    let own = url
+        .trim_start_matches("file://")
+        .replace("line0001", "line0002");
+    fs::remove_dir_all(own).expect("removed");
+    start(Launch::new(&place.quorate), "copy").stop_with_checkpoint();
+    let copy = start(place.launch(), "copy");
+    put(&place, &copy, "x", "3");
+    assert_eq!(place.restored_keys(&["--line", "1"]), "a 1 b 1 c 1");
+}
+
+#[test]
 fn a_directory_on_each_machine_is_reported_and_restores_no_stale_data() {
     let places = [(); 3].map(|()| Place::folder());
     let ports: [u16; 6] = free_ports();

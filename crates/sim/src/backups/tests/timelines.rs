@@ -32,7 +32,7 @@ fn two_clusters_with_one_id_warn_and_leave_each_other_alone() {
         hand_over(&mut twin, &mut first);
         (0..10).for_each(|_| write(&mut first));
         configure(&mut first, |options| {
-            options.previous_line = line.filter(|_| is_remembered)
+            options.previous_line = line.filter(|_| is_remembered).zip(Some(u64::MAX))
         });
         work(&mut first, 30);
         let own = first.status(0).line.unwrap();
