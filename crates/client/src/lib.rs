@@ -28,8 +28,6 @@ pub use relay::{Relay, Relayed};
 pub use stream::{Sender, Stream};
 /// The address of `host:port`.
 pub use transport::dns::first_address;
-/// A child process with the original limit of open files.
-pub use transport::open_files::command;
 /// Certificates and rules for TLS.
 pub use transport::tls::ToolOptions as TlsOptions;
 /// URLs as etcd accepts them.

@@ -18,6 +18,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("machine", &[]),
     ("contain", &[]),
     ("proto", &[]),
+    ("protojson", &["go", "proto"]),
+    ("pki", &["go"]),
     ("storage", &["proto"]),
     ("state", &["go", "proto", "storage"]),
     ("replica", &["proto", "storage", "state"]),
@@ -26,7 +28,10 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("archive", &["backup", "contain", "machine", "transport"]),
     ("http2", &[]),
     ("logging", &["go"]),
-    ("transport", &["go", "proto", "logging", "http2"]),
+    (
+        "transport",
+        &["go", "proto", "protojson", "pki", "logging", "http2"],
+    ),
     ("client", &["go", "proto", "transport"]),
     (
         "services",
@@ -34,12 +39,28 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     (
         "console",
-        &["go", "client", "proto", "services", "transport"],
+        &[
+            "go",
+            "client",
+            "proto",
+            "protojson",
+            "services",
+            "transport",
+        ],
     ),
     ("discovery", &["go", "client", "proto", "transport"]),
     (
         "proxy",
-        &["go", "client", "discovery", "proto", "transport", "logging"],
+        &[
+            "go",
+            "client",
+            "discovery",
+            "machine",
+            "proto",
+            "protojson",
+            "transport",
+            "logging",
+        ],
     ),
     (
         "config",
@@ -93,6 +114,7 @@ const MEMBER: &[&str] = &[
     "transport",
 ];
 const API: &[&str] = &[
+    "protojson",
     "contain",
     "go",
     "member",
@@ -124,6 +146,7 @@ const LIFECYCLE: &[&str] = &[
     "transport",
 ];
 const QUORATE: &[&str] = &[
+    "machine",
     "contain",
     "lifecycle",
     "api",
@@ -166,7 +189,16 @@ const STOREYS: &[&[&str]] = &[
 
 /// Crates whose results depend only on their inputs.
 const CORE: &[&str] = &[
-    "go", "proto", "storage", "state", "replica", "migrate", "backup", "http2",
+    "go",
+    "proto",
+    "storage",
+    "state",
+    "replica",
+    "migrate",
+    "backup",
+    "http2",
+    "pki",
+    "protojson",
 ];
 
 /// Names that core crates must not use, with the reason. Only the file in `OS_DISK` may.

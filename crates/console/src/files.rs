@@ -42,7 +42,7 @@ pub fn answer(method: &Method, name: &str, headers: &HeaderMap) -> Response<Body
         _ => "text/javascript; charset=utf-8",
     };
     let codings = headers.get_all(header::ACCEPT_ENCODING).iter();
-    let is_packed = transport::exposition::prefers_gzip(codings.map(HeaderValue::as_bytes));
+    let is_packed = transport::metrics::prefers_gzip(codings.map(HeaderValue::as_bytes));
     let pack = || transport::gzip::compress(FILES[at].1).into();
     let body = if is_packed {
         PACKED[at].get_or_init(pack).clone()

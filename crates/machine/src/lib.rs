@@ -1,6 +1,8 @@
-//! Reads what members and tools both need from their machine: [`memory`] and its limit, and a small
-//! [`text_file`].
-#![forbid(unsafe_code)]
+//! What members and tools need from the operating system: [`memory`] and its limit, the limit on
+//! [`open_files`], the [`service_manager`], and a small [`text_file`].
+#![deny(unsafe_code)]
 
 pub mod memory;
+pub mod open_files;
+pub mod service_manager;
 pub mod text_file;

@@ -21,7 +21,7 @@ use state::version::Version;
 use state::{ReadView, v2};
 use storage::wal::Identity;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
-use transport::counters::Counter;
+use transport::metrics::Counter;
 use transport::tls::TlsIdentities;
 
 use crate::audit::AuditLog;

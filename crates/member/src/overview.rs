@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use proto::etcdserverpb::AlarmType;
 use serde_json::{Value, json};
 use state::membership::{Member as ClusterMember, id_to_hex};
-use transport::counters::Histogram;
+use transport::metrics::Histogram;
 
 use crate::Member;
 use crate::metrics::recent::{self, Sample};

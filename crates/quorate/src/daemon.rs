@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use config::{Config, Console};
 use lifecycle::{End, StartError};
-use transport::service_manager;
+use machine::service_manager;
 use transport::url::Url;
 
 use crate::signals::{self, Signals};

@@ -30,7 +30,7 @@ static ALLOCATOR: api::heap::Allocator<allocator::Mimalloc> =
 fn main() -> ExitCode {
     return_memory_soon();
     contain::abort_on_other_panics();
-    transport::open_files::raise_limit();
+    machine::open_files::raise_limit();
     signals::ignore_unused();
     #[cfg(bundled_aws_lc)]
     entropy::use_kernel();

@@ -23,9 +23,9 @@ use replica::Status;
 use replica::watch::Stats;
 use state::ReadView;
 use state::membership::id_to_hex;
-use transport::counters::{Counter, Histogram};
-use transport::exposition::{Lines, Page};
 use transport::grpc::body::Body;
+use transport::metrics::{Counter, Histogram};
+use transport::metrics::{Lines, Page};
 
 use super::process::{FileLimit, Process};
 use peers::Peer;

@@ -159,7 +159,7 @@ impl Server {
             token: json::metadata(&head.headers)?.token,
         };
         if let Some(method) = name.strip_prefix("v3/").and_then(json::method_at) {
-            let request = json::read::message(body.trim_ascii(), schema::of(method).0);
+            let request = protojson::read::message(body.trim_ascii(), schema::of(method).0);
             return gateway(&visitor, method, &request.map_err(invalid)?).await;
         }
         match name {

@@ -76,7 +76,7 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
 fn execute(program: &[Vec<u8>], place: &Waiter) -> oneshot::Receiver<Result<(), CommandError>> {
     let words: Vec<OsString> = program.iter().cloned().map(OsString::from_vec).collect();
     let revision = place.header.as_ref().map_or(0, |header| header.revision);
-    let mut command = client::command(&words[0]);
+    let mut command = machine::open_files::command(&words[0]);
     command
         .args(&words[1..])
         .env("ETCD_LOCK_KEY", OsStr::from_bytes(&place.key))

@@ -187,7 +187,7 @@ pub(super) fn reason(answer: &WatchResponse) -> String {
 fn execute(exec: &[OsString], answer: &WatchResponse, revision: i64) -> Result<(), CommandError> {
     for event in &answer.events {
         let pair = event.kv.clone().unwrap_or_default();
-        let mut program = client::command(&exec[0]);
+        let mut program = machine::open_files::command(&exec[0]);
         program
             .args(&exec[1..])
             .env("ETCD_WATCH_REVISION", revision.to_string())

@@ -22,7 +22,7 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use logging::Output;
 use tokio::sync::Notify;
 use transport::Caller;
-use transport::counters::Counter;
+use transport::metrics::Counter;
 
 use file::Destination;
 pub use line::Line;

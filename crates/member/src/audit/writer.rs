@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use crossbeam_channel::{Receiver, Sender};
 use logging::timestamp;
-use transport::counters::Counter;
+use transport::metrics::Counter;
 
 use super::Message;
 use super::file::{BLOCK, Destination};

@@ -7,7 +7,7 @@ use std::sync::{Arc, RwLock};
 
 use proto::error::Code;
 use proto::methods::{self, Kind};
-use transport::counters::{Counter, Gauge, Histogram};
+use transport::metrics::{Counter, Gauge, Histogram};
 
 use super::{Metrics, REQUEST_TYPES, V2Metrics};
 

@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex};
 
 use replica::watch::Stats;
 use state::Operations;
-use transport::counters::{Counter, Gauge, Histogram};
+use transport::metrics::{Counter, Gauge, Histogram};
 
 use crate::error::Overload;
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use proto::error::{self, RpcError};
 use proto::etcdserverpb::InternalRaftRequest;
-use transport::counters::InProgress;
+use transport::metrics::InProgress;
 
 use super::CallMetrics;
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
-use transport::counters::{Counter, Histogram};
+use transport::metrics::{Counter, Histogram};
 
 /// Methods of requests for keys; `QGET` is a read with `quorum`.
 pub(crate) const METHODS: [&str; 6] = ["DELETE", "GET", "HEAD", "POST", "PUT", "QGET"];

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
-use transport::counters::{Counter, Histogram};
+use transport::metrics::{Counter, Histogram};
 
 /// Metrics of one peer.
 #[derive(Debug)]

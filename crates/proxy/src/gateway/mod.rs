@@ -14,12 +14,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use logging::{Level, LogConfig, Logger, Note};
+use machine::service_manager;
 use tokio::net::TcpStream;
 use transport::dial::{connect_any, prepare};
 use transport::dns::{self, Srv};
 use transport::go_errors;
 use transport::listen::{self, Listener, SocketOptions};
-use transport::service_manager;
 use transport::url::Url;
 
 use options::{Options, Parsed};

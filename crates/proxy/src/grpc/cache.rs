@@ -13,7 +13,7 @@ use prost::Message as _;
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
 use proto::methods::Method;
-use transport::counters::Counter;
+use transport::metrics::Counter;
 
 /// Bounds the time in which a write elsewhere, an expired lease or a lost permission goes unseen.
 const AGE_MAX: Duration = Duration::from_secs(1);

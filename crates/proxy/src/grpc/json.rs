@@ -11,11 +11,11 @@ use http_body_util::BodyExt as _;
 use proto::error::Code;
 use proto::methods::{Kind, Method};
 use proto::schema::{self, Message};
+use protojson::scan::Scanner;
 use transport::grpc::body::Body;
 use transport::grpc::compression::Encoding;
 use transport::grpc::frame::Messages;
 use transport::grpc::status::Status;
-use transport::json::scan::Scanner;
 use transport::{Caller, Incoming, json, streams, unread};
 
 use super::server::plain;
@@ -155,7 +155,7 @@ impl Values {
             }
         };
         let text = self.buffer.split_to(end);
-        let message = json::read::message(text.trim_ascii_start(), self.schema);
+        let message = protojson::read::message(text.trim_ascii_start(), self.schema);
         Ok(Some(message.map_err(invalid)?.into()))
     }
 }

@@ -32,13 +32,14 @@ use client::http1::Http;
 use client::{Endpoint, Relay};
 use futures_util::Stream;
 use logging::{Level, LogConfig, Logger};
+use machine::service_manager;
 use rustix::process::{Resource, getrlimit};
 use tokio::sync::Semaphore;
 use transport::grpc::status::Status;
 use transport::listen::{Listener, Security, SocketOptions};
 use transport::tls::{Acceptor, Address, Setup, TlsIdentities, not_offered};
 use transport::url::Url;
-use transport::{Protocols, Transport, service_manager};
+use transport::{Protocols, Transport};
 
 use options::{Options, Parsed};
 

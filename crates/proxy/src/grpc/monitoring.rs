@@ -15,9 +15,9 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::methods::Method;
 use tokio::time::timeout;
-use transport::exposition::Page;
 use transport::grpc::body::Body;
 use transport::grpc::metadata::Metadata;
+use transport::metrics::Page;
 
 use super::server::plain;
 use super::{Proxy, calls, watch};

@@ -1,6 +1,6 @@
 //! Answers of the proxy itself.
 
-use transport::exposition::Page;
+use transport::metrics::Page;
 use transport::origins::{NOSNIFF, OriginError};
 
 use super::message::Headers;

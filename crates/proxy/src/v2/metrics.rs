@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use transport::counters::Histogram;
-use transport::exposition::Page;
+use transport::metrics::Histogram;
+use transport::metrics::Page;
 
 /// Requests that were not passed on, by reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

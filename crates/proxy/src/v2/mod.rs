@@ -17,10 +17,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use machine::service_manager;
 use tokio::signal::unix::{SignalKind, signal};
 use transport::dial::Dialer;
 use transport::listen::{Listener, Security, SocketOptions};
-use transport::service_manager;
 use transport::tls::{Acceptor, Address, Connector, Setup, TlsIdentities};
 use transport::url::Url;
 

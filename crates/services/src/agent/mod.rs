@@ -92,7 +92,7 @@ impl Agent {
     /// # Errors
     /// The server's thread has ended.
     pub async fn run(&self) -> Result<Infallible, String> {
-        transport::service_manager::tell_ready();
+        machine::service_manager::tell_ready();
         let accept = async { Some(self.server.as_ref()?.accept().await) };
         let register = async {
             let folder = self.services_dir.as_ref()?;

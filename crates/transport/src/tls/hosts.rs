@@ -5,8 +5,8 @@
 
 use std::net::IpAddr;
 
-use super::x509::Certificate;
 use crate::dns;
+use pki::x509::Certificate;
 
 /// Names that a certificate contains. They are never longer than the certificate, whose size the
 /// handshake limits.

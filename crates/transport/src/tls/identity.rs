@@ -21,10 +21,10 @@ use super::loaded::{Loaded, Terms};
 use super::options::Setup;
 use super::self_signed;
 use super::suites::Offer;
-use super::x509::{self, Certificate, Roots};
-use crate::counters::{Counter, Gauge};
 use crate::go_errors;
+use crate::metrics::{Counter, Gauge};
 use logging::{Level, Note, timestamp};
+use pki::x509::{self, Certificate, Roots};
 
 /// Interval of checks that do not depend on connections.
 const LOOK_EVERY: Duration = Duration::from_secs(10);

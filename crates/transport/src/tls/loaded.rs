@@ -14,7 +14,7 @@ use super::Role;
 use super::files::{Contents, Kind, Pair};
 use super::suites::Offer;
 use super::verify::{ClientVerifier, Revoked, Rules, ServerVerifier, Trust, of_this_system};
-use super::x509::{Certificate, Roots};
+use pki::x509::{Certificate, Roots};
 
 /// Settings that do not change while the member runs.
 #[derive(Clone, Debug)]

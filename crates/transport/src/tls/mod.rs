@@ -29,7 +29,6 @@ mod suites;
 #[cfg(test)]
 mod tests;
 mod verify;
-mod x509;
 
 use std::sync::Arc;
 

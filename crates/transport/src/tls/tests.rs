@@ -19,10 +19,10 @@ use super::files::{Contents, Kind};
 use super::loaded::{Loaded, Terms};
 use super::suites::Offer;
 use super::verify::Revoked;
-use super::x509::Certificate;
 use super::*;
 use crate::listen::{Listener, Security, SocketOptions};
 use crate::url::Url;
+use pki::x509::{self, Certificate};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 

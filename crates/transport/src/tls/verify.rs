@@ -17,7 +17,7 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, 
 use x509_parser::prelude::{CertificateRevocationList, FromDer as _};
 
 use super::hosts::{Names, check_host};
-use super::x509::{self, Certificate, Invalid, Options, Roots, Usage};
+use pki::x509::{self, Certificate, Invalid, Options, Roots, Usage};
 
 /// The error for which rustls sends the alert `bad_certificate`.
 const BAD_CERTIFICATE: CertificateError = CertificateError::BadEncoding;

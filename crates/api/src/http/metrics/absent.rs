@@ -1,7 +1,7 @@
 //! Metrics of parts of etcd that do not exist here. They stay at zero, so that queries and alerts
 //! about missing series work as with etcd.
 
-use transport::counters::Histogram;
+use transport::metrics::Histogram;
 
 use super::{Lines, Row, counter, gauge, row};
 

@@ -4,7 +4,7 @@
 use std::fmt::Display;
 
 use member::backups::Status;
-use transport::exposition::Lines;
+use transport::metrics::Lines;
 
 use super::{Now, Row, row};
 

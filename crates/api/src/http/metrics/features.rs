@@ -1,6 +1,6 @@
 //! The metrics that all optional features have.
 
-use transport::exposition::Lines;
+use transport::metrics::Lines;
 
 use super::{Now, Row, row};
 

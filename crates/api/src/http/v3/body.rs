@@ -9,9 +9,9 @@ use http_body::{Body as _, Frame};
 use member::Error;
 use proto::error::Code;
 use proto::schema::{self, Message};
+use protojson::read;
+use protojson::scan::Scanner;
 use tokio::sync::mpsc;
-use transport::json::read;
-use transport::json::scan::Scanner;
 use transport::{Aborted, Incoming};
 
 use super::websocket::Part;

@@ -20,10 +20,10 @@ use member::Error;
 use proto::error::Code;
 use proto::methods::{Kind, Method};
 use proto::schema::{self, Message};
+use protojson::write::Writer;
 use tokio::sync::mpsc;
 use transport::grpc::body::Body;
 use transport::grpc::metadata::Metadata;
-use transport::json::write::Writer;
 use transport::json::{self, answered, convert, end_at_once, http_status, line};
 use transport::{Caller, Tunnel, streams};
 

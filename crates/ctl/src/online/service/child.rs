@@ -55,7 +55,7 @@ impl Child {
         let Some((program, args)) = words.split_first() else {
             return Ok(());
         };
-        let mut command = client::command(program);
+        let mut command = machine::open_files::command(program);
         // If this process is killed, the command must not go on without its registration.
         let end_with_parent = || Ok(set_parent_process_death_signal(Some(Signal::TERM))?);
         // SAFETY: between fork and exec this makes one system call, without a lock or an allocation.

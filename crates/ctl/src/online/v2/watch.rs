@@ -91,7 +91,7 @@ async fn exec_watch(session: &Session, given: &ArgMatches) -> Result<(), Command
             eprintln!("Ignored dir {key} change");
             continue;
         }
-        let child = client::command(program)
+        let child = machine::open_files::command(program)
             .args(arguments)
             .env("ETCD_WATCH_ACTION", action)
             .env("ETCD_WATCH_MODIFIED_INDEX", modified_index.to_string())

@@ -26,11 +26,11 @@ use futures_util::stream;
 use proto::error::{self, WATCH_REASON_DUPLICATE_ID};
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse};
-use transport::counters::Counter;
 use transport::grpc::body::Frames;
 use transport::grpc::frame;
 use transport::grpc::metadata::Metadata;
 use transport::grpc::status::Status;
+use transport::metrics::Counter;
 
 use super::{Proxy, Requests};
 use feed::Feed;

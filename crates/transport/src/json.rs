@@ -1,19 +1,12 @@
-//! The wire format of etcd's JSON gateway: paths, messages as text, and errors. Members and the gRPC
-//! proxy serve it.
-//!
-//! [`scan`] finds the end of a request, [`read`] converts it, and [`write`] converts the answer.
-//! Source: grpc-gateway v2.29, `runtime`.
-
-pub mod read;
-pub mod scan;
-pub mod write;
+//! The HTTP side of etcd's JSON gateway: paths, headers and error responses. Members and the gRPC
+//! proxy serve it; [`protojson`] converts the messages. Source: grpc-gateway v2.29, `runtime`.
 
 use bytes::Bytes;
-use go::json::Encoder;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use proto::error::Code;
 use proto::methods::Method;
 use proto::schema::{self, Message};
+use protojson::{write, write_string};
 
 use crate::grpc::body::Body;
 use crate::grpc::metadata::Metadata;
@@ -189,10 +182,6 @@ pub fn http_status(code: Code) -> StatusCode {
         Code::Unknown | Code::Internal | Code::DataLoss => 500,
     };
     StatusCode::from_u16(number).expect("a status")
-}
-
-fn write_string(out: &mut Vec<u8>, text: &[u8]) {
-    Encoder::Legacy.write_string(out, text);
 }
 
 #[cfg(test)]

@@ -2,8 +2,8 @@
 //!
 //! Source: Go `crypto/x509`, `parser.go`, `processExtensions`.
 
+use core::net::IpAddr;
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 
 use x509_parser::asn1_rs::Oid;
 

@@ -3,7 +3,7 @@
 //!
 //! Source: Go `crypto/x509`, `constraints.go`; `parser.go`, `parseNameConstraintsExtension`.
 
-use std::net::IpAddr;
+use core::net::IpAddr;
 
 use super::certificate::Certificate;
 use super::der::{Reader, SEQUENCE, constructed};

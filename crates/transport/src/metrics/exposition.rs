@@ -5,8 +5,8 @@
 
 use std::fmt::{Display, Write};
 
-use crate::counters::Histogram;
 use crate::gzip;
+use crate::metrics::Histogram;
 
 /// Name and value of a header.
 pub type Header = (&'static str, &'static str);
