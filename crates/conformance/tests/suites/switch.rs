@@ -1,5 +1,5 @@
 //! Quorate takes the place of etcd on a machine and in a pod, and gives it back. The commands are those of
-//! `docs/switch.md`.
+//! `docs/migration.md`.
 
 mod debian;
 mod kubelet;
@@ -34,7 +34,7 @@ fn commands<const COUNT: usize>(heading: &str) -> [String; COUNT] {
 }
 
 fn sections() -> Vec<(String, Vec<String>)> {
-    let page = std::fs::read_to_string(programs::repository().join("docs/switch.md"));
+    let page = std::fs::read_to_string(programs::repository().join("docs/migration.md"));
     let section = |text: &str| {
         let blocks = text.split("```").skip(1).step_by(2);
         let heading = text.lines().next().unwrap_or_default().to_owned();
