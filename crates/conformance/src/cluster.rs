@@ -1,29 +1,34 @@
-//! Several servers as one cluster: ours, real etcd, or a mix. Each is a process with a folder of
-//! its own, on loopback ports or in a network namespace of its own.
+//! A cluster of server processes: Quorate, etcd, or a mix. Each member has its own directory, and
+//! listens on loopback ports or in its own network namespace.
 //!
-//! Dropping a [`Cluster`] ends its processes by their ids, then removes its disks and namespaces,
-//! also after a panic. If the test is failing, it also prints the end of each member's log. Start
-//! with [`Plan::start`].
+//! [`Plan::start`] returns a running cluster. With [`Cluster::unstarted`] the test starts each
+//! member itself, with flags of its choice.
+//!
+//! Dropping a [`Cluster`] kills its processes by their ids, then removes its disks and namespaces,
+//! also after a panic. If the test is failing, it also prints the end of each member's log.
 
 pub mod admin;
 pub mod disk;
 pub mod line;
+mod member;
 pub mod network;
+
+pub use member::Member;
 
 use crate::cluster::disk::Disk;
 use crate::cluster::network::Network;
+use crate::ctl::{Answer, Ctl};
 use crate::grpc;
 use crate::programs::Program;
 use crate::server::{free_ports, http_get};
-use rustix::process::{Pid, Signal, kill_process};
-use std::fs::File;
+use rustix::process::Signal;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// Time limit for a member to serve or to end, and for a cluster to accept a change of membership.
-const TIMEOUT: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause between two checks.
 const LOOK: Duration = Duration::from_millis(10);
 /// Time in which a member of etcd ends a compaction that it has answered.
@@ -31,6 +36,16 @@ const ETCD_COMPACTS: Duration = Duration::from_secs(5);
 /// Ports in a namespace, where every member has its own address.
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
+
+/// Flags of a member that was added to this cluster.
+pub fn joining(cluster: &str) -> [&str; 4] {
+    [
+        "--initial-cluster",
+        cluster,
+        "--initial-cluster-state",
+        "existing",
+    ]
+}
 
 /// The cluster to start.
 pub struct Plan {
@@ -71,24 +86,15 @@ impl Plan {
 
     /// Starts the cluster and waits until every member serves.
     pub fn start(self) -> Result<Cluster, String> {
-        let mut cluster = Cluster {
-            members: Vec::new(),
-            flags: self.flags,
-            disk: self.disk,
-            network: self.network,
-            made: 0,
-            scratch: tempfile::Builder::new()
-                .prefix("quorate-cluster-")
-                .tempdir()
-                .map_err(|e| format!("a scratch folder: {e}"))?,
-        };
+        let mut cluster = Cluster::empty(1)?;
+        (cluster.flags, cluster.disk, cluster.network) = (self.flags, self.disk, self.network);
         for program in &self.programs {
             let member = cluster.new_member(program)?;
             cluster.members.push(member);
         }
-        let founders = cluster.urls();
+        let founders = cluster.initial_cluster();
         for member in &mut cluster.members {
-            member.initial_cluster.clone_from(&founders);
+            member.set_initial_cluster(&founders, "new");
             member.spawn(&cluster.flags)?;
         }
         for index in 0..cluster.members.len() {
@@ -101,31 +107,118 @@ impl Plan {
 /// A cluster of processes. A member is named by its index. A removed member keeps its index, which
 /// is never used again.
 pub struct Cluster {
-    members: Vec<Member>,
+    pub members: Vec<Member>,
     flags: Vec<String>,
     disk: Disk,
     network: Option<Network>,
-    made: usize,
+    /// The number in the next member's name.
+    next_number: usize,
     scratch: tempfile::TempDir,
 }
 
-/// One process, and everything needed to start it again.
-struct Member {
-    name: String,
-    program: Program,
-    client: SocketAddr,
-    peer: SocketAddr,
-    namespace: Option<String>,
-    folder: PathBuf,
-    disk: Option<disk::Mounted>,
-    log: PathBuf,
-    initial_cluster: String,
-    joins: bool,
-    child: Option<Child>,
-    removed: bool,
-}
-
 impl Cluster {
+    fn empty(next_number: usize) -> Result<Cluster, String> {
+        let scratch = tempfile::TempDir::with_prefix("quorate-cluster-");
+        Ok(Cluster {
+            members: Vec::new(),
+            flags: Vec::new(),
+            disk: Disk::Folder,
+            network: None,
+            next_number,
+            scratch: scratch.map_err(|e| format!("creating a scratch directory: {e}"))?,
+        })
+    }
+
+    /// Members `m0`, `m1`, and so on, on free loopback ports. Starts none of them.
+    pub fn unstarted(program: &Program, count: usize) -> Cluster {
+        let mut cluster = Cluster::empty(0).expect("an empty cluster");
+        for _ in 0..count {
+            let member = cluster.new_member(program).expect("a member");
+            cluster.members.push(member);
+        }
+        cluster
+    }
+
+    /// Allocates a name, ports and a directory for another member, which runs the first member's
+    /// program. Makes no membership change.
+    pub fn add_unstarted(&mut self) -> usize {
+        let program = self.program(0).clone();
+        let member = self.new_member(&program).expect("a member");
+        self.members.push(member);
+        self.members.len() - 1
+    }
+
+    /// Starts a member with additional flags, which apply to this start only. Does not wait.
+    pub fn start_with(&mut self, member: usize, flags: &[&str]) {
+        let mut all = self.flags.clone();
+        all.extend(flags.iter().map(ToString::to_string));
+        self.members[member].spawn(&all).expect("the member starts");
+    }
+
+    /// Starts all members as a new cluster and waits until each serves.
+    pub fn bootstrap(&mut self, flags: &[&str]) {
+        let initial = self.initial_cluster();
+        for member in self.present() {
+            self.start_with(member, &[&["--initial-cluster", &initial], flags].concat());
+        }
+        for member in self.present() {
+            self.wait_ready(member).expect("the member serves");
+        }
+    }
+
+    /// Whether `/health` returns 200.
+    pub fn is_healthy(&self, member: usize) -> bool {
+        let reply = http_get(self.members[member].socket(), "/health");
+        reply.is_ok_and(|reply| reply.status == 200)
+    }
+
+    /// Waits for a log line that contains `part`, and returns the first one.
+    pub fn wait_log(&self, member: usize, part: &str) -> String {
+        let until = Instant::now() + TIMEOUT;
+        loop {
+            let log = self.log(member);
+            if let Some(line) = log.lines().find(|line| line.contains(part)) {
+                return line.to_owned();
+            }
+            assert!(
+                Instant::now() < until,
+                "no {part:?} in the log:\n{}",
+                self.tail(member)
+            );
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    }
+
+    /// The last lines of a member's log.
+    pub fn tail(&self, member: usize) -> String {
+        self.members[member].log_tail()
+    }
+
+    /// Peak resident memory of a running member, in KiB.
+    #[must_use]
+    pub fn peak_kib(&self, member: usize) -> u64 {
+        let child = self.members[member].child.as_ref().expect("it runs");
+        crate::server::memory_kib(child.id(), "VmHWM:").expect("it runs")
+    }
+
+    /// `etcdctl` for one member.
+    pub fn ctl(&self, program: &Program, member: usize) -> Ctl {
+        Ctl::new(program, self.members[member].socket().to_string())
+    }
+
+    /// Repeats a command until it succeeds.
+    pub fn insist(&self, program: &Program, member: usize, args: &[&str]) -> Answer {
+        let until = Instant::now() + TIMEOUT;
+        loop {
+            let answer = self.ctl(program, member).run(args);
+            if answer.code == 0 {
+                return answer;
+            }
+            assert!(Instant::now() < until, "{args:?}: {answer:?}");
+            std::thread::sleep(Duration::from_millis(200));
+        }
+    }
+
     /// Indices of the members that belong to the cluster, running or not.
     pub fn present(&self) -> Vec<usize> {
         (0..self.members.len())
@@ -143,7 +236,7 @@ impl Cluster {
 
     /// The address on which a member serves clients.
     pub fn address(&self, member: usize) -> SocketAddr {
-        self.members[member].client
+        self.members[member].socket()
     }
 
     /// `host:port` of every member that belongs to the cluster.
@@ -248,7 +341,7 @@ impl Cluster {
         let until = Instant::now() + TIMEOUT;
         let member = &mut self.members[member];
         while Instant::now() < until {
-            if http_get(member.client, "/health").is_ok_and(|reply| reply.status == 200) {
+            if http_get(member.socket(), "/health").is_ok_and(|reply| reply.status == 200) {
                 return Ok(());
             }
             if member.has_ended() {
@@ -281,8 +374,8 @@ impl Cluster {
             admin::member_add(self.address(through), &url, learner)
         })
         .map_err(|failure| format!("adding {url}: {failure}"))?;
-        member.joins = true;
-        member.initial_cluster = format!("{},{}={url}", self.urls(), member.name);
+        let initial = format!("{},{}={url}", self.initial_cluster(), member.name);
+        member.set_initial_cluster(&initial, "existing");
         member.spawn(&self.flags)?;
         self.members.push(member);
         Ok(self.members.len() - 1)
@@ -516,14 +609,13 @@ impl Cluster {
         disk.ok_or("it has no disk of its own")?.free()
     }
 
-    fn signal(&self, member: usize, signal: Signal) -> Result<(), String> {
-        let child = self.members[member].child.as_ref();
-        let pid = Pid::from_child(child.ok_or("it is not running")?);
-        kill_process(pid, signal).map_err(|e| format!("signal to {pid:?}: {e}"))
+    /// Sends a signal. After SIGSTOP, waits until all threads have stopped.
+    pub fn signal(&self, member: usize, signal: Signal) -> Result<(), String> {
+        self.members[member].signal(signal)
     }
 
-    /// `name=url,...` of all members of the cluster.
-    fn urls(&self) -> String {
+    /// The value of `--initial-cluster` that lists all members.
+    pub fn initial_cluster(&self) -> String {
         let present = self.present().into_iter().map(|index| {
             let member = &self.members[index];
             format!("{}={}", member.name, member.peer_url())
@@ -532,27 +624,15 @@ impl Cluster {
     }
 
     fn new_member(&mut self, program: &Program) -> Result<Member, String> {
-        self.made += 1;
-        let name = format!("m{}", self.made);
-        let (client, peer, namespace) = match &mut self.network {
+        let name = format!("m{}", self.next_number);
+        self.next_number += 1;
+        let (host, [client, peer], namespace) = match &mut self.network {
             Some(network) => {
                 let host = network.add_host()?;
-                let address = network.address(host);
-                let namespace = network.namespace(host);
-                (
-                    SocketAddr::from((address, CLIENT_PORT)),
-                    SocketAddr::from((address, PEER_PORT)),
-                    Some(namespace),
-                )
+                let namespace = Some(network.namespace(host));
+                (network.address(host), [CLIENT_PORT, PEER_PORT], namespace)
             }
-            None => {
-                let [client, peer] = free_ports();
-                (
-                    SocketAddr::from((Ipv4Addr::LOCALHOST, client)),
-                    SocketAddr::from((Ipv4Addr::LOCALHOST, peer)),
-                    None,
-                )
-            }
+            None => (Ipv4Addr::LOCALHOST, free_ports(), None),
         };
         let folder = self.scratch.path().join(&name);
         std::fs::create_dir(&folder).map_err(|e| format!("{}: {e}", folder.display()))?;
@@ -561,13 +641,13 @@ impl Cluster {
             log: self.scratch.path().join(format!("{name}.log")),
             name,
             program: program.clone(),
+            host,
             client,
             peer,
             namespace,
             folder,
             disk,
-            initial_cluster: String::new(),
-            joins: false,
+            bootstrap_flags: Vec::new(),
             child: None,
             removed: false,
         })
@@ -588,91 +668,6 @@ impl Drop for Cluster {
             }
         }
     }
-}
-
-impl Member {
-    fn peer_url(&self) -> String {
-        format!("http://{}", self.peer)
-    }
-
-    fn data_dir(&self) -> PathBuf {
-        let root = self.disk.as_ref().map(disk::Mounted::folder);
-        root.unwrap_or(&self.folder).join("data")
-    }
-
-    fn spawn(&mut self, flags: &[String]) -> Result<(), String> {
-        assert!(self.child.is_none(), "stop it first");
-        let log = || File::options().create(true).append(true).open(&self.log);
-        let (out, err) = (log().map_err(text)?, log().map_err(text)?);
-        let mut command = self.command();
-        for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("ETCD") {
-                command.env_remove(name);
-            }
-        }
-        let client = format!("http://{}", self.client);
-        let peer = self.peer_url();
-        command.args(["--name", &self.name]);
-        command.arg("--data-dir").arg(self.data_dir());
-        command.args(["--listen-client-urls", &client]);
-        command.args(["--advertise-client-urls", &client]);
-        command.args(["--listen-peer-urls", &peer]);
-        command.args(["--initial-advertise-peer-urls", &peer]);
-        command.args(["--initial-cluster", &self.initial_cluster]);
-        let state = if self.joins { "existing" } else { "new" };
-        command.args(["--initial-cluster-state", state]);
-        command.args(flags);
-        command.stdin(Stdio::null()).stdout(out).stderr(err);
-        let child = command
-            .spawn()
-            .map_err(|e| format!("{}: {e}", self.program.path.display()))?;
-        self.child = Some(child);
-        Ok(())
-    }
-
-    /// The command of the program in its namespace. `nsenter` is replaced by the program, so the
-    /// process id is the program's own.
-    fn command(&self) -> Command {
-        match &self.namespace {
-            None => Command::new(&self.program.path),
-            Some(namespace) => {
-                let mut command = Command::new("nsenter");
-                command
-                    .arg(format!("--net={}", network::path(namespace).display()))
-                    .arg(&self.program.path);
-                command
-            }
-        }
-    }
-
-    fn kill(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-    }
-
-    fn has_ended(&mut self) -> bool {
-        match &mut self.child {
-            Some(child) => !matches!(child.try_wait(), Ok(None)),
-            None => true,
-        }
-    }
-
-    fn log(&self) -> String {
-        let bytes = std::fs::read(&self.log).unwrap_or_default();
-        String::from_utf8_lossy(&bytes).into_owned()
-    }
-
-    fn log_tail(&self) -> String {
-        let log = self.log();
-        let lines: Vec<&str> = log.lines().collect();
-        lines[lines.len().saturating_sub(25)..].join("\n")
-    }
-}
-
-fn text(error: std::io::Error) -> String {
-    error.to_string()
 }
 
 /// Runs a system tool. Returns its output, or its error message if it fails.

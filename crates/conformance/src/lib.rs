@@ -11,7 +11,6 @@
 //! - [`dns`]: a DNS server, for programs that find each other by it
 //! - [`snapshots`]: runs the tools for snapshot files
 //! - [`cluster`]: clusters of real processes, and the faults they meet
-//! - [`several`]: members that a test starts one by one
 //! - [`history`]: clients whose histories are checked
 //! - [`certs`], [`tls`]: certificates and a TLS client
 //! - [`suite`]: settings of a run; makes a suite print why it did not run
@@ -45,7 +44,6 @@ pub mod history;
 pub mod programs;
 pub mod proxies;
 pub mod server;
-pub mod several;
 pub mod snapshots;
 pub mod suite;
 pub mod tls;

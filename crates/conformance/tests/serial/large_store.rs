@@ -4,11 +4,10 @@ use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::{Duration, Instant};
 
-use conformance::cluster::admin;
+use conformance::cluster::{Cluster, admin, joining};
 use conformance::grpc;
 use conformance::programs::{self, Program};
 use conformance::server::metric;
-use conformance::several::{Several, joining};
 use conformance::suite::{self, Dice};
 use conformance::values::pod;
 use conformance::{need, wait};
@@ -79,15 +78,15 @@ fn it_serves_compacts_restarts_and_gains_a_member() {
     );
     std::fs::write(&path, script).expect("written");
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).expect("its mode");
-    let mut several = Several::new(&Program { path, ..ours }, 1);
-    several.found(&FLAGS);
+    let mut cluster = Cluster::unstarted(&Program { path, ..ours }, 1);
+    cluster.bootstrap(&FLAGS);
     let plain = suite::number("QUORATE_GB", 40) * 1_000_000_000;
-    let (count, first) = (plain / BYTES as u64, several.members[0].socket());
+    let (count, first) = (plain / BYTES as u64, cluster.members[0].socket());
     let mut since = Instant::now();
-    let mut done = |step: &str, several: &Several, member: usize| {
+    let mut done = |step: &str, cluster: &Cluster, member: usize| {
         let (peak, socket) = (
-            several.peak_kib(member) >> 10,
-            several.members[member].socket(),
+            cluster.peak_kib(member) >> 10,
+            cluster.members[member].socket(),
         );
         let disk = metric(socket, "quorate_store_disk_bytes") / 1_000_000;
         let took = std::mem::replace(&mut since, Instant::now()).elapsed();
@@ -98,38 +97,38 @@ fn it_serves_compacts_restarts_and_gains_a_member() {
     };
 
     put(first, count, 1);
-    done("filled", &several, 0);
+    done("filled", &cluster, 0);
     wait::until(LONG, "compression", || {
         metric(first, "quorate_store_disk_bytes") < plain * 3 / 10
     });
     serves(first, count);
-    done("compressed and read", &several, 0);
+    done("compressed and read", &cluster, 0);
     put(first, count, 100);
     admin::compact_all(first).expect("a compaction");
-    done("compacted", &several, 0);
+    done("compacted", &cluster, 0);
 
-    several.signal(0, Signal::TERM);
-    several.wait_end(0);
-    several.start(0, &FLAGS);
-    wait::until(LONG, "the start", || several.is_healthy(0));
-    done("restarted", &several, 0);
+    cluster.signal(0, Signal::TERM).expect("running");
+    cluster.wait_end(0).expect("an exit");
+    cluster.start_with(0, &FLAGS);
+    wait::until(LONG, "the start", || cluster.is_healthy(0));
+    done("restarted", &cluster, 0);
     serves(first, count);
 
-    several.add();
-    let (second, url) = (several.members[1].socket(), several.members[1].peer_url());
+    cluster.add_unstarted();
+    let (second, url) = (cluster.members[1].socket(), cluster.members[1].peer_url());
     admin::member_add(first, &url, true).expect("a learner");
-    let cluster = several.initial_cluster();
-    several.start(1, &[&joining(&cluster)[..], &FLAGS].concat());
+    let initial = cluster.initial_cluster();
+    cluster.start_with(1, &[&joining(&initial)[..], &FLAGS].concat());
     let revision = admin::revision(first).expect("a revision");
     let header = wait::for_answer(LONG, "the snapshot", || {
-        assert!(several.members[1].is_running(), "{}", several.tail(1));
+        assert!(!cluster.members[1].has_ended(), "{}", cluster.tail(1));
         let header = admin::status(second).ok()?.header;
         header.filter(|header| header.revision == revision)
     });
     admin::persist(LONG, || admin::member_promote(first, header.member_id)).expect("a voter");
     serves(second, count);
-    done("gained a member", &several, 1);
+    done("gained a member", &cluster, 1);
     let [theirs, ours] = [first, second].map(|member| admin::hash_kv(member, 0).expect("a hash"));
     assert_eq!(theirs, ours);
-    done("compared", &several, 0);
+    done("compared", &cluster, 0);
 }

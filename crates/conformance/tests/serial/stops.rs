@@ -1,7 +1,7 @@
 //! How long clients and operators wait when members of a cluster are stopped.
 
+use conformance::cluster::Cluster;
 use conformance::grpc::{self, Failure, Grpc};
-use conformance::several::Several;
 use conformance::suite::note;
 use conformance::{need, programs};
 use proto::etcdserverpb as pb;
@@ -25,13 +25,12 @@ async fn put(member: &Grpc) -> (Result<pb::PutResponse, Failure>, Duration) {
 #[test]
 fn a_leader_that_stops_hands_over_and_nobody_fails_or_waits_long() {
     let program = need!(SUITE, programs::quorate());
-    let ctl = need!(SUITE, programs::peer("etcd-3.5.1", "etcdctl"));
-    let mut several = Several::new(&program, 3);
-    several.found(&[]);
+    let mut cluster = Cluster::unstarted(&program, 3);
+    cluster.bootstrap(&[]);
     let mut longest = Duration::ZERO;
     for _ in 0..3 {
-        let leader = several.leader(&ctl, 0);
-        let writer = several.members[(leader + 1) % 3].socket();
+        let leader = cluster.leader().expect("a leader");
+        let writer = cluster.members[(leader + 1) % 3].socket();
         let writing = std::thread::spawn(move || {
             grpc::block_on(async {
                 let member = Grpc::connect(writer).await.expect("a connection");
@@ -46,12 +45,12 @@ fn a_leader_that_stops_hands_over_and_nobody_fails_or_waits_long() {
             })
         });
         std::thread::sleep(Duration::from_millis(500));
-        several.signal(leader, Signal::TERM);
-        assert_eq!(several.wait_end(leader), 128 + 15);
-        several.wait_log(leader, "leadership transfer finished");
+        cluster.signal(leader, Signal::TERM).expect("running");
+        assert_eq!(cluster.wait_end(leader).expect("an exit"), 128 + 15);
+        cluster.wait_log(leader, "leadership transfer finished");
         longest = longest.max(writing.join().expect("the writer"));
-        several.start(leader, &[]);
-        several.wait_ready(leader);
+        cluster.start_with(leader, &[]);
+        cluster.wait_ready(leader).expect("ready");
     }
     note(&format!(
         "{SUITE}: the longest put while a leader stops took {longest:?}"
@@ -64,14 +63,14 @@ fn a_leader_that_stops_hands_over_and_nobody_fails_or_waits_long() {
 #[test]
 fn members_that_are_stopped_together_end_at_once() {
     let program = need!(SUITE, programs::quorate());
-    let mut several = Several::new(&program, 3);
-    several.found(&[]);
+    let mut cluster = Cluster::unstarted(&program, 3);
+    cluster.bootstrap(&[]);
     let begun = Instant::now();
     for member in 0..3 {
-        several.signal(member, Signal::TERM);
+        cluster.signal(member, Signal::TERM).expect("running");
     }
     for member in 0..3 {
-        assert_eq!(several.wait_end(member), 128 + 15);
+        assert_eq!(cluster.wait_end(member).expect("an exit"), 128 + 15);
     }
     let took = begun.elapsed();
     assert!(took < Duration::from_secs(4), "{took:?}");

@@ -5,14 +5,13 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use conformance::certs::Ask;
-use conformance::cluster::Plan;
+use conformance::cluster::{Cluster, Plan};
 use conformance::ctl::Ctl;
 use conformance::ctl::lines::{AUTH, Difference, in_our_words, play, show, without};
 use conformance::grpc::{Grpc, block_on};
 use conformance::need;
 use conformance::programs::{self, Program};
 use conformance::server::{Launch, Server};
-use conformance::several::Several;
 use conformance::tls::World;
 use proto::authpb::UserAddOptions;
 use proto::etcdserverpb as pb;
@@ -125,9 +124,9 @@ async fn get(grpc: &Grpc, key: &'static str) -> Result<i64, String> {
 fn members_share_tokens_at_once_and_a_restart_keeps_users() {
     let suite = "users in a cluster";
     let quorate = need!(suite, programs::quorate());
-    let mut several = Several::new(&quorate, 3);
-    several.found(&[]);
-    let sockets: Vec<_> = several.members.iter().map(|one| one.socket()).collect();
+    let mut cluster = Cluster::unstarted(&quorate, 3);
+    cluster.bootstrap(&[]);
+    let sockets: Vec<_> = cluster.members.iter().map(|one| one.socket()).collect();
     insist(&Ctl::ours(&quorate, sockets[0].to_string()), SETUP);
     block_on(async {
         let mut grpc = Vec::new();
@@ -142,13 +141,13 @@ fn members_share_tokens_at_once_and_a_restart_keeps_users() {
         }
     });
     for member in 0..3 {
-        several.kill(member);
+        cluster.kill(member);
     }
     for member in 0..3 {
-        several.start(member, &[]);
+        cluster.start_with(member, &[]);
     }
     for member in 0..3 {
-        several.wait_ready(member);
+        cluster.wait_ready(member).expect("ready");
     }
     block_on(async {
         for socket in &sockets {

@@ -1,21 +1,21 @@
 //! The start of new members, ours and real etcd's side by side: a static cluster whose members
 //! start one after the other, a member that joins, and the mistakes that stop a member.
 
+use conformance::cluster::{Cluster, joining};
 use conformance::need;
 use conformance::programs::{self, Program};
 use conformance::server::free_ports;
-use conformance::several::{Several, joining};
 use conformance::suite::note;
 
 const SUITE: &str = "bootstrap";
 
 /// The reason why the program stopped: the last fatal line of its log.
-fn why(several: &Several, member: usize) -> String {
-    let log = several.log(member);
+fn why(cluster: &Cluster, member: usize) -> String {
+    let log = cluster.log(member);
     let fatal = log
         .lines()
         .rfind(|line| line.contains("\"level\":\"fatal\""));
-    let fatal = fatal.unwrap_or_else(|| panic!("no fatal line:\n{}", several.tail(member)));
+    let fatal = fatal.unwrap_or_else(|| panic!("no fatal line:\n{}", cluster.tail(member)));
     let line: serde_json::Value = serde_json::from_str(fatal).expect("a line of JSON");
     // etcd's message names the step; the reason is in the field beside it.
     let text = line.get("error").or_else(|| line.get("msg"));
@@ -25,17 +25,23 @@ fn why(several: &Several, member: usize) -> String {
 }
 
 /// Starts a member that must fail. Returns the reason and its exit code.
-fn mistake(several: &mut Several, member: usize, flags: &[&str]) -> (String, i32) {
-    several.start(member, flags);
-    let code = several.wait_end(member);
-    (why(several, member), code)
+fn mistake(cluster: &mut Cluster, member: usize, flags: &[&str]) -> (String, i32) {
+    cluster.start_with(member, flags);
+    let code = cluster.wait_end(member).expect("an exit");
+    (why(cluster, member), code)
 }
 
 /// Runs the same steps for both programs, one after the other, on the same ports.
-fn compare(steps: impl Fn(&mut Several) -> Vec<(String, i32)>, ports: Vec<[u16; 2]>) {
+fn compare(steps: impl Fn(&mut Cluster) -> Vec<(String, i32)>, ports: Vec<[u16; 2]>) {
     let ours = need!(SUITE, programs::quorate());
     let etcd = need!(SUITE, programs::etcd_reference());
-    let run = |program: &Program| steps(&mut Several::at(program, ports.clone()));
+    let run = |program: &Program| {
+        let mut cluster = Cluster::unstarted(program, ports.len());
+        for (member, ports) in cluster.members.iter_mut().zip(&ports) {
+            [member.client, member.peer] = *ports;
+        }
+        steps(&mut cluster)
+    };
     let (etcds, ours) = (run(&etcd), run(&ours));
     assert_eq!(etcds.len(), ours.len());
     for ((wanted, wanted_code), (found, code)) in etcds.into_iter().zip(ours) {
@@ -52,9 +58,9 @@ fn compare(steps: impl Fn(&mut Several) -> Vec<(String, i32)>, ports: Vec<[u16; 
 fn mistakes_of_a_new_cluster_stop_with_etcds_words() {
     let ports = vec![free_ports(), free_ports()];
     compare(
-        |several| {
-            let (own, other) = (several.members[0].peer_url(), several.members[1].peer_url());
-            let mut stop = |cluster: String| mistake(several, 0, &["--initial-cluster", &cluster]);
+        |cluster| {
+            let (own, other) = (cluster.members[0].peer_url(), cluster.members[1].peer_url());
+            let mut stop = |initial: String| mistake(cluster, 0, &["--initial-cluster", &initial]);
             vec![
                 // The own name is missing.
                 stop(format!("a={own},b={other}")),
@@ -74,27 +80,27 @@ fn mistakes_of_joining_stop_with_etcds_words() {
     let ctl = need!(SUITE, programs::peer("etcd-3.5.1", "etcdctl"));
     let ports = vec![free_ports(), free_ports(), free_ports()];
     compare(
-        |several| {
-            let urls: Vec<_> = several.members.iter().map(|one| one.peer_url()).collect();
+        |cluster| {
+            let urls: Vec<_> = cluster.members.iter().map(|one| one.peer_url()).collect();
             let mut told = Vec::new();
             // No other member is running.
             let both = format!("m0={},m1={}", urls[0], urls[1]);
             let existing =
-                |cluster: &str| -> Vec<String> { joining(cluster).map(str::to_owned).to_vec() };
-            let mut join = |several: &mut Several, cluster: &str| {
-                let flags = existing(cluster);
+                |initial: &str| -> Vec<String> { joining(initial).map(str::to_owned).to_vec() };
+            let mut join = |cluster: &mut Cluster, initial: &str| {
+                let flags = existing(initial);
                 let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-                told.push(mistake(several, 1, &flags));
+                told.push(mistake(cluster, 1, &flags));
             };
-            join(several, &both);
-            several.start(0, &["--initial-cluster", &format!("m0={}", urls[0])]);
-            several.wait_ready(0);
+            join(cluster, &both);
+            cluster.start_with(0, &["--initial-cluster", &format!("m0={}", urls[0])]);
+            cluster.wait_ready(0).expect("ready");
             // The member was not added.
-            join(several, &both);
+            join(cluster, &both);
             // The member was added with another URL.
-            let added = several.insist(&ctl, 0, &["member", "add", "m1", "--peer-urls", &urls[2]]);
+            let added = cluster.insist(&ctl, 0, &["member", "add", "m1", "--peer-urls", &urls[2]]);
             assert_eq!(added.code, 0);
-            join(several, &both);
+            join(cluster, &both);
             // The id of an added member depends on the current second, and the order of members on
             // the ids.
             for (text, _) in &mut told {
@@ -118,15 +124,15 @@ fn mistakes_of_joining_stop_with_etcds_words() {
 fn a_founding_member_that_was_wiped_is_told_so_and_what_to_do() {
     let ports = vec![free_ports(), free_ports(), free_ports()];
     compare(
-        |several| {
-            several.found(&[]);
-            several.kill(2);
-            several.wipe(2);
-            let cluster = several.initial_cluster();
+        |cluster| {
+            cluster.bootstrap(&[]);
+            cluster.kill(2);
+            cluster.wipe(2).expect("wiped");
+            let initial = cluster.initial_cluster();
             // Members may have come since the founding. Such a list has another cluster id.
-            let grown = format!("{cluster},m3=http://127.0.0.1:1");
-            [cluster, grown]
-                .map(|cluster| mistake(several, 2, &["--initial-cluster", &cluster]))
+            let grown = format!("{initial},m3=http://127.0.0.1:1");
+            [initial, grown]
+                .map(|initial| mistake(cluster, 2, &["--initial-cluster", &initial]))
                 .into()
         },
         ports,
@@ -138,28 +144,28 @@ fn a_founding_member_that_was_wiped_is_told_so_and_what_to_do() {
 fn a_wiped_member_comes_back_as_another_one() {
     let program = need!(SUITE, programs::quorate());
     let ctl = need!(SUITE, programs::peer("etcd-3.5.1", "etcdctl"));
-    let mut several = Several::new(&program, 3);
-    several.found(&[]);
-    several.insist(&ctl, 0, &["put", "k", "v"]);
-    several.kill(2);
-    several.wipe(2);
-    let cluster = several.initial_cluster();
-    let (told, _) = mistake(&mut several, 2, &["--initial-cluster", &cluster]);
+    let mut cluster = Cluster::unstarted(&program, 3);
+    cluster.bootstrap(&[]);
+    cluster.insist(&ctl, 0, &["put", "k", "v"]);
+    cluster.kill(2);
+    cluster.wipe(2).expect("wiped");
+    let initial = cluster.initial_cluster();
+    let (told, _) = mistake(&mut cluster, 2, &["--initial-cluster", &initial]);
     let id = told.split(' ').nth(1).expect("an id").to_owned();
-    several.insist(&ctl, 0, &["member", "remove", &id]);
-    let url = several.members[2].peer_url();
-    several.insist(&ctl, 0, &["member", "add", "m2", "--peer-urls", &url]);
-    let existing = joining(&cluster);
-    several.start(2, &existing);
-    several.wait_ready(2);
-    assert_eq!(several.insist(&ctl, 2, &["get", "k"]).out, "k\nv\n");
+    cluster.insist(&ctl, 0, &["member", "remove", &id]);
+    let url = cluster.members[2].peer_url();
+    cluster.insist(&ctl, 0, &["member", "add", "m2", "--peer-urls", &url]);
+    let existing = joining(&initial);
+    cluster.start_with(2, &existing);
+    cluster.wait_ready(2).expect("ready");
+    assert_eq!(cluster.insist(&ctl, 2, &["get", "k"]).out, "k\nv\n");
     // The flags of the first start do not disturb the next one.
-    several.kill(2);
-    several.start(2, &existing);
-    several.wait_ready(2);
-    several.kill(2);
-    several.start(2, &["--initial-cluster", &cluster]);
-    several.wait_ready(2);
+    cluster.kill(2);
+    cluster.start_with(2, &existing);
+    cluster.wait_ready(2).expect("ready");
+    cluster.kill(2);
+    cluster.start_with(2, &["--initial-cluster", &initial]);
+    cluster.wait_ready(2).expect("ready");
 }
 
 /// Its data did not say who else is in the cluster, and it asked nobody: it never served.
@@ -167,23 +173,23 @@ fn a_wiped_member_comes_back_as_another_one() {
 fn a_joining_member_that_is_killed_before_its_first_entry_comes_back() {
     let program = need!(SUITE, programs::quorate());
     let ctl = need!(SUITE, programs::peer("etcd-3.5.1", "etcdctl"));
-    let mut several = Several::new(&program, 1);
-    several.found(&[]);
-    several.insist(&ctl, 0, &["put", "k", "v"]);
-    let new = several.add();
-    let url = several.members[new].peer_url();
-    several.insist(&ctl, 0, &["member", "add", "m1", "--peer-urls", &url]);
-    let cluster = several.initial_cluster();
-    let existing = joining(&cluster);
-    several.start(new, &existing);
-    let log = several.members[new].data_dir().join("member").join("wal");
+    let mut cluster = Cluster::unstarted(&program, 1);
+    cluster.bootstrap(&[]);
+    cluster.insist(&ctl, 0, &["put", "k", "v"]);
+    let new = cluster.add_unstarted();
+    let url = cluster.members[new].peer_url();
+    cluster.insist(&ctl, 0, &["member", "add", "m1", "--peer-urls", &url]);
+    let initial = cluster.initial_cluster();
+    let existing = joining(&initial);
+    cluster.start_with(new, &existing);
+    let log = cluster.members[new].data_dir().join("member").join("wal");
     while !log.exists() {
         std::thread::sleep(std::time::Duration::from_millis(1));
     }
-    several.kill(new);
-    several.start(new, &existing);
-    several.wait_ready(new);
-    assert_eq!(several.insist(&ctl, new, &["get", "k"]).out, "k\nv\n");
+    cluster.kill(new);
+    cluster.start_with(new, &existing);
+    cluster.wait_ready(new).expect("ready");
+    assert_eq!(cluster.insist(&ctl, new, &["get", "k"]).out, "k\nv\n");
 }
 
 /// Two members with the same name and address, but with different cluster tokens, never serve each
@@ -191,19 +197,19 @@ fn a_joining_member_that_is_killed_before_its_first_entry_comes_back() {
 #[test]
 fn a_member_of_another_cluster_is_refused_by_both_sides() {
     let program = need!(SUITE, programs::quorate());
-    let mut several = Several::new(&program, 2);
-    let cluster = several.initial_cluster();
-    several.start(0, &["--initial-cluster", &cluster]);
+    let mut cluster = Cluster::unstarted(&program, 2);
+    let initial = cluster.initial_cluster();
+    cluster.start_with(0, &["--initial-cluster", &initial]);
     let other = [
         "--initial-cluster",
-        &cluster,
+        &initial,
         "--initial-cluster-token",
         "x",
     ];
-    several.start(1, &other);
+    cluster.start_with(1, &other);
     for member in 0..2 {
-        several.wait_log(member, "cluster ID mismatch");
-        assert!(!several.is_healthy(member));
+        cluster.wait_log(member, "cluster ID mismatch");
+        assert!(!cluster.is_healthy(member));
     }
 }
 
@@ -212,30 +218,30 @@ fn a_member_of_another_cluster_is_refused_by_both_sides() {
 fn the_survivor_of_a_lost_cluster_goes_on_alone_if_told_to() {
     let program = need!(SUITE, programs::quorate());
     let ctl = need!(SUITE, programs::peer("etcd-3.5.1", "etcdctl"));
-    let mut several = Several::new(&program, 3);
-    several.found(&[]);
-    several.insist(&ctl, 0, &["put", "k", "v"]);
+    let mut cluster = Cluster::unstarted(&program, 3);
+    cluster.bootstrap(&[]);
+    cluster.insist(&ctl, 0, &["put", "k", "v"]);
     for member in 0..3 {
-        several.kill(member);
+        cluster.kill(member);
     }
-    several.start(1, &["--force-new-cluster"]);
-    several.wait_ready(1);
-    let list = several.insist(&ctl, 1, &["member", "list"]).out;
+    cluster.start_with(1, &["--force-new-cluster"]);
+    cluster.wait_ready(1).expect("ready");
+    let list = cluster.insist(&ctl, 1, &["member", "list"]).out;
     assert_eq!(list.lines().count(), 1, "{list}");
     assert!(list.contains(", m1, "), "{list}");
-    assert_eq!(several.insist(&ctl, 1, &["get", "k"]).out, "k\nv\n");
-    several.insist(&ctl, 1, &["put", "k", "w"]);
+    assert_eq!(cluster.insist(&ctl, 1, &["get", "k"]).out, "k\nv\n");
+    cluster.insist(&ctl, 1, &["put", "k", "w"]);
     // The flag may stay: there are no other members left to remove.
-    several.kill(1);
-    several.start(1, &["--force-new-cluster"]);
-    several.wait_ready(1);
-    assert_eq!(several.insist(&ctl, 1, &["get", "k"]).out, "k\nw\n");
+    cluster.kill(1);
+    cluster.start_with(1, &["--force-new-cluster"]);
+    cluster.wait_ready(1).expect("ready");
+    assert_eq!(cluster.insist(&ctl, 1, &["get", "k"]).out, "k\nw\n");
     // The cluster can grow again.
-    several.wipe(2);
-    let url = several.members[2].peer_url();
-    several.insist(&ctl, 1, &["member", "add", "m2", "--peer-urls", &url]);
-    let cluster = format!("m1={},m2={url}", several.members[1].peer_url());
-    several.start(2, &joining(&cluster));
-    several.wait_ready(2);
-    assert_eq!(several.insist(&ctl, 2, &["get", "k"]).out, "k\nw\n");
+    cluster.wipe(2).expect("wiped");
+    let url = cluster.members[2].peer_url();
+    cluster.insist(&ctl, 1, &["member", "add", "m2", "--peer-urls", &url]);
+    let initial = format!("m1={},m2={url}", cluster.members[1].peer_url());
+    cluster.start_with(2, &joining(&initial));
+    cluster.wait_ready(2).expect("ready");
+    assert_eq!(cluster.insist(&ctl, 2, &["get", "k"]).out, "k\nw\n");
 }

@@ -1,11 +1,11 @@
 //! Clusters of several members, ours and real etcd's side by side: adding and removing members,
 //! leadership, and requests that a member answers for the others.
 
+use conformance::cluster::{Cluster, TIMEOUT, joining};
 use conformance::grpc::{self, Grpc};
 use conformance::need;
 use conformance::programs::{self, Program};
 use conformance::server::{http, http_get};
-use conformance::several::{self, Several};
 use conformance::suite::note;
 use proto::etcdserverpb as pb;
 use rustix::process::Signal;
@@ -18,7 +18,7 @@ const SETTLED: Duration = Duration::from_millis(5_500);
 
 /// Commands and their answers, without everything that differs from run to run.
 struct Transcript<'a> {
-    several: &'a Several,
+    cluster: &'a Cluster,
     ctl: &'a Program,
     lines: Vec<String>,
     /// Ids, and the names that replace them.
@@ -29,7 +29,7 @@ impl Transcript<'_> {
     /// Runs a command through one member.
     fn ask(&mut self, member: usize, command: &str) {
         let words: Vec<&str> = command.split(' ').collect();
-        let answer = self.several.ctl(self.ctl, member).run(&words);
+        let answer = self.cluster.ctl(self.ctl, member).run(&words);
         // etcdctl prints retries there too, with their times.
         let errors = answer.err.lines().filter(|line| line.starts_with("Error:"));
         let mut lines: Vec<String> = answer
@@ -44,7 +44,7 @@ impl Transcript<'_> {
         // Drop this variable: it lists all members by id. ETCD_NAME already has the name that the
         // operator chose.
         lines.retain(|line| !line.starts_with("ETCD_INITIAL_CLUSTER="));
-        let name = &self.several.members[member].name;
+        let name = &self.cluster.members[member].name;
         self.lines.push(self.plain(&format!("{name}> {command}")));
         self.lines.extend(lines);
     }
@@ -56,7 +56,7 @@ impl Transcript<'_> {
 
     fn plain(&self, line: &str) -> String {
         let mut line = line.to_owned();
-        for (index, one) in self.several.members.iter().enumerate() {
+        for (index, one) in self.cluster.members.iter().enumerate() {
             line = line.replace(&format!(", m{index}, "), &format!(", {}, ", one.name));
             line = line.replace(&one.peer_url(), &format!("<{}-peer>", one.name));
             line = line.replace(&one.socket().to_string(), &format!("<{}>", one.name));
@@ -74,9 +74,9 @@ impl Transcript<'_> {
 }
 
 /// The id of a member in hex, found by its index in `member list`.
-fn id_of(several: &Several, ctl: &Program, asked: usize, member: usize) -> String {
-    let list = several.insist(ctl, asked, &["member", "list"]).out;
-    let url = several.members[member].peer_url();
+fn id_of(cluster: &Cluster, ctl: &Program, asked: usize, member: usize) -> String {
+    let list = cluster.insist(ctl, asked, &["member", "list"]).out;
+    let url = cluster.members[member].peer_url();
     let line = list.lines().find(|line| line.contains(&url));
     let line = line.unwrap_or_else(|| panic!("{url} is not in {list}"));
     line.split(", ").next().expect("an id").to_owned()
@@ -84,9 +84,9 @@ fn id_of(several: &Several, ctl: &Program, asked: usize, member: usize) -> Strin
 
 /// A cluster of three adds a learner, promotes it, and removes members again.
 fn come_and_go(program: &Program, ctl: &Program) -> Vec<String> {
-    let mut several = Several::new(program, 3);
-    several.found(&[]);
-    let leader = several.leader(ctl, 0);
+    let mut cluster = Cluster::unstarted(program, 3);
+    cluster.bootstrap(&[]);
+    let leader = cluster.leader().expect("a leader");
     let (follower, other) = match leader {
         0 => (1, 2),
         1 => (0, 2),
@@ -94,14 +94,14 @@ fn come_and_go(program: &Program, ctl: &Program) -> Vec<String> {
     };
     std::thread::sleep(SETTLED);
     // From here on, the name of a member is its role, not its index.
-    several.members[leader].name = "leader".into();
-    several.members[follower].name = "follower".into();
-    several.members[other].name = "other".into();
-    let url = several.members[leader].peer_url();
-    let learner = several.add();
-    let learner_url = several.members[learner].peer_url();
-    several.members[learner].name = "m3".into();
-    let cluster = format!("{},m3={learner_url}", founders(&several));
+    cluster.members[leader].name = "leader".into();
+    cluster.members[follower].name = "follower".into();
+    cluster.members[other].name = "other".into();
+    let url = cluster.members[leader].peer_url();
+    let learner = cluster.add_unstarted();
+    let learner_url = cluster.members[learner].peer_url();
+    cluster.members[learner].name = "m3".into();
+    let initial = format!("{},m3={learner_url}", founders(&cluster));
     let add = [
         "member",
         "add",
@@ -110,11 +110,11 @@ fn come_and_go(program: &Program, ctl: &Program) -> Vec<String> {
         "--peer-urls",
         &learner_url,
     ];
-    let added = several.insist(ctl, follower, &add);
+    let added = cluster.insist(ctl, follower, &add);
     assert_eq!(added.code, 0);
-    let ids: Vec<_> = (0..4).map(|m| id_of(&several, ctl, leader, m)).collect();
+    let ids: Vec<_> = (0..4).map(|m| id_of(&cluster, ctl, leader, m)).collect();
     let mut script = Transcript {
-        several: &several,
+        cluster: &cluster,
         ctl,
         lines: Vec::new(),
         names: Vec::new(),
@@ -145,19 +145,19 @@ fn come_and_go(program: &Program, ctl: &Program) -> Vec<String> {
     script.ask(leader, "move-leader abc");
     script.ask(follower, &format!("move-leader {}", ids[other]));
     let (mut lines, names) = (script.lines, script.names);
-    several.start(learner, &several::joining(&cluster));
-    let until = Instant::now() + several::TIMEOUT;
-    while several
+    cluster.start_with(learner, &joining(&initial));
+    let until = Instant::now() + TIMEOUT;
+    while cluster
         .ctl(ctl, learner)
         .run(&["get", "k", "--consistency=s"])
         .code
         != 0
     {
-        assert!(Instant::now() < until, "{}", several.tail(learner));
+        assert!(Instant::now() < until, "{}", cluster.tail(learner));
         std::thread::sleep(Duration::from_millis(50));
     }
     let mut script = Transcript {
-        several: &several,
+        cluster: &cluster,
         ctl,
         lines: Vec::new(),
         names,
@@ -169,7 +169,7 @@ fn come_and_go(program: &Program, ctl: &Program) -> Vec<String> {
     script.ask(learner, "member list");
     script.ask(learner, "alarm list");
     let promote = ["member", "promote", &ids[learner]];
-    let promoted = several.insist(ctl, follower, &promote);
+    let promoted = cluster.insist(ctl, follower, &promote);
     script.lines.push(script.plain(promoted.out.trim()));
     script.ask(leader, &format!("member promote {}", ids[learner]));
     script.ask(learner, "put k v");
@@ -186,24 +186,24 @@ fn come_and_go(program: &Program, ctl: &Program) -> Vec<String> {
     script.ask(follower, &format!("member remove {}", ids[learner]));
     script.ask(follower, &format!("member remove {}", ids[learner]));
     lines.extend(std::mem::take(&mut script.lines));
-    let code = several.wait_end(learner);
+    let code = cluster.wait_end(learner).expect("an exit");
     lines.push(format!("the removed member exits with {code}"));
     // Its directory can no longer be used.
-    several.start(learner, &["--initial-cluster", &cluster]);
-    let code = several.wait_end(learner);
+    cluster.start_with(learner, &["--initial-cluster", &initial]);
+    let code = cluster.wait_end(learner).expect("an exit");
     assert!(
-        several
+        cluster
             .log(learner)
             .contains("the member has been permanently removed from the cluster"),
         "{}",
-        several.tail(learner)
+        cluster.tail(learner)
     );
     lines.push(format!("started again it ends: {}", code >= 0));
     lines
 }
 
-fn founders(several: &Several) -> String {
-    let pairs = several.members[..3].iter().zip(["m0", "m1", "m2"]);
+fn founders(cluster: &Cluster) -> String {
+    let pairs = cluster.members[..3].iter().zip(["m0", "m1", "m2"]);
     let pairs: Vec<_> = pairs
         .map(|(one, name)| format!("{name}={}", one.peer_url()))
         .collect();
@@ -225,19 +225,19 @@ fn members_come_and_go_as_in_etcd() {
 
 /// Requests that any member answers for the others, and fields in which it describes itself.
 fn through_any(program: &Program, ctl: &Program) -> Vec<String> {
-    let mut several = Several::new(program, 3);
-    several.found(&[]);
-    let leader = several.leader(ctl, 0);
+    let mut cluster = Cluster::unstarted(program, 3);
+    cluster.bootstrap(&[]);
+    let leader = cluster.leader().expect("a leader");
     let (follower, other) = ((leader + 1) % 3, (leader + 2) % 3);
     for (member, name) in [(leader, "leader"), (follower, "follower"), (other, "other")] {
-        several.members[member].name = name.into();
+        cluster.members[member].name = name.into();
     }
-    let granted = several
+    let granted = cluster
         .insist(ctl, follower, &["lease", "grant", "600"])
         .out;
     let lease = granted.split(' ').nth(1).expect("an id").to_owned();
     let mut script = Transcript {
-        several: &several,
+        cluster: &cluster,
         ctl,
         lines: Vec::new(),
         names: Vec::new(),
@@ -301,9 +301,9 @@ fn any_member_answers_for_all() {
 #[test]
 fn a_large_linearizable_read_arrives_whole_from_each_member() {
     let program = need!(SUITE, programs::quorate());
-    let mut several = Several::new(&program, 3);
-    several.found(&[]);
-    let servers = [0, 1, 2].map(|member| several.members[member].socket());
+    let mut cluster = Cluster::unstarted(&program, 3);
+    cluster.bootstrap(&[]);
+    let servers = [0, 1, 2].map(|member| cluster.members[member].socket());
     grpc::block_on(async {
         for server in servers {
             let member = Grpc::connect(server).await.expect("a connection");
@@ -335,11 +335,10 @@ fn a_large_linearizable_read_arrives_whole_from_each_member() {
 #[test]
 fn a_lease_is_kept_alive_through_a_follower_although_the_leader_stands_still() {
     let program = need!(SUITE, programs::quorate());
-    let ctl = need!(SUITE, programs::peer("etcd-3.5.1", "etcdctl"));
-    let mut several = Several::new(&program, 3);
-    several.found(&[]);
-    let leader = several.leader(&ctl, 0);
-    let follower = several.members[(leader + 1) % 3].socket();
+    let mut cluster = Cluster::unstarted(&program, 3);
+    cluster.bootstrap(&[]);
+    let leader = cluster.leader().expect("a leader");
+    let follower = cluster.members[(leader + 1) % 3].socket();
     let took = grpc::block_on(async {
         let member = Grpc::connect(follower).await.expect("a connection");
         let grant = pb::LeaseGrantRequest { id: 5, ttl: 60 };
@@ -349,7 +348,7 @@ fn a_lease_is_kept_alive_through_a_follower_although_the_leader_stands_still() {
         let mut took = Duration::ZERO;
         for stands_still in [false, true] {
             if stands_still {
-                several.signal(leader, Signal::STOP);
+                cluster.signal(leader, Signal::STOP).expect("running");
             }
             let begun = Instant::now();
             let request = pb::LeaseKeepAliveRequest { id: 5 };
@@ -361,7 +360,7 @@ fn a_lease_is_kept_alive_through_a_follower_although_the_leader_stands_still() {
         }
         took
     });
-    several.signal(leader, Signal::CONT);
+    cluster.signal(leader, Signal::CONT).expect("running");
     note(&format!(
         "{SUITE}: a keepalive while a leader stands still took {took:?}"
     ));
@@ -369,10 +368,10 @@ fn a_lease_is_kept_alive_through_a_follower_although_the_leader_stands_still() {
 
 /// Errors of a member that has lost all others: text and code.
 fn alone(program: &Program, ctl: &Program) -> Vec<String> {
-    let mut several = Several::new(program, 3);
-    several.found(&[]);
-    let stays = (several.leader(ctl, 0) + 1) % 3;
-    let server = several.members[stays].socket();
+    let mut cluster = Cluster::unstarted(program, 3);
+    cluster.bootstrap(&[]);
+    let stays = (cluster.leader().expect("a leader") + 1) % 3;
+    let server = cluster.members[stays].socket();
     let mut lines = Vec::new();
     grpc::block_on(async {
         let member = Grpc::connect(server).await.expect("a connection");
@@ -394,7 +393,7 @@ fn alone(program: &Program, ctl: &Program) -> Vec<String> {
             watches.push(watch);
         }
         for other in [(stays + 1) % 3, (stays + 2) % 3] {
-            several.kill(other);
+            cluster.kill(other);
         }
         let mut minding = watches.remove(0);
         let lost: Result<Option<pb::WatchResponse>, _> = minding.next().await;
@@ -436,7 +435,7 @@ fn alone(program: &Program, ctl: &Program) -> Vec<String> {
     lines.push(format!("health: {} {}", health.status, health.body));
     let ready = http_get(server, "/readyz/linearizable_read").expect("an answer");
     lines.push(format!("ready: {} {}", ready.status, ready.body));
-    let status = several
+    let status = cluster
         .ctl(ctl, stays)
         .run(&["endpoint", "status", "-w", "json"]);
     let status: serde_json::Value = serde_json::from_str(&status.out).expect("JSON");
@@ -461,12 +460,12 @@ fn a_member_that_has_lost_the_others_says_so_in_etcds_words() {
 
 /// The paths of the peer port, except those of raft: status, important headers, body.
 fn peer_port(program: &Program, ctl: &Program) -> Vec<String> {
-    let mut several = Several::new(program, 1);
-    several.found(&[]);
-    several.insist(ctl, 0, &["put", "k", "v"]);
-    let server = several.members[0].peer_socket();
+    let mut cluster = Cluster::unstarted(program, 1);
+    cluster.bootstrap(&[]);
+    cluster.insist(ctl, 0, &["put", "k", "v"]);
+    let server = cluster.members[0].peer_socket();
     let granted = grpc::block_on(async {
-        let member = Grpc::connect(several.members[0].socket()).await?;
+        let member = Grpc::connect(cluster.members[0].socket()).await?;
         // The bytes of this id are valid text, because these requests are text.
         let request = pb::LeaseGrantRequest { id: 9, ttl: 600 };
         member
@@ -504,10 +503,10 @@ fn peer_port(program: &Program, ctl: &Program) -> Vec<String> {
     ] {
         let reply = http(server, method, path, &body).expect("an answer");
         let kind = reply.header("content-type").unwrap_or("-").to_owned();
-        let cluster = reply.header("x-etcd-cluster-id").is_some();
+        let has_id = reply.header("x-etcd-cluster-id").is_some();
         let allow = reply.header("allow").unwrap_or("-").to_owned();
-        let mut body = reply.body.replace(&several.members[0].peer_url(), "<peer>");
-        body = body.replace(&several.members[0].socket().to_string(), "<client>");
+        let mut body = reply.body.replace(&cluster.members[0].peer_url(), "<peer>");
+        body = body.replace(&cluster.members[0].socket().to_string(), "<client>");
         if path == "/version" && reply.status == 200 {
             let value: serde_json::Value = serde_json::from_str(&body).expect("JSON");
             let is_text = |name: &str| value[name].is_string();
@@ -515,7 +514,7 @@ fn peer_port(program: &Program, ctl: &Program) -> Vec<String> {
         }
         let body = conformance::ctl::normalised(&body, &[]);
         lines.push(format!(
-            "{method} {path}: {} {kind} cluster={cluster} allow={allow} {body:?}",
+            "{method} {path}: {} {kind} cluster={has_id} allow={allow} {body:?}",
             reply.status
         ));
     }
@@ -554,31 +553,31 @@ fn the_peer_port_answers_what_etcds_does() {
 #[test]
 fn a_downgrade_lowers_the_clusters_version_by_one() {
     let program = need!(SUITE, programs::quorate());
-    let mut several = Several::new(&program, 3);
-    several.found(&[]);
-    let cluster = |several: &Several| {
-        let reply = http_get(several.members[0].socket(), "/version").expect("an answer");
+    let mut cluster = Cluster::unstarted(&program, 3);
+    cluster.bootstrap(&[]);
+    let version = |cluster: &Cluster| {
+        let reply = http_get(cluster.members[0].socket(), "/version").expect("an answer");
         let value: serde_json::Value = serde_json::from_str(&reply.body).expect("JSON");
         value["etcdcluster"].as_str().unwrap_or_default().to_owned()
     };
-    let wait = |several: &Several, wanted: &str| {
-        let until = Instant::now() + several::TIMEOUT;
-        while cluster(several) != wanted {
+    let wait = |cluster: &Cluster, wanted: &str| {
+        let until = Instant::now() + TIMEOUT;
+        while version(cluster) != wanted {
             assert!(
                 Instant::now() < until,
                 "{} is not {wanted}",
-                cluster(several)
+                version(cluster)
             );
             std::thread::sleep(Duration::from_millis(50));
         }
     };
-    wait(&several, "3.7.0");
-    let downgrade = |several: &Several, action, version: &str| {
+    wait(&cluster, "3.7.0");
+    let downgrade = |cluster: &Cluster, action, version: &str| {
         let request = pb::DowngradeRequest {
             action,
             version: version.to_owned(),
         };
-        let server = several.members[1].socket();
+        let server = cluster.members[1].socket();
         let outcome: Result<pb::DowngradeResponse, _> = grpc::block_on(async {
             let member = Grpc::connect(server).await?;
             member.call(grpc::DOWNGRADE, &request).await
@@ -588,20 +587,20 @@ fn a_downgrade_lowers_the_clusters_version_by_one() {
     const ENABLE: i32 = pb::downgrade_request::DowngradeAction::Enable as i32;
     const CANCEL: i32 = pb::downgrade_request::DowngradeAction::Cancel as i32;
     assert_eq!(
-        downgrade(&several, ENABLE, "3.5"),
+        downgrade(&cluster, ENABLE, "3.5"),
         "etcdserver: invalid downgrade target version"
     );
-    assert_eq!(downgrade(&several, CANCEL, ""), "3.7");
-    assert_eq!(downgrade(&several, ENABLE, "3.6"), "3.7");
-    wait(&several, "3.6.0");
+    assert_eq!(downgrade(&cluster, CANCEL, ""), "3.7");
+    assert_eq!(downgrade(&cluster, ENABLE, "3.6"), "3.7");
+    wait(&cluster, "3.6.0");
     // It is not over: every member still runs the newer program, and says so.
     for member in 0..3 {
-        let reply = http_get(several.members[member].peer_socket(), "/version");
+        let reply = http_get(cluster.members[member].peer_socket(), "/version");
         let body = reply.expect("an answer").body;
         assert!(body.contains("\"etcdserver\":\"3.7.1\""), "{body}");
     }
     let busy = "etcdserver: cluster has a downgrade job in progress";
-    assert_eq!(downgrade(&several, ENABLE, "3.5"), busy);
-    assert_eq!(downgrade(&several, CANCEL, ""), "3.6");
-    wait(&several, "3.7.0");
+    assert_eq!(downgrade(&cluster, ENABLE, "3.5"), busy);
+    assert_eq!(downgrade(&cluster, CANCEL, ""), "3.6");
+    wait(&cluster, "3.7.0");
 }

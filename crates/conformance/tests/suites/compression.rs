@@ -2,9 +2,8 @@
 
 use std::path::Path;
 
-use conformance::cluster::admin;
+use conformance::cluster::{TIMEOUT, admin};
 use conformance::server::{Launch, Server, metric};
-use conformance::several::TIMEOUT;
 use conformance::values::pod;
 use conformance::{need, programs, wait};
 use rustix::process::Signal;

@@ -5,12 +5,11 @@
 
 mod spread;
 
-use conformance::cluster::admin;
+use conformance::cluster::{Cluster, Member, TIMEOUT, admin, joining};
 use conformance::ctl::Ctl;
 use conformance::grpc::{self, Failure, Grpc};
 use conformance::programs::{self, Program};
 use conformance::server::{Server, http, http_get};
-use conformance::several::{self, Several};
 use conformance::snapshots::{Tool, save, text};
 use conformance::suite::{Dice, note};
 use conformance::{need, wait};
@@ -84,56 +83,56 @@ fn two_histories(etcd: &Program, ctl: &Program, folder: &Path) -> [PathBuf; 2] {
 }
 
 /// Three members. The last one has another history.
-fn restored(kind: &Kind, histories: &[PathBuf; 2]) -> Several {
-    let several = Several::new(&kind.program, 3);
-    let cluster = several.initial_cluster();
-    for (one, history) in several.members.iter().zip([0, 0, 1]) {
+fn restored(kind: &Kind, histories: &[PathBuf; 2]) -> Cluster {
+    let cluster = Cluster::unstarted(&kind.program, 3);
+    let initial = cluster.initial_cluster();
+    for (one, history) in cluster.members.iter().zip([0, 0, 1]) {
         let (url, folder) = (one.peer_url(), one.data_dir());
         let mut args = vec!["snapshot", "restore", text(&histories[history])];
         args.extend(["--name", &one.name, "--data-dir", text(&folder)]);
-        args.extend(["--initial-cluster", &cluster]);
+        args.extend(["--initial-cluster", &initial]);
         args.extend(["--initial-advertise-peer-urls", &url]);
         let done = kind.restore.run(&args);
         assert_eq!(done.code, 0, "{done:?}");
     }
-    several
+    cluster
 }
 
 /// Waits until `alarm list` names the third member, and no other.
-fn wait_named(several: &Several, ctl: &Program) {
-    let id = third(several, ctl);
+fn wait_named(cluster: &Cluster, ctl: &Program) {
+    let id = third(cluster, ctl);
     let begun = Instant::now();
     let named = format!("memberID:{id} alarm:CORRUPT");
     loop {
-        let listed = several.insist(ctl, 0, &["alarm", "list"]).out;
+        let listed = cluster.insist(ctl, 0, &["alarm", "list"]).out;
         if !listed.is_empty() {
             assert_eq!(listed.trim(), named);
             break;
         }
-        assert!(begun.elapsed() < several::TIMEOUT, "no alarm");
+        assert!(begun.elapsed() < TIMEOUT, "no alarm");
         std::thread::sleep(Duration::from_millis(50));
     }
     note(&format!("{SUITE}: named after {:?}", begun.elapsed()));
 }
 
 /// Id of the third member, which has the other history.
-fn third(several: &Several, ctl: &Program) -> u64 {
-    let list = several.insist(ctl, 0, &["member", "list"]).out;
+fn third(cluster: &Cluster, ctl: &Program) -> u64 {
+    let list = cluster.insist(ctl, 0, &["member", "list"]).out;
     let line = list
         .lines()
-        .find(|line| line.contains(&several.members[2].peer_url()));
+        .find(|line| line.contains(&cluster.members[2].peer_url()));
     let id = line.and_then(|line| line.split(", ").next());
     u64::from_str_radix(id.expect("it is listed"), 16).expect("an id")
 }
 
 /// Asserts that only the third member is out of service, and that its removal ends the alarm.
-fn only_the_third_is_out(several: &Several, ctl: &Program) {
+fn only_the_third_is_out(cluster: &Cluster, ctl: &Program) {
     for member in [0, 1] {
-        several.insist(ctl, member, &["put", "a", "b"]);
-        let health = http_get(several.members[member].socket(), "/health").expect("an answer");
+        cluster.insist(ctl, member, &["put", "a", "b"]);
+        let health = http_get(cluster.members[member].socket(), "/health").expect("an answer");
         assert_eq!(health.status, 200, "m{member}: {}", health.body);
     }
-    let out = several.members[2].socket();
+    let out = cluster.members[2].socket();
     let request = pb::RangeRequest {
         key: "k".into(),
         serializable: true,
@@ -146,9 +145,9 @@ fn only_the_third_is_out(several: &Several, ctl: &Program) {
     let health = http_get(out, "/health").expect("an answer");
     assert_eq!(health.status, 503);
     assert!(health.body.contains("ALARM CORRUPT"), "{}", health.body);
-    several.wait_log(2, "it no longer serves clients");
+    cluster.wait_log(2, "it no longer serves clients");
     // A client that knows all members is served.
-    let all: Vec<String> = several
+    let all: Vec<String> = cluster
         .members
         .iter()
         .map(|one| one.socket().to_string())
@@ -158,20 +157,20 @@ fn only_the_third_is_out(several: &Several, ctl: &Program) {
         let answer = through_all.run(&["put", "c", &value.to_string()]);
         assert_eq!(answer.code, 0, "{answer:?}");
     }
-    let id = format!("{:x}", third(several, ctl));
-    several.insist(ctl, 0, &["member", "remove", &id]);
-    assert_eq!(several.insist(ctl, 0, &["alarm", "list"]).out, "");
+    let id = format!("{:x}", third(cluster, ctl));
+    cluster.insist(ctl, 0, &["member", "remove", &id]);
+    assert_eq!(cluster.insist(ctl, 0, &["alarm", "list"]).out, "");
 }
 
 /// Starts all members and waits until each is healthy. One with other data may be out of service before that.
-fn start_all(several: &mut Several, flags: &[&str]) {
-    let cluster = several.initial_cluster();
-    let flags = [&["--initial-cluster", &cluster][..], flags].concat();
-    (0..3).for_each(|member| several.start(member, &flags));
+fn start_all(cluster: &mut Cluster, flags: &[&str]) {
+    let initial = cluster.initial_cluster();
+    let flags = [&["--initial-cluster", &initial][..], flags].concat();
+    (0..3).for_each(|member| cluster.start_with(member, &flags));
     for member in 0..3 {
-        several.wait_log(member, "ready to serve client requests");
-        wait::until(several::TIMEOUT, "a member is healthy or named", || {
-            let health = http_get(several.members[member].socket(), "/health");
+        cluster.wait_log(member, "ready to serve client requests");
+        wait::until(TIMEOUT, "a member is healthy or named", || {
+            let health = http_get(cluster.members[member].socket(), "/health");
             health.is_ok_and(|reply| reply.status == 200 || reply.body.contains("ALARM CORRUPT"))
         });
     }
@@ -185,15 +184,15 @@ fn a_member_with_other_data_goes_out_of_service_and_the_others_go_on() {
     let ctl = need!(SUITE, programs::peer("etcd-3.5.1", "etcdctl"));
     let folder = tempfile::tempdir().expect("a scratch folder");
     let histories = two_histories(&etcd, &ctl, folder.path());
-    let mut several = restored(&Kind::ours(&ours), &histories);
-    start_all(&mut several, &["--enable-v2"]);
-    wait_named(&several, &ctl);
-    let statuses = several.members.iter().map(|one| {
+    let mut cluster = restored(&Kind::ours(&ours), &histories);
+    start_all(&mut cluster, &["--enable-v2"]);
+    wait_named(&cluster, &ctl);
+    let statuses = cluster.members.iter().map(|one| {
         let keys = http_get(one.socket(), "/v2/keys/").expect("an answer");
         keys.status
     });
     assert_eq!(statuses.collect::<Vec<_>>(), [200, 200, 503]);
-    only_the_third_is_out(&several, &ctl);
+    only_the_third_is_out(&cluster, &ctl);
 }
 
 /// Calls to a server: of the v2 API if they begin with a method, otherwise of `etcdctl`.
@@ -201,7 +200,7 @@ type Calls<'a> = &'a [&'a str];
 
 /// Three members of ours that compare often, restored from servers that got these calls. The third
 /// is restored from the second server.
-fn restored_after(ours: &Program, ctl: &Program, calls: [Calls<'_>; 2]) -> Several {
+fn restored_after(ours: &Program, ctl: &Program, calls: [Calls<'_>; 2]) -> Cluster {
     let folder = tempfile::tempdir().expect("a scratch folder");
     let histories = [0, 1].map(|number| {
         let server = Server::start(ours);
@@ -221,9 +220,9 @@ fn restored_after(ours: &Program, ctl: &Program, calls: [Calls<'_>; 2]) -> Sever
         save(&ctl, &file);
         file
     });
-    let mut several = restored(&Kind::ours(ours), &histories);
-    start_all(&mut several, &["--compact-hash-check-time=300ms"]);
-    several
+    let mut cluster = restored(&Kind::ours(ours), &histories);
+    start_all(&mut cluster, &["--compact-hash-check-time=300ms"]);
+    cluster
 }
 
 #[test]
@@ -239,12 +238,12 @@ fn a_member_with_other_v2_keys_users_or_leases_goes_out_of_service() {
         ("leases", [&[], &["lease grant 600"]]),
     ];
     for (part, calls) in cases {
-        let several = restored_after(&ours, &ctl, calls);
-        wait_named(&several, &ctl);
-        let logs = [0, 1, 2].map(|member| several.log(member)).concat();
+        let cluster = restored_after(&ours, &ctl, calls);
+        wait_named(&cluster, &ctl);
+        let logs = [0, 1, 2].map(|member| cluster.log(member)).concat();
         let line = format!(r#""members have different data","data":"{part}""#);
         assert!(logs.contains(&line), "{part}: {logs}");
-        several.insist(&ctl, 0, &["put", "a", "b"]);
+        cluster.insist(&ctl, 0, &["put", "a", "b"]);
     }
 }
 
@@ -254,18 +253,18 @@ fn a_member_that_joins_a_restored_cluster_gets_the_restored_data() {
     let ours = need!(SUITE, programs::quorate());
     let ctl = need!(SUITE, programs::peer("etcd-3.5.1", "etcdctl"));
     let calls: Calls<'_> = &["put a restored", "PUT /v2/keys/a?value=restored"];
-    let mut several = restored_after(&ours, &ctl, [calls; 2]);
-    let new = several.add();
-    let (name, url) = (&several.members[new].name, several.members[new].peer_url());
-    several.insist(&ctl, 0, &["member", "add", name, "--peer-urls", &url]);
-    let cluster = several.initial_cluster();
-    several.start(new, &several::joining(&cluster));
-    several.wait_ready(new);
+    let mut cluster = restored_after(&ours, &ctl, [calls; 2]);
+    let new = cluster.add_unstarted();
+    let (name, url) = (&cluster.members[new].name, cluster.members[new].peer_url());
+    cluster.insist(&ctl, 0, &["member", "add", name, "--peer-urls", &url]);
+    let initial = cluster.initial_cluster();
+    cluster.start_with(new, &joining(&initial));
+    cluster.wait_ready(new).expect("ready");
     assert_eq!(
-        several.insist(&ctl, new, &["get", "a"]).out,
+        cluster.insist(&ctl, new, &["get", "a"]).out,
         "a\nrestored\n"
     );
-    let v2 = http_get(several.members[new].socket(), "/v2/keys/a").expect("an answer");
+    let v2 = http_get(cluster.members[new].socket(), "/v2/keys/a").expect("an answer");
     assert!(v2.body.contains("restored"), "{}", v2.body);
 }
 
@@ -276,14 +275,17 @@ fn members_that_differ_only_in_the_v2_index_are_brought_together_without_an_alar
     let ctl = need!(SUITE, programs::peer("etcd-3.5.1", "etcdctl"));
     let keys = ["PUT /v2/keys/a?value=1", "POST /v2/keys/q?value=2"];
     let ahead = [&["PUT /v2/keys/a?value=0"; 3][..], &keys].concat();
-    let several = restored_after(&ours, &ctl, [&keys, &ahead]);
-    several.wait_log(several.leader(&ctl, 0), "members on whole cluster");
+    let cluster = restored_after(&ours, &ctl, [&keys, &ahead]);
+    cluster.wait_log(
+        cluster.leader().expect("a leader"),
+        "members on whole cluster",
+    );
     let read = |member: usize| {
         let path = "/v2/keys/?recursive=true&quorum=true";
-        let reply = http_get(several.members[member].socket(), path).expect("an answer");
+        let reply = http_get(cluster.members[member].socket(), path).expect("an answer");
         (reply.header("X-Etcd-Index").map(str::to_owned), reply.body)
     };
-    let third = several.members[2].socket();
+    let third = cluster.members[2].socket();
     let a = http_get(third, "/v2/keys/a?quorum=true").expect("an answer");
     let a: serde_json::Value = serde_json::from_str(&a.body).expect("JSON");
     let index = &a["node"]["modifiedIndex"];
@@ -294,7 +296,7 @@ fn members_that_differ_only_in_the_v2_index_are_brought_together_without_an_alar
     );
     assert!(read(0).1.contains("swapped"), "{:?}", read(0));
     assert_eq!([read(1), read(2)], [read(0), read(0)]);
-    assert_eq!(several.insist(&ctl, 0, &["alarm", "list"]).out, "");
+    assert_eq!(cluster.insist(&ctl, 0, &["alarm", "list"]).out, "");
 }
 
 /// The periodic comparison shows which member differs from the majority, even if it is the
@@ -306,28 +308,28 @@ fn a_leader_with_other_data_is_replaced() {
     let ctl = need!(SUITE, programs::peer("etcd-3.5.1", "etcdctl"));
     let folder = tempfile::tempdir().expect("a scratch folder");
     let histories = two_histories(&etcd, &ctl, folder.path());
-    let mut several = restored(&Kind::ours(&ours), &histories);
+    let mut cluster = restored(&Kind::ours(&ours), &histories);
     // Only the third member compares, and only while it leads.
-    let cluster = format!("--initial-cluster={}", several.initial_cluster());
+    let initial = format!("--initial-cluster={}", cluster.initial_cluster());
     for (member, period) in ["1h", "1h", "1s"].into_iter().enumerate() {
         let period = format!("--compact-hash-check-time={period}");
-        several.start(member, &[&cluster, &period, NO_CHECK_AT_START]);
+        cluster.start_with(member, &[&initial, &period, NO_CHECK_AT_START]);
     }
-    (0..2).for_each(|member| several.wait_ready(member));
-    several.insist(&ctl, 0, &["compact", "3"]);
-    let id = third(&several, &ctl);
-    wait::until(several::TIMEOUT, "the third member has led", || {
-        let leader = several.members[several.leader(&ctl, 0)].socket();
-        several.log(2).contains("it no longer serves clients")
+    (0..2).for_each(|member| cluster.wait_ready(member).expect("ready"));
+    cluster.insist(&ctl, 0, &["compact", "3"]);
+    let id = third(&cluster, &ctl);
+    wait::until(TIMEOUT, "the third member has led", || {
+        let leader = cluster.members[cluster.leader().expect("a leader")].socket();
+        cluster.log(2).contains("it no longer serves clients")
             || admin::move_leader(leader, id).is_ok()
     });
-    wait_named(&several, &ctl);
-    let until = Instant::now() + several::TIMEOUT;
-    while several.leader(&ctl, 0) == 2 {
+    wait_named(&cluster, &ctl);
+    let until = Instant::now() + TIMEOUT;
+    while cluster.leader().expect("a leader") == 2 {
         assert!(Instant::now() < until, "m2 still leads");
         std::thread::sleep(Duration::from_millis(50));
     }
-    only_the_third_is_out(&several, &ctl);
+    only_the_third_is_out(&cluster, &ctl);
 }
 
 /// With `InitialCorruptCheck=true`, a member that differs does not start, as in etcd.
@@ -340,16 +342,16 @@ fn a_member_with_other_data_does_not_start_if_wanted() {
     let folder = tempfile::tempdir().expect("a scratch folder");
     let histories = two_histories(&etcd, &ctl, folder.path());
     for kind in [Kind::ours(&ours), Kind::etcd(&etcd, &utl)] {
-        let mut several = restored(&kind, &histories);
-        let cluster = several.initial_cluster();
-        let founded = ["--initial-cluster", &cluster];
+        let mut cluster = restored(&kind, &histories);
+        let initial = cluster.initial_cluster();
+        let founded = ["--initial-cluster", &initial];
         for member in [0, 1] {
-            several.start(member, &founded);
+            cluster.start_with(member, &founded);
         }
-        (0..2).for_each(|member| several.wait_ready(member));
-        several.start(2, &[&founded[..], &kind.at_start].concat());
-        let code = several.wait_end(2);
-        let line = several.wait_log(2, "found data inconsistency with peers");
+        (0..2).for_each(|member| cluster.wait_ready(member).expect("ready"));
+        cluster.start_with(2, &[&founded[..], &kind.at_start].concat());
+        let code = cluster.wait_end(2).expect("an exit");
+        let line = cluster.wait_log(2, "found data inconsistency with peers");
         note(&format!("{SUITE}: {}: {line}", kind.program.name));
         assert_ne!(code, 0);
     }
@@ -390,7 +392,7 @@ async fn write(members: &[SocketAddr], stop: &AtomicBool) -> Result<(), Failure>
 
 /// A member's hash at a revision, as answered to clients and to other members: hash and compacted
 /// revision, or the error.
-fn hashes(one: &several::One, revision: i64) -> [String; 2] {
+fn hashes(one: &Member, revision: i64) -> [String; 2] {
     let of_clients = match admin::hash_kv(one.socket(), revision) {
         Ok((hash, compacted)) => format!("{hash} after {compacted}"),
         Err(why) => why.message().replace("etcdserver: ", ""),
@@ -407,19 +409,19 @@ fn hashes(one: &several::One, revision: i64) -> [String; 2] {
 
 /// One member of ours and two of etcd's compare their data all the time. Each kind leads for a
 /// while, all members receive writes, and the history is compacted now and then.
-fn are_left_alone(ours: &Kind, etcd: &Kind, ctl: &Program) -> Several {
-    let mut several = Several::new(&ours.program, 3);
-    let cluster = several.initial_cluster();
+fn are_left_alone(ours: &Kind, etcd: &Kind, ctl: &Program) -> Cluster {
+    let mut cluster = Cluster::unstarted(&ours.program, 3);
+    let initial = cluster.initial_cluster();
     for (member, kind) in [ours, etcd, etcd].into_iter().enumerate() {
-        several.members[member].program = kind.program.clone();
-        let flags = [&["--initial-cluster", &cluster][..], &kind.newest].concat();
-        several.start(member, &[&flags[..], kind.compactions()].concat());
+        cluster.members[member].program = kind.program.clone();
+        let flags = [&["--initial-cluster", &initial][..], &kind.newest].concat();
+        cluster.start_with(member, &[&flags[..], kind.compactions()].concat());
     }
-    (0..3).for_each(|member| several.wait_ready(member));
-    let members = [0, 1, 2].map(|member| several.members[member].socket());
+    (0..3).for_each(|member| cluster.wait_ready(member).expect("ready"));
+    let members = [0, 1, 2].map(|member| cluster.members[member].socket());
     for leader in [0, 1] {
         // Transfer the leadership before the writes begin: etcd loses writes during a transfer.
-        lead(&several, ctl, leader);
+        lead(&cluster, ctl, leader);
         let stop = AtomicBool::new(false);
         std::thread::scope(|scope| {
             let writing = scope.spawn(|| grpc::block_on(write(&members, &stop)));
@@ -429,9 +431,7 @@ fn are_left_alone(ours: &Kind, etcd: &Kind, ctl: &Program) -> Several {
                     let before = revision();
                     std::thread::sleep(Duration::from_millis(500));
                     // After a compaction at revision 0, etcd raises a false alarm.
-                    conformance::wait::until(several::TIMEOUT, "more writes", || {
-                        revision() > before + 5
-                    });
+                    conformance::wait::until(TIMEOUT, "more writes", || revision() > before + 5);
                     let request = pb::CompactionRequest {
                         revision: revision() - 5,
                         physical: false,
@@ -447,26 +447,26 @@ fn are_left_alone(ours: &Kind, etcd: &Kind, ctl: &Program) -> Several {
             written.expect("all writes succeed");
         });
         let all_checked = r#""finished peer corruption check","number-of-peers-checked":2"#;
-        several.wait_log(leader, all_checked);
+        cluster.wait_log(leader, all_checked);
     }
-    let alarms = several.insist(ctl, 0, &["alarm", "list"]).out;
+    let alarms = cluster.insist(ctl, 0, &["alarm", "list"]).out;
     assert_eq!(alarms, "");
-    several
+    cluster
 }
 
 /// Transfers the leadership to a member.
-fn lead(several: &Several, ctl: &Program, member: usize) {
-    let status = admin::status(several.members[member].socket()).expect("a status");
+fn lead(cluster: &Cluster, ctl: &Program, member: usize) {
+    let status = admin::status(cluster.members[member].socket()).expect("a status");
     let id = status.header.expect("a header").member_id;
-    let until = Instant::now() + several::TIMEOUT;
+    let until = Instant::now() + TIMEOUT;
     loop {
-        let leader = several.leader(ctl, 0);
+        let leader = cluster.leader().expect("a leader");
         if leader == member {
             return;
         }
         assert!(Instant::now() < until, "m{member} does not get the lead");
         let moved = ["move-leader", &format!("{id:x}")];
-        several.ctl(ctl, leader).run(&moved);
+        cluster.ctl(ctl, leader).run(&moved);
     }
 }
 
@@ -485,13 +485,13 @@ fn every_member_answers_the_same_hashes_after_compactions_under_load() {
     let ctl = need!(SUITE, programs::peer("etcd-3.5.1", "etcdctl"));
     let utl = need!(SUITE, programs::peer("etcd-3.5.1", "etcdutl"));
     let newest = need!(SUITE, programs::etcd("etcd-late"));
-    let several = are_left_alone(&ours, &Kind::etcd(&newest, &utl), &ctl);
-    several.wait_log(0, "successfully checked hash on whole cluster");
+    let cluster = are_left_alone(&ours, &Kind::etcd(&newest, &utl), &ctl);
+    cluster.wait_log(0, "successfully checked hash on whole cluster");
     // Each compaction names the previous one. Members know the last ten.
-    let (_, mut compacted) = admin::hash_kv(several.members[0].socket(), 0).expect("a hash");
+    let (_, mut compacted) = admin::hash_kv(cluster.members[0].socket(), 0).expect("a hash");
     for turn in 0..11 {
         for revision in [compacted, compacted + 1] {
-            let all: Vec<_> = several
+            let all: Vec<_> = cluster
                 .members
                 .iter()
                 .map(|one| hashes(one, revision))
@@ -503,7 +503,7 @@ fn every_member_answers_the_same_hashes_after_compactions_under_load() {
                 "{turn}: {revision}: {all:?}"
             );
         }
-        let answer = admin::hash_kv(several.members[0].socket(), compacted);
+        let answer = admin::hash_kv(cluster.members[0].socket(), compacted);
         assert_eq!(answer.is_ok(), turn < 10, "{turn}: {compacted}: {answer:?}");
         if let Ok((_, before)) = answer {
             compacted = before;

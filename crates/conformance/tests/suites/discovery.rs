@@ -6,11 +6,11 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
 
+use conformance::cluster::{Cluster, Member};
 use conformance::dns::Dns;
 use conformance::need;
 use conformance::programs::{self, Program};
 use conformance::server::{Launch, Server, http, http_get};
-use conformance::several::{self, Several};
 use conformance::suite::note;
 
 const SUITE: &str = "discovery";
@@ -18,20 +18,20 @@ const SUITE: &str = "discovery";
 const AS_3_5: &str = "--version-for-peers=3.5";
 
 /// SRV records for the members' peer ports, on hosts `m0.DOMAIN`, `m1.DOMAIN` and so on.
-fn records(service: &str, domain: &str, several: &Several) -> Vec<String> {
-    let record = |one: &several::One| {
+fn records(service: &str, domain: &str, cluster: &Cluster) -> Vec<String> {
+    let record = |one: &Member| {
         let host = format!("{}.{domain}", one.name);
         [
             format!("--srv-host=_{service}._tcp.{domain},{host},{}", one.peer),
             format!("--host-record={host},127.0.0.1"),
         ]
     };
-    several.members.iter().flat_map(record).collect()
+    cluster.members.iter().flat_map(record).collect()
 }
 
 /// The members' names as one of them lists them.
-fn names(several: &Several, asked: usize) -> Vec<String> {
-    let reply = http_get(several.members[asked].peer_socket(), "/members").expect("an answer");
+fn names(cluster: &Cluster, asked: usize) -> Vec<String> {
+    let reply = http_get(cluster.members[asked].peer_socket(), "/members").expect("an answer");
     let members: serde_json::Value = serde_json::from_str(&reply.body).expect("JSON");
     let name = |member: &serde_json::Value| member["name"].as_str().unwrap_or("").to_owned();
     let mut names: Vec<_> = members
@@ -45,13 +45,13 @@ fn names(several: &Several, asked: usize) -> Vec<String> {
 }
 
 /// The last line of a log that says why the program stopped.
-fn why(several: &Several, member: usize) -> String {
-    let log = several.log(member);
+fn why(cluster: &Cluster, member: usize) -> String {
+    let log = cluster.log(member);
     let fatal = log
         .lines()
         .rfind(|line| line.contains("\"level\":\"fatal\""));
     fatal
-        .unwrap_or_else(|| panic!("no fatal line:\n{}", several.tail(member)))
+        .unwrap_or_else(|| panic!("no fatal line:\n{}", cluster.tail(member)))
         .to_owned()
 }
 
@@ -60,23 +60,23 @@ fn members_find_each_other_by_srv_records() {
     let ours = need!(SUITE, programs::quorate());
     let etcd = need!(SUITE, programs::etcd_reference());
     for (suffix, service) in [("", "etcd-server"), ("blue", "etcd-server-blue")] {
-        let mut several = Several::new(&ours, 3);
-        let dns = need!(SUITE, Dns::start(&records(service, "a.test", &several)));
+        let mut cluster = Cluster::unstarted(&ours, 3);
+        let dns = need!(SUITE, Dns::start(&records(service, "a.test", &cluster)));
         let ours = dns.asked_by(&ours);
-        for member in &mut several.members {
+        for member in &mut cluster.members {
             member.program = ours.clone();
         }
-        several.members[2].program = dns.asked_by(&etcd);
+        cluster.members[2].program = dns.asked_by(&etcd);
         let name = format!("--discovery-srv-name={suffix}");
         let flags = ["--discovery-srv=a.test", &name];
         for member in 0..3 {
             let more = if member < 2 { &[AS_3_5][..] } else { &[] };
-            several.start(member, &[&flags, more].concat());
+            cluster.start_with(member, &[&flags, more].concat());
         }
         for member in 0..3 {
-            several.wait_ready(member);
+            cluster.wait_ready(member).expect("ready");
         }
-        assert_eq!(names(&several, 0), ["m0", "m1", "m2"]);
+        assert_eq!(names(&cluster, 0), ["m0", "m1", "m2"]);
     }
 }
 
@@ -84,16 +84,16 @@ fn members_find_each_other_by_srv_records() {
 fn records_that_do_not_fit_stop_a_member_with_etcds_words() {
     let ours = need!(SUITE, programs::quorate());
     let etcd = need!(SUITE, programs::etcd_reference());
-    let stranger = Several::new(&ours, 1);
+    let stranger = Cluster::unstarted(&ours, 1);
     let mut all = records("etcd-server", "others.test", &stranger);
     all.push("--srv-host=_etcd-server._tcp.none.test".to_owned());
     let dns = need!(SUITE, Dns::start(&all));
     let stop = |program: &Program, domain: &str| {
-        let mut several = Several::new(&dns.asked_by(program), 1);
-        several.start(0, &[&format!("--discovery-srv={domain}")]);
-        let code = several.wait_end(0);
-        assert_eq!(code, 1, "{}", several.tail(0));
-        why(&several, 0)
+        let mut cluster = Cluster::unstarted(&dns.asked_by(program), 1);
+        cluster.start_with(0, &[&format!("--discovery-srv={domain}")]);
+        let code = cluster.wait_end(0).expect("an exit");
+        assert_eq!(code, 1, "{}", cluster.tail(0));
+        why(&cluster, 0)
     };
     for (domain, expected) in [
         (
@@ -133,29 +133,29 @@ fn a_discovery_url_brings_members_together_and_the_last_one_becomes_a_proxy() {
     let etcd = need!(SUITE, programs::etcd("etcd-3.4"));
     let service = Launch::new(&etcd).flags(["--enable-v2"]).start();
     let url = create_list(&service, "one", 2);
-    let mut several = Several::new(&ours, 4);
-    several.members[1].program = etcd.clone();
-    several.start(0, &["--discovery", &url, "--version-for-peers=3.4"]);
-    several.wait_log(0, "waiting for more");
-    several.start(1, &["--discovery", &url, "--enable-v2"]);
-    several.wait_ready(0);
-    several.wait_ready(1);
-    assert_eq!(names(&several, 0), ["m0", "m1"]);
-    assert_eq!(names(&several, 1), ["m0", "m1"]);
+    let mut cluster = Cluster::unstarted(&ours, 4);
+    cluster.members[1].program = etcd.clone();
+    cluster.start_with(0, &["--discovery", &url, "--version-for-peers=3.4"]);
+    cluster.wait_log(0, "waiting for more");
+    cluster.start_with(1, &["--discovery", &url, "--enable-v2"]);
+    cluster.wait_ready(0).expect("ready");
+    cluster.wait_ready(1).expect("ready");
+    assert_eq!(names(&cluster, 0), ["m0", "m1"]);
+    assert_eq!(names(&cluster, 1), ["m0", "m1"]);
 
-    several.start(2, &["--discovery", &url, "--discovery-fallback=exit"]);
-    assert_eq!(several.wait_end(2), 1);
-    assert!(why(&several, 2).contains("discovery: cluster is full"));
-    several.start(3, &["--discovery", &url]);
-    several.wait_log(3, "falling back to proxy");
-    several.wait_ready(3);
+    cluster.start_with(2, &["--discovery", &url, "--discovery-fallback=exit"]);
+    assert_eq!(cluster.wait_end(2).expect("an exit"), 1);
+    assert!(why(&cluster, 2).contains("discovery: cluster is full"));
+    cluster.start_with(3, &["--discovery", &url]);
+    cluster.wait_log(3, "falling back to proxy");
+    cluster.wait_ready(3).expect("ready");
     // It stays a proxy, also without the service.
-    several.kill(3);
+    cluster.kill(3);
     drop(service);
-    several.start(3, &["--discovery", &url]);
-    several.wait_ready(3);
+    cluster.start_with(3, &["--discovery", &url]);
+    cluster.wait_ready(3).expect("ready");
     assert!(
-        several.members[3]
+        cluster.members[3]
             .data_dir()
             .join("proxy/cluster")
             .is_file()
@@ -173,13 +173,13 @@ fn our_own_server_is_a_discovery_service() {
     let url = http_get(service.socket(), "/new?size=2")
         .expect("an answer")
         .body;
-    let mut several = Several::new(&ours, 2);
-    several.members[1].program = etcd;
-    several.start(0, &["--discovery", &url, "--version-for-peers=3.4"]);
-    several.start(1, &["--discovery", &url]);
-    several.wait_ready(0);
-    several.wait_ready(1);
-    assert_eq!(names(&several, 1), ["m0", "m1"]);
+    let mut cluster = Cluster::unstarted(&ours, 2);
+    cluster.members[1].program = etcd;
+    cluster.start_with(0, &["--discovery", &url, "--version-for-peers=3.4"]);
+    cluster.start_with(1, &["--discovery", &url]);
+    cluster.wait_ready(0).expect("ready");
+    cluster.wait_ready(1).expect("ready");
+    assert_eq!(names(&cluster, 1), ["m0", "m1"]);
 }
 
 /// The service has a name that only the HTTP proxy knows.
@@ -189,13 +189,13 @@ fn a_discovery_url_is_reached_through_an_http_proxy() {
     let service = Server::start(&ours);
     let url = create_list(&service, "far", 2).replace(&service.address(), "far.invalid");
     let proxy = format!("--discovery-proxy=http://{}", http_proxy(service.socket()));
-    let mut several = Several::new(&ours, 2);
+    let mut cluster = Cluster::unstarted(&ours, 2);
     for member in 0..2 {
-        several.start(member, &["--discovery", &url, &proxy]);
+        cluster.start_with(member, &["--discovery", &url, &proxy]);
     }
-    several.wait_ready(0);
-    several.wait_ready(1);
-    assert_eq!(names(&several, 1), ["m0", "m1"]);
+    cluster.wait_ready(0).expect("ready");
+    cluster.wait_ready(1).expect("ready");
+    assert_eq!(names(&cluster, 1), ["m0", "m1"]);
 }
 
 /// Passes the connections that ask for a whole URL of `far.invalid` on to `server`.
@@ -229,15 +229,15 @@ fn a_discovery_service_may_be_away_for_a_while_and_its_mistakes_are_told() {
     let etcd = need!(SUITE, programs::etcd("etcd-3.4"));
     let mut service = Launch::new(&etcd).flags(["--enable-v2"]).start();
     let url = create_list(&service, "two", 2);
-    let mut several = Several::new(&ours, 3);
-    several.start(0, &["--discovery", &url]);
-    several.wait_log(0, "waiting for more");
+    let mut cluster = Cluster::unstarted(&ours, 3);
+    cluster.start_with(0, &["--discovery", &url]);
+    cluster.wait_log(0, "waiting for more");
     service.kill();
-    several.start(1, &["--discovery", &url]);
-    several.wait_log(1, "retry connecting to discovery service");
+    cluster.start_with(1, &["--discovery", &url]);
+    cluster.wait_log(1, "retry connecting to discovery service");
     service.start_again().expect("it starts again");
-    several.wait_ready(0);
-    several.wait_ready(1);
+    cluster.wait_ready(0).expect("ready");
+    cluster.wait_ready(1).expect("ready");
 
     let missing = url.replace("/two", "/none");
     let nonsense = format!("http://{}/version", service.address());
@@ -245,17 +245,17 @@ fn a_discovery_service_may_be_away_for_a_while_and_its_mistakes_are_told() {
         (&missing, "discovery: size key not found"),
         (&nonsense, "discovery: bad discovery endpoint"),
     ] {
-        several.start(2, &["--discovery", flag]);
-        assert_eq!(several.wait_end(2), 1);
-        let why = why(&several, 2);
+        cluster.start_with(2, &["--discovery", flag]);
+        assert_eq!(cluster.wait_end(2).expect("an exit"), 1);
+        let why = why(&cluster, 2);
         assert!(why.contains(expected), "{why}");
     }
     // A member whose data is gone has registered already.
-    several.kill(0);
-    several.wipe(0);
-    several.start(0, &["--discovery", &url]);
-    assert_eq!(several.wait_end(0), 1);
-    assert!(why(&several, 0).contains("discovery: found duplicate id"));
+    cluster.kill(0);
+    cluster.wipe(0).expect("wiped");
+    cluster.start_with(0, &["--discovery", &url]);
+    assert_eq!(cluster.wait_end(0).expect("an exit"), 1);
+    assert!(why(&cluster, 0).contains("discovery: found duplicate id"));
 }
 
 #[test]
@@ -264,25 +264,25 @@ fn a_token_in_another_cluster_brings_members_together() {
     let etcd = need!(SUITE, programs::etcd_reference());
     let ctl = need!(SUITE, programs::peer("etcd-3.5.1", "etcdctl"));
     for program in [&ours, &etcd] {
-        let service = Several::new(program, 1);
+        let service = Cluster::unstarted(program, 1);
         let mut service = service;
-        service.found(&[]);
+        service.bootstrap(&[]);
         let endpoints = format!("--discovery-endpoints={}", service.members[0].socket());
         let flags = [endpoints.as_str(), "--discovery-token=t"];
-        let mut several = Several::new(&ours, 3);
-        several.start(0, &flags);
-        assert_eq!(several.wait_end(0), 1);
-        assert!(why(&several, 0).contains("discovery: size key not found"));
+        let mut cluster = Cluster::unstarted(&ours, 3);
+        cluster.start_with(0, &flags);
+        assert_eq!(cluster.wait_end(0).expect("an exit"), 1);
+        assert!(why(&cluster, 0).contains("discovery: size key not found"));
         service.insist(&ctl, 0, &["put", "/_etcd/registry/t/_config/size", "2"]);
-        several.start(0, &flags);
-        several.wait_log(0, "waiting for more");
-        several.start(1, &flags);
-        several.wait_ready(0);
-        several.wait_ready(1);
-        assert_eq!(names(&several, 1), ["m0", "m1"]);
-        several.start(2, &flags);
-        assert_eq!(several.wait_end(2), 1);
-        assert!(why(&several, 2).contains("discovery: cluster is full"));
+        cluster.start_with(0, &flags);
+        cluster.wait_log(0, "waiting for more");
+        cluster.start_with(1, &flags);
+        cluster.wait_ready(0).expect("ready");
+        cluster.wait_ready(1).expect("ready");
+        assert_eq!(names(&cluster, 1), ["m0", "m1"]);
+        cluster.start_with(2, &flags);
+        assert_eq!(cluster.wait_end(2).expect("an exit"), 1);
+        assert!(why(&cluster, 2).contains("discovery: cluster is full"));
     }
 }
 
@@ -290,10 +290,10 @@ fn a_token_in_another_cluster_brings_members_together() {
 fn both_etcdctls_and_a_proxy_find_the_cluster_by_srv_records() {
     let ours = need!(SUITE, programs::quorate());
     let theirs = need!(SUITE, programs::peer("etcd-3.4", "etcdctl"));
-    let mut several = Several::new(&ours, 1);
-    several.found(&[]);
-    let mut all = records("etcd-server", "a.test", &several);
-    let port = several.members[0].client;
+    let mut cluster = Cluster::unstarted(&ours, 1);
+    cluster.bootstrap(&[]);
+    let mut all = records("etcd-server", "a.test", &cluster);
+    let port = cluster.members[0].client;
     all.push(format!(
         "--srv-host=_etcd-client._tcp.a.test,m0.a.test,{port}"
     ));
@@ -317,10 +317,10 @@ fn both_etcdctls_and_a_proxy_find_the_cluster_by_srv_records() {
         assert_eq!(run(&ours, line), run(&theirs, line), "{line}");
     }
 
-    let mut proxy = Several::new(&dns.asked_by(&ours), 1);
-    proxy.start(0, &["--proxy=on", "--discovery-srv=a.test"]);
+    let mut proxy = Cluster::unstarted(&dns.asked_by(&ours), 1);
+    proxy.start_with(0, &["--proxy=on", "--discovery-srv=a.test"]);
     proxy.wait_log(0, "endpoints found");
     let members =
-        |of: &Several| http_get(of.members[0].socket(), "/v2/members").expect("an answer");
-    assert_eq!(members(&proxy).body, members(&several).body);
+        |of: &Cluster| http_get(of.members[0].socket(), "/v2/members").expect("an answer");
+    assert_eq!(members(&proxy).body, members(&cluster).body);
 }

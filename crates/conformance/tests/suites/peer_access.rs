@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 use std::process::Command;
 
 use conformance::certs::Ask;
+use conformance::cluster::{Cluster, TIMEOUT};
 use conformance::ctl::Ctl;
 use conformance::programs::{self, Program};
 use conformance::server::{HttpReply, http_with, parse_reply};
-use conformance::several::{Several, TIMEOUT};
 use conformance::tls::{Client, World};
 use conformance::{need, wait};
 
@@ -44,7 +44,7 @@ const OPEN: [&str; 13] = [
 
 /// Two members, and the ids that any response header shows to a client.
 struct Scene {
-    several: Several,
+    cluster: Cluster,
     /// Cluster, first member, second member.
     ids: [String; 3],
 }
@@ -52,25 +52,25 @@ struct Scene {
 impl Scene {
     /// `flags` and `ctl_flags` are for TLS; without any, both ports are plain.
     fn new(ours: &Program, flags: &[String], ctl_flags: &[String]) -> Scene {
-        let mut several = Several::new(ours, 2);
+        let mut cluster = Cluster::unstarted(ours, 2);
         let scheme = if flags.is_empty() { "http:" } else { "https:" };
-        let cluster = several.initial_cluster().replace("http:", scheme);
-        let clients = several
+        let initial = cluster.initial_cluster().replace("http:", scheme);
+        let clients = cluster
             .members
             .iter()
             .map(|one| format!("{scheme}//{}", one.socket()));
         let clients: Vec<_> = clients.collect();
         for (member, client) in clients.iter().enumerate() {
-            let peer = several.members[member].peer_url().replace("http:", scheme);
+            let peer = cluster.members[member].peer_url().replace("http:", scheme);
             let own = [
-                format!("--initial-cluster={cluster}"),
+                format!("--initial-cluster={initial}"),
                 format!("--listen-peer-urls={peer}"),
                 format!("--initial-advertise-peer-urls={peer}"),
                 format!("--listen-client-urls={client}"),
                 format!("--advertise-client-urls={client}"),
             ];
             let all: Vec<_> = own.iter().chain(flags).map(String::as_str).collect();
-            several.start(member, &all);
+            cluster.start_with(member, &all);
         }
         let header = |client: &String| {
             let put = || {
@@ -88,11 +88,11 @@ impl Scene {
             &second["member_id"],
         ];
         let ids = ids.map(|id| format!("{:x}", id.as_u64().expect("an id")));
-        Scene { several, ids }
+        Scene { cluster, ids }
     }
 
     fn peer(&self) -> SocketAddr {
-        self.several.members[0].peer_socket()
+        self.cluster.members[0].peer_socket()
     }
 
     /// Sends a request to the first member in the name of the second, with a made-up proof or without.
@@ -102,10 +102,10 @@ impl Scene {
         route: &str,
         has_proof: bool,
     ) -> Result<HttpReply, String> {
-        let [cluster, own, other] = self.ids.each_ref().map(String::as_str);
+        let [cluster_id, own, other] = self.ids.each_ref().map(String::as_str);
         let route = route.replace("SELF", own).replace("OTHER", other);
         let mut headers = vec![
-            ("X-Etcd-Cluster-ID", cluster),
+            ("X-Etcd-Cluster-ID", cluster_id),
             ("X-Server-From", other),
             ("X-Raft-To", own),
             ("X-Server-Version", "3.7.0"),
@@ -215,7 +215,7 @@ fn with_a_shared_ca_our_routes_refuse_a_client_and_the_member_warns() {
     );
     let scene = Scene::new(&ours, &flags, &world.ctl_flags(Some("client")));
     scene.refuses_our_routes(Some(&client));
-    scene.several.wait_log(0, SHARED);
+    scene.cluster.wait_log(0, SHARED);
     assert!(checked(&ours, &world, &flags).contains(SHARED));
     // The clients' CA is below that of the members.
     let below = world.stranger.intermediate("clients");
@@ -257,7 +257,7 @@ fn the_configurations_of_the_manual_close_every_route() {
                 reply.map(|reply| reply.status)
             );
         }
-        let said = scene.several.log(0) + &checked(&ours, &world, &flags);
+        let said = scene.cluster.log(0) + &checked(&ours, &world, &flags);
         assert!(!said.contains("the peer port"), "{said}");
     }
 }

@@ -6,13 +6,13 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
 use conformance::certs::Ask;
+use conformance::cluster::Cluster;
 use conformance::ctl::Ctl;
 use conformance::dns::Dns;
 use conformance::need;
 use conformance::programs;
 use conformance::proxies::{TIMEOUT, proxy, proxy_of, until, wait_for_a_member};
 use conformance::server::{HttpReply, Launch, Server, free_ports, http, http_get};
-use conformance::several::Several;
 use conformance::tls::World;
 
 const SUITE: &str = "proxy";
@@ -43,8 +43,8 @@ fn clients_reach_servers_through_the_gateway_whichever_runs() {
     let ours = need!(SUITE, programs::quorate());
     let etcd = need!(SUITE, programs::etcd_reference());
     let ctl = need!(SUITE, programs::peer("etcd-3.5.1", "etcdctl"));
-    let mut servers = Several::new(&etcd, 2);
-    servers.found(&[]);
+    let mut servers = Cluster::unstarted(&etcd, 2);
+    servers.bootstrap(&[]);
     let endpoints: Vec<_> = servers
         .members
         .iter()
@@ -67,8 +67,8 @@ fn clients_reach_servers_through_the_gateway_whichever_runs() {
     assert!(gateway.log().contains("deactivated endpoint"));
     servers.kill(1);
     assert!(health().is_none());
-    servers.start(0, &[]);
-    servers.start(1, &[]);
+    servers.start_with(0, &[]);
+    servers.start_with(1, &[]);
     until("the gateway finds the servers again", || {
         health().filter(|reply| reply.status == 200)
     });
@@ -188,15 +188,15 @@ fn essence(reply: &HttpReply) -> (u16, String, Vec<String>) {
 #[test]
 fn a_proxy_that_finds_itself_as_a_member_says_so() {
     let ours = need!(SUITE, programs::quorate());
-    let mut both = Several::new(&ours, 2);
+    let mut both = Cluster::unstarted(&ours, 2);
     let [member, proxy] = [0, 1].map(|one| both.members[one].socket());
     let cluster = format!("--initial-cluster=m0={}", both.members[0].peer_url());
-    both.start(
+    both.start_with(
         0,
         &[&cluster, &format!("--advertise-client-urls=http://{proxy}")],
     );
-    both.wait_ready(0);
-    both.start(1, &[&cluster, "--proxy=on"]);
+    both.wait_ready(0).expect("ready");
+    both.start_with(1, &[&cluster, "--proxy=on"]);
     let reply = until("the proxy knows an endpoint", || {
         let reply = http_get(proxy, "/v2/keys/").ok();
         reply.filter(|reply| reply.status != 503)
@@ -213,8 +213,8 @@ fn a_proxy_that_finds_itself_as_a_member_says_so() {
 fn the_v2_proxy_answers_as_etcds_own() {
     let ours = need!(SUITE, programs::quorate());
     let etcd = need!(SUITE, programs::etcd("etcd-3.4"));
-    let mut members = Several::new(&etcd, 1);
-    members.found(&["--enable-v2"]);
+    let mut members = Cluster::unstarted(&etcd, 1);
+    members.bootstrap(&["--enable-v2"]);
     let peers = members.initial_cluster();
     // The first write of a key has another status than the next.
     let first = http(members.members[0].socket(), "PUT", "/v2/keys/a?value=0", "");
@@ -267,8 +267,8 @@ fn the_v2_proxy_says_that_its_members_are_gone_and_goes_on_with_new_ones() {
     let ours = need!(SUITE, programs::quorate());
     let etcd = need!(SUITE, programs::etcd("etcd-3.4"));
     let ctl = need!(SUITE, programs::peer("etcd-3.5.1", "etcdctl"));
-    let mut members = Several::new(&etcd, 1);
-    members.found(&["--enable-v2"]);
+    let mut members = Cluster::unstarted(&etcd, 1);
+    members.bootstrap(&["--enable-v2"]);
     let flags = ["--proxy-refresh-interval=300", "--proxy-failure-wait=300"];
     let mut proxy = proxy(&ours, &members.initial_cluster(), &flags);
     let address = proxy.socket();
@@ -289,17 +289,17 @@ fn the_v2_proxy_says_that_its_members_are_gone_and_goes_on_with_new_ones() {
         gone.body,
         r#"{"message":"httpproxy: zero endpoints currently available"}"#
     );
-    members.start(0, &["--enable-v2"]);
+    members.start_with(0, &["--enable-v2"]);
     until("the member is back", || {
         (get("/version").status == 200).then_some(())
     });
 
     // A second member comes, and the first one goes for good.
-    let second = members.add();
+    let second = members.add_unstarted();
     let url = members.members[second].peer_url();
     members.insist(&ctl, 0, &["member", "add", "m1", "--peer-urls", &url]);
     let cluster = members.initial_cluster();
-    members.start(
+    members.start_with(
         second,
         &[
             "--initial-cluster",
@@ -308,7 +308,7 @@ fn the_v2_proxy_says_that_its_members_are_gone_and_goes_on_with_new_ones() {
             "--enable-v2",
         ],
     );
-    members.wait_ready(second);
+    members.wait_ready(second).expect("ready");
     let client = members.members[second].socket().to_string();
     until("the proxy knows the second member", || {
         get("/v2/config/local/proxy")
@@ -323,7 +323,7 @@ fn the_v2_proxy_says_that_its_members_are_gone_and_goes_on_with_new_ones() {
         .expect("it is listed");
     let id = first.split(',').next().expect("an id");
     members.insist(&ctl, second, &["member", "remove", id]);
-    members.wait_end(0);
+    members.wait_end(0).expect("an exit");
     until("the second member answers", || {
         (get("/version").status == 200).then_some(())
     });

@@ -1,12 +1,11 @@
 //! A member without room in a mixed cluster: all members reject new data, and only that. The alarm
 //! ends by itself when the member has room again, also for the members of etcd, and not before.
 
-use conformance::cluster::admin;
+use conformance::cluster::{Cluster, TIMEOUT, admin};
 use conformance::grpc::{self, Failure};
 use conformance::need;
 use conformance::programs;
 use conformance::server::{Launch, http_get};
-use conformance::several::{Several, TIMEOUT};
 use conformance::wait;
 use prost::Message;
 use proto::etcdserverpb as pb;
@@ -45,15 +44,15 @@ fn alarms(member: SocketAddr) -> Vec<pb::AlarmMember> {
 fn without_room_only_new_data_is_rejected_until_there_is_room_again() {
     let ours = need!(SUITE, programs::quorate());
     let etcd = need!(SUITE, programs::etcd_reference());
-    let mut several = Several::new(&etcd, 3);
-    several.members[0].program = ours;
-    let cluster = several.initial_cluster();
+    let mut cluster = Cluster::unstarted(&etcd, 3);
+    cluster.members[0].program = ours;
+    let initial = cluster.initial_cluster();
     for (member, flags) in [(0, &[QUOTA][..]), (1, &[]), (2, &[])] {
-        let flags = [&["--initial-cluster", &cluster][..], flags].concat();
-        several.start(member, &flags);
+        let flags = [&["--initial-cluster", &initial][..], flags].concat();
+        cluster.start_with(member, &flags);
     }
-    (0..3).for_each(|member| several.wait_ready(member));
-    let [ours, etcd, other] = [0, 1, 2].map(|member| several.members[member].socket());
+    (0..3).for_each(|member| cluster.wait_ready(member).expect("ready"));
+    let [ours, etcd, other] = [0, 1, 2].map(|member| cluster.members[member].socket());
     grant(etcd, 7).expect("there is room");
 
     let refused = (0..200).find_map(|turn| put(ours, &format!("k{turn}")).err());
@@ -179,10 +178,10 @@ fn the_alarm_ends_only_after_space_came_back() {
 
 #[test]
 fn the_alarm_of_a_follower_outlasts_its_leader_and_ends_with_a_larger_quota() {
-    let mut several = Several::new(&need!(SUITE, programs::quorate()), 3);
+    let mut cluster = Cluster::unstarted(&need!(SUITE, programs::quorate()), 3);
     let tiny = ["--quota-backend-bytes=5120"];
-    several.found(&tiny);
-    let members = [0, 1, 2].map(|member| several.members[member].socket());
+    cluster.bootstrap(&tiny);
+    let members = [0, 1, 2].map(|member| cluster.members[member].socket());
     let statuses = members.map(|member| admin::status(member).expect("a status"));
     let id = |at: usize| statuses[at].header.as_ref().expect("a header").member_id;
     let leader = (0..3)
@@ -199,8 +198,8 @@ fn the_alarm_of_a_follower_outlasts_its_leader_and_ends_with_a_larger_quota() {
     let checkpoints = "etcd_disk_backend_commit_duration_seconds_count 0";
     let page = || http_get(member, "/metrics").expect("a page").body;
     wait::until(TIMEOUT, "a checkpoint", || !page().contains(checkpoints));
-    several.kill(follower);
-    several.start(follower, &["--quota-backend-bytes=100000"]);
-    several.wait_ready(follower);
+    cluster.kill(follower);
+    cluster.start_with(follower, &["--quota-backend-bytes=100000"]);
+    cluster.wait_ready(follower).expect("ready");
     assert_eq!(alarms(member), []);
 }

@@ -5,11 +5,10 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use conformance::cluster::admin;
+use conformance::cluster::{Cluster, TIMEOUT, admin, joining};
 use conformance::ctl::{Answer, Ctl};
 use conformance::programs::{self, Program};
 use conformance::server::{free_ports, metric};
-use conformance::several::{Several, TIMEOUT, joining};
 use conformance::tls::World;
 use conformance::{need, wait};
 use proto::etcdserverpb::Member;
@@ -24,26 +23,26 @@ const OTHER_USER: u32 = 65534;
 /// A cluster with one key, whose last member is the one to bring back.
 struct Scene {
     ours: Program,
-    several: Several,
+    cluster: Cluster,
     last: usize,
-    /// The options of that member, but for those that [`Several::start`] adds.
+    /// The options of that member, but for those that [`Cluster::start_with`] adds.
     flags: Vec<String>,
 }
 
 impl Scene {
-    fn new(ours: &Program, several: Several) -> Scene {
-        let cluster = format!("--initial-cluster={}", several.initial_cluster());
+    fn new(ours: &Program, cluster: Cluster) -> Scene {
+        let initial = format!("--initial-cluster={}", cluster.initial_cluster());
         Scene {
             ours: ours.clone(),
-            last: several.members.len() - 1,
-            several,
-            flags: vec![cluster, "--initial-cluster-state=new".to_owned()],
+            last: cluster.members.len() - 1,
+            cluster,
+            flags: vec![initial, "--initial-cluster-state=new".to_owned()],
         }
     }
 
     fn founded(ours: &Program, program: &Program, count: usize) -> Scene {
-        let mut scene = Scene::new(ours, Several::new(program, count));
-        scene.several.found(&[]);
+        let mut scene = Scene::new(ours, Cluster::unstarted(program, count));
+        scene.cluster.bootstrap(&[]);
         scene.ctl(0, "put before loss");
         scene
     }
@@ -51,7 +50,7 @@ impl Scene {
     fn ctl(&self, member: usize, line: &str) -> String {
         let ctl = Ctl::ours(
             &self.ours,
-            self.several.members[member].socket().to_string(),
+            self.cluster.members[member].socket().to_string(),
         );
         let words: Vec<_> = line.split(' ').collect();
         let succeeds = || Some(ctl.run(&words)).filter(|answer| answer.code == 0);
@@ -60,7 +59,7 @@ impl Scene {
 
     /// All options of the last member.
     fn options(&self) -> Vec<String> {
-        let one = &self.several.members[self.last];
+        let one = &self.cluster.members[self.last];
         let (client, peer) = (format!("http://{}", one.socket()), one.peer_url());
         let own = [
             format!("--name={}", one.name),
@@ -110,12 +109,12 @@ impl Scene {
     }
 
     fn members(&self) -> Vec<Member> {
-        let list = || admin::member_list(self.several.members[0].socket());
+        let list = || admin::member_list(self.cluster.members[0].socket());
         admin::persist(TIMEOUT, list).expect("the members")
     }
 
     fn own(&self) -> Member {
-        let urls = [self.several.members[self.last].peer_url()];
+        let urls = [self.cluster.members[self.last].peer_url()];
         let mut members = self.members().into_iter();
         members
             .find(|m| m.peer_ur_ls == urls)
@@ -123,23 +122,23 @@ impl Scene {
     }
 
     fn lose(&mut self) {
-        self.several.kill(self.last);
-        self.several.wipe(self.last);
+        self.cluster.kill(self.last);
+        self.cluster.wipe(self.last).expect("wiped");
     }
 
     /// Starts our program with the unchanged options.
     fn start(&mut self) {
         let flags: Vec<_> = self.flags.iter().map(String::as_str).collect();
-        self.several.members[self.last].program = self.ours.clone();
-        self.several.start(self.last, &flags);
+        self.cluster.members[self.last].program = self.ours.clone();
+        self.cluster.start_with(self.last, &flags);
     }
 
     /// Expects that the member votes in the place of `old`, and has the data.
     fn is_back(&mut self, old: &Member) {
-        self.several.wait_ready(self.last);
+        self.cluster.wait_ready(self.last).expect("ready");
         let own = self.own();
         assert!(own.id != old.id && !own.is_learner, "{own:?}");
-        assert_eq!(self.members().len(), self.several.members.len());
+        assert_eq!(self.members().len(), self.cluster.members.len());
         assert_eq!(self.ctl(self.last, "get before"), "before\nloss\n");
         self.ctl(self.last, "put after rejoin");
     }
@@ -165,34 +164,34 @@ fn all_belong_to(path: &Path, user: u32) {
 #[test]
 fn a_member_with_data_is_replaced_only_on_request_and_its_data_stays() {
     let ours = need!(SUITE, programs::quorate());
-    let mut scene = Scene::new(&ours, Several::new(&ours, 3));
-    let dir = scene.several.members[2].data_dir();
+    let mut scene = Scene::new(&ours, Cluster::unstarted(&ours, 3));
+    let dir = scene.cluster.members[2].data_dir();
     let wal_dir = dir.with_file_name("wal");
-    let cluster = scene.flags[0].clone();
+    let initial = scene.flags[0].clone();
     scene.flags.push(format!("--wal-dir={}", wal_dir.display()));
-    scene.several.start(0, &[&cluster]);
-    scene.several.start(1, &[&cluster]);
+    scene.cluster.start_with(0, &[&initial]);
+    scene.cluster.start_with(1, &[&initial]);
     scene.start();
     scene.ctl(2, "put before loss");
     let old = scene.own();
 
     scene.refuses(&["--set-aside"], "the member is alive");
-    scene.several.kill(2);
+    scene.cluster.kill(2);
     scene.ctl(0, "put without it");
     scene.refuses(&[], "start it as usual");
     let other = format!(
         "--data-dir={}",
-        scene.several.members[1].data_dir().display()
+        scene.cluster.members[1].data_dir().display()
     );
     scene.refuses(&["--set-aside", &other, "--wal-dir="], "other peer URLs");
     let taken = format!(
         "--listen-client-urls=http://{}",
-        scene.several.members[0].socket()
+        scene.cluster.members[0].socket()
     );
     scene.refuses(&["--set-aside", &taken], "would not start");
     scene.refuses(&["--force-new-cluster"], "correct them first");
     let stranger = Scene::founded(&ours, &ours, 1);
-    let elsewhere = format!("--endpoints={}", stranger.several.members[0].socket());
+    let elsewhere = format!("--endpoints={}", stranger.cluster.members[0].socket());
     scene.refuses(&["--set-aside", &elsewhere], "the endpoints belong to");
     scene.rejoin(&["--set-aside=maybe"], 2, "set-aside");
 
@@ -212,10 +211,10 @@ fn a_run_that_ends_at_any_step_is_finished_by_the_next_for_the_owner_of_the_dire
     let old = scene.own();
     scene.lose();
     scene.start();
-    assert_eq!(scene.several.wait_end(2), 1);
-    scene.several.wait_log(2, "quorate rejoin");
+    assert_eq!(scene.cluster.wait_end(2).expect("an exit"), 1);
+    scene.cluster.wait_log(2, "quorate rejoin");
 
-    let dir = scene.several.members[2].data_dir();
+    let dir = scene.cluster.members[2].data_dir();
     // The refused start has left its finding there, as root. The owner is then that of the parent.
     std::fs::remove_dir_all(&dir).expect("removed");
     let home = dir.parent().expect("the member's folder");
@@ -255,12 +254,12 @@ fn the_second_of_two_members_is_promoted_only_while_its_service_runs() {
     let old = scene.own();
     scene.lose();
     scene.rejoin(&["--command-timeout=500ms"], 1, "have no quorum");
-    assert!(!scene.several.members[1].data_dir().exists());
-    scene.several.kill(0);
+    assert!(!scene.cluster.members[1].data_dir().exists());
+    scene.cluster.kill(0);
     scene.rejoin(&[], 1, "no member of --initial-cluster answers");
 
-    scene.several.start(0, &["--force-new-cluster"]);
-    scene.several.wait_ready(0);
+    scene.cluster.start_with(0, &["--force-new-cluster"]);
+    scene.cluster.wait_ready(0).expect("ready");
     scene.rejoin(&[], 3, "still a learner");
     scene.ctl(0, "put still alone");
     let learner = scene.own();
@@ -279,7 +278,7 @@ fn a_member_of_etcd_comes_back_as_ours_among_members_of_etcd() {
     let replace = |etcd| {
         let mut scene = Scene::founded(&ours, etcd, 3);
         let old = scene.own();
-        scene.several.kill(2);
+        scene.cluster.kill(2);
         scene.refuses(&[], &format!("holds member {:x}", old.id));
         scene.rejoin(&["--set-aside"], 0, "Start it as usual");
         scene.start();
@@ -304,20 +303,20 @@ fn a_cluster_that_knows_no_learners_is_left_as_it_is() {
 #[test]
 fn with_tls_and_users_a_member_comes_back_by_a_snapshot() {
     let ours = need!(SUITE, programs::quorate());
-    let mut scene = Scene::new(&ours, Several::new(&ours, 3));
+    let mut scene = Scene::new(&ours, Cluster::unstarted(&ours, 3));
     let world = World::default();
     scene.flags.extend(world.closed());
     scene.flags.push("--snapshot-catchup-entries=1".to_owned());
     let common = scene.flags.clone();
     for (member, port) in free_ports::<3>().into_iter().enumerate() {
-        let plain = scene.several.members[member].socket();
+        let plain = scene.cluster.members[member].socket();
         let urls = [
             format!("--listen-client-urls=http://{plain},https://127.0.0.1:{port}"),
             format!("--advertise-client-urls=https://127.0.0.1:{port}"),
         ];
         scene.flags = [&common[..], &urls].concat();
         let flags: Vec<_> = scene.flags.iter().map(String::as_str).collect();
-        scene.several.start(member, &flags);
+        scene.cluster.start_with(member, &flags);
     }
     for member in 0..3 {
         scene.ctl(member, "put before loss");
@@ -325,7 +324,7 @@ fn with_tls_and_users_a_member_comes_back_by_a_snapshot() {
     // Only a checkpoint cuts the log, and a leader keeps what a lost member may lack.
     let checkpoints = |member: usize| {
         let name = "etcd_disk_backend_commit_duration_seconds_count";
-        metric(scene.several.members[member].socket(), name)
+        metric(scene.cluster.members[member].socket(), name)
     };
     let before = [0, 1].map(checkpoints);
     wait::until(TIMEOUT, "a checkpoint of the other two", || {
@@ -355,9 +354,9 @@ fn auto_promote_prints_the_variables_and_then_waits_for_the_learner() {
     scene.ctl(0, "user add root:secret");
     scene.ctl(0, "user grant-role root root");
     scene.ctl(0, "auth enable");
-    scene.last = scene.several.add();
-    let ctl = Ctl::ours(&ours, scene.several.members[0].socket().to_string());
-    let url = format!("--peer-urls={}", scene.several.members[1].peer_url());
+    scene.last = scene.cluster.add_unstarted();
+    let ctl = Ctl::ours(&ours, scene.cluster.members[0].socket().to_string());
+    let url = format!("--peer-urls={}", scene.cluster.members[1].peer_url());
     let add = [
         "--user=root:secret",
         "member",
@@ -373,8 +372,8 @@ fn auto_promote_prints_the_variables_and_then_waits_for_the_learner() {
     assert_eq!(lines[5], "ETCD_INITIAL_CLUSTER_STATE=\"existing\"");
     let members = |scene: &Scene| scene.ctl(0, "--user=root:secret member list");
     assert!(members(&scene).contains("true"), "it is a learner");
-    let cluster = scene.several.initial_cluster();
-    scene.several.start(1, &joining(&cluster));
+    let initial = scene.cluster.initial_cluster();
+    scene.cluster.start_with(1, &joining(&initial));
     let rest = adding.rest();
     assert!(rest.concat().contains("promoted in cluster"), "{rest:?}");
     assert!(!members(&scene).contains("true"));
@@ -386,12 +385,12 @@ fn root_brings_back_the_member_of_the_service_without_an_option() {
     let machine = need!(SUITE, Machine::one());
     package.put_on(&machine);
     machine.insist("dpkg -i quorate_*.deb && systemctl stop etcd && rm -rf /var/lib/etcd/*");
-    let cluster = (1..=3).map(|number| format!("m{number}=http://127.0.0.{number}:2380"));
-    let cluster = cluster.collect::<Vec<_>>().join(",");
+    let initial = (1..=3).map(|number| format!("m{number}=http://127.0.0.{number}:2380"));
+    let initial = initial.collect::<Vec<_>>().join(",");
     let variables = |number: u8| {
         let host = format!("http://127.0.0.{number}");
         format!(
-            "ETCD_NAME=m{number}\nETCD_INITIAL_CLUSTER={cluster}\nETCD_INITIAL_CLUSTER_STATE=new\n\
+            "ETCD_NAME=m{number}\nETCD_INITIAL_CLUSTER={initial}\nETCD_INITIAL_CLUSTER_STATE=new\n\
              ETCD_LISTEN_PEER_URLS={host}:2380\nETCD_INITIAL_ADVERTISE_PEER_URLS={host}:2380\n\
              ETCD_LISTEN_CLIENT_URLS={host}:2379\nETCD_ADVERTISE_CLIENT_URLS={host}:2379\n"
         )

@@ -5,10 +5,9 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use conformance::cluster::admin;
+use conformance::cluster::{Cluster, TIMEOUT, admin};
 use conformance::programs::{self, Program};
 use conformance::server::metric;
-use conformance::several::{Several, TIMEOUT};
 use conformance::values::noise;
 use conformance::{need, wait};
 use rustix::process::Signal;
@@ -20,7 +19,7 @@ const SMALL: (u64, usize) = (200, 1_000);
 
 struct Scene {
     program: Program,
-    several: Several,
+    cluster: Cluster,
     /// The number of values, and the size of each.
     values: (u64, usize),
     flags: &'static [&'static str],
@@ -28,11 +27,11 @@ struct Scene {
 
 impl Scene {
     fn new(program: &Program, values: (u64, usize), flags: &'static [&'static str]) -> Scene {
-        let mut several = Several::new(program, 3);
-        several.found(flags);
+        let mut cluster = Cluster::unstarted(program, 3);
+        cluster.bootstrap(flags);
         let scene = Scene {
             program: program.clone(),
-            several,
+            cluster,
             values,
             flags,
         };
@@ -42,16 +41,16 @@ impl Scene {
     }
 
     fn put(&self, number: u64) {
-        let (key, member) = (format!("{number:04}"), self.several.members[0].socket());
+        let (key, member) = (format!("{number:04}"), self.cluster.members[0].socket());
         let put = || admin::put(member, &key, noise(number, self.values.1));
         admin::persist(TIMEOUT, put).expect("a put");
     }
 
     fn has_all(&self, member: usize) {
-        let socket = self.several.members[member].socket();
+        let socket = self.cluster.members[member].socket();
         let read = || admin::keys_at(socket, admin::revision(socket)?);
         let keys = admin::persist(TIMEOUT, read)
-            .unwrap_or_else(|why| panic!("{why}\n{}", self.several.tail(member)));
+            .unwrap_or_else(|why| panic!("{why}\n{}", self.cluster.tail(member)));
         assert_eq!(keys.len() as u64, self.values.0);
         for (number, kv) in (0..).zip(keys) {
             assert!(kv.value == noise(number, self.values.1), "value {number}");
@@ -59,19 +58,19 @@ impl Scene {
     }
 
     fn stop(&mut self, member: usize) {
-        self.several.signal(member, Signal::TERM);
-        self.several.wait_end(member);
+        self.cluster.signal(member, Signal::TERM).expect("running");
+        self.cluster.wait_end(member).expect("an exit");
     }
 
     fn start(&mut self, member: usize) {
-        let cluster = format!("--initial-cluster={}", self.several.initial_cluster());
-        let flags = [&[cluster.as_str()], self.flags].concat();
-        self.several.start(member, &flags);
+        let initial = format!("--initial-cluster={}", self.cluster.initial_cluster());
+        let flags = [&[initial.as_str()], self.flags].concat();
+        self.cluster.start_with(member, &flags);
     }
 
     /// The first file of a member whose path has this part.
     fn file(&self, member: usize, part: &str) -> Option<PathBuf> {
-        let folder = self.several.members[member].data_dir().join("member");
+        let folder = self.cluster.members[member].data_dir().join("member");
         let files = ["store", "wal"]
             .into_iter()
             .flat_map(|name| std::fs::read_dir(folder.join(name)).expect("a folder"));
@@ -93,18 +92,18 @@ impl Scene {
     }
 
     fn wait_repaired(&self, member: usize, files: u64) {
-        let socket = self.several.members[member].socket();
+        let socket = self.cluster.members[member].socket();
         wait::until(TIMEOUT, "the repair", || {
             metric(socket, "quorate_repaired_files_total") == files
         });
         assert_eq!(metric(socket, "quorate_damaged_files_total"), files);
-        self.several.wait_log(member, "repaired a damaged file");
+        self.cluster.wait_log(member, "repaired a damaged file");
     }
 
     fn start_all_to_repair_one_file(&mut self) {
         (0..3).for_each(|member| self.start(member));
         for member in 0..3 {
-            self.several.wait_ready(member);
+            self.cluster.wait_ready(member).expect("ready");
             self.has_all(member);
             self.wait_repaired(member, 1);
         }
@@ -115,7 +114,7 @@ impl Scene {
         let mut command = Command::new(&self.program.path);
         command
             .arg("verify")
-            .arg(self.several.members[member].data_dir());
+            .arg(self.cluster.members[member].data_dir());
         command.output().expect("it starts").status.code()
     }
 }
@@ -154,7 +153,7 @@ fn headers_and_footers_need_no_other_member() {
     }
     scene.start_all_to_repair_one_file();
     for member in 0..3 {
-        assert!(!scene.several.log(member).contains("copied the store"));
+        assert!(!scene.cluster.log(member).contains("copied the store"));
     }
 }
 
@@ -166,10 +165,10 @@ fn a_record_without_a_sound_copy_stops_the_member_that_needs_it() {
         scene.damage_value(member, "/seg-", 5);
     }
     (0..3).for_each(|member| scene.start(member));
-    (0..3).for_each(|member| scene.several.wait_ready(member));
-    assert!(admin::keys_at(scene.several.members[2].socket(), 0).is_err());
-    assert_eq!(scene.several.wait_end(2), 1);
-    let last_words = scene.several.tail(2);
+    (0..3).for_each(|member| scene.cluster.wait_ready(member).expect("ready"));
+    assert!(admin::keys_at(scene.cluster.members[2].socket(), 0).is_err());
+    assert_eq!(scene.cluster.wait_end(2).expect("an exit"), 1);
+    let last_words = scene.cluster.tail(2);
     assert!(last_words.contains("checksum mismatch"), "{last_words}");
     scene.put(5);
     scene.has_all(0);
@@ -182,12 +181,12 @@ fn the_scrub_finds_damage_that_no_client_reads() {
     // The stop puts everything into the store.
     scene.stop(2);
     scene.start(2);
-    scene.several.wait_ready(2);
+    scene.cluster.wait_ready(2).expect("ready");
     scene.damage_value(2, "/seg-", 17);
     scene.wait_repaired(2, 1);
     flip(&scene.file(2, "/catalog-").expect("a catalog"), 60);
     scene.wait_repaired(2, 2);
-    let socket = scene.several.members[2].socket();
+    let socket = scene.cluster.members[2].socket();
     assert!(metric(socket, "quorate_scrub_passes_total") > 0);
     assert!(metric(socket, "quorate_scrub_bytes_total") > 200_000);
     scene.stop(2);
@@ -219,7 +218,7 @@ fn a_start_repairs_what_it_would_have_to_reject() {
         assert_eq!(scene.verify(2), Some(1), "{name}");
         scene.put(0);
         scene.start(2);
-        scene.several.wait_ready(2);
+        scene.cluster.wait_ready(2).expect("ready");
         scene.wait_repaired(2, 1);
         scene.has_all(2);
     }
@@ -232,18 +231,18 @@ fn a_member_that_has_lost_entries_waits_for_a_quorum_of_the_others() {
     // Only the logs of the members 0 and 2 have these.
     scene.values.0 += 10;
     (SMALL.0..scene.values.0).for_each(|number| scene.put(number));
-    scene.several.kill(0);
-    scene.several.kill(2);
+    scene.cluster.kill(0);
+    scene.cluster.kill(2);
     scene.damage_value(2, ".wal", SMALL.0 + 4);
     std::fs::remove_file(scene.file(2, "/catalog-").expect("a catalog")).expect("removed");
     // These two would be a quorum that has forgotten acknowledged puts.
     scene.start(1);
     scene.start(2);
-    scene.several.wait_log(2, "asking the other members");
-    assert!(admin::revision(scene.several.members[1].socket()).is_err());
+    scene.cluster.wait_log(2, "asking the other members");
+    assert!(admin::revision(scene.cluster.members[1].socket()).is_err());
     scene.start(0);
     for member in 0..3 {
-        scene.several.wait_ready(member);
+        scene.cluster.wait_ready(member).expect("ready");
         scene.has_all(member);
     }
     scene.wait_repaired(2, 1);

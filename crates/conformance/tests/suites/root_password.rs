@@ -1,10 +1,9 @@
 //! `ETCD_ROOT_PASSWORD` enables authentication before any client is served.
 
-use conformance::cluster::admin;
+use conformance::cluster::{Cluster, TIMEOUT, admin};
 use conformance::ctl::Ctl;
 use conformance::programs::{self, Program};
 use conformance::server::{Launch, free_ports};
-use conformance::several::{Several, TIMEOUT};
 use conformance::{need, wait};
 
 const SUITE: &str = "root_password";
@@ -66,15 +65,15 @@ fn the_variable_and_its_file_close_the_store_also_beside_a_configuration_file() 
 #[test]
 fn all_members_may_have_the_password_and_a_changed_one_stays() {
     let ours = need!(SUITE, programs::quorate());
-    let mut several = Several::new(&ours, 3);
-    let cluster = format!("--initial-cluster={}", several.initial_cluster());
-    let flags = [cluster.as_str(), "--root-password", PASSWORD];
-    (0..3).for_each(|member| several.start(member, &flags));
-    several
+    let mut cluster = Cluster::unstarted(&ours, 3);
+    let initial = format!("--initial-cluster={}", cluster.initial_cluster());
+    let flags = [initial.as_str(), "--root-password", PASSWORD];
+    (0..3).for_each(|member| cluster.start_with(member, &flags));
+    cluster
         .members
         .iter()
         .for_each(|one| is_closed(&ours, one.socket(), PASSWORD));
-    let ctl = Ctl::ours(&ours, several.members[0].socket().to_string());
+    let ctl = Ctl::ours(&ours, cluster.members[0].socket().to_string());
     let change = [
         "--user=root",
         "--password",
@@ -85,10 +84,10 @@ fn all_members_may_have_the_password_and_a_changed_one_stays() {
         "--interactive=false",
     ];
     assert_eq!(ctl.run_with(&change, "changed\n").code, 0);
-    several.kill(1);
-    several.start(1, &flags);
-    is_closed(&ours, several.members[1].socket(), "changed");
-    assert!(!several.log(1).contains("s3cret"));
+    cluster.kill(1);
+    cluster.start_with(1, &flags);
+    is_closed(&ours, cluster.members[1].socket(), "changed");
+    assert!(!cluster.log(1).contains("s3cret"));
 }
 
 #[test]
@@ -122,12 +121,12 @@ fn a_password_that_cannot_be_used_stops_the_start() {
 #[test]
 fn a_root_user_without_a_password_gets_the_configured_one() {
     let ours = need!(SUITE, programs::quorate());
-    let mut several = Several::new(&ours, 1);
-    several.found(&[]);
-    let socket = several.members[0].socket();
+    let mut cluster = Cluster::unstarted(&ours, 1);
+    cluster.bootstrap(&[]);
+    let socket = cluster.members[0].socket();
     let added = Ctl::ours(&ours, socket.to_string()).run(&["user", "add", "root", "--no-password"]);
     assert_eq!(added.code, 0, "{added:?}");
-    several.kill(0);
-    several.start(0, &["--root-password", PASSWORD]);
+    cluster.kill(0);
+    cluster.start_with(0, &["--root-password", PASSWORD]);
     is_closed(&ours, socket, PASSWORD);
 }

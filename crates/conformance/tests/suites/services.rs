@@ -10,10 +10,10 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::{Child, Command};
 use std::time::Duration;
 
+use conformance::cluster::Cluster;
 use conformance::ctl::Ctl;
 use conformance::programs::{self, Program};
 use conformance::server::{Launch, Server, free_ports, http, http_get, http_with};
-use conformance::several::Several;
 use conformance::{need, wait};
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -205,11 +205,11 @@ fn dns_goes_on_without_a_quorum() {
         need!("services", programs::quorate()),
         need!("services", tool("dig")),
     );
-    let (mut cluster, [dns]) = (Several::new(&quorate, 2), free_ports());
+    let (mut cluster, [dns]) = (Cluster::unstarted(&quorate, 2), free_ports());
     let founders = format!("--initial-cluster={}", cluster.initial_cluster());
-    cluster.start(0, &[&founders, "--listen-dns", &local(dns).to_string()]);
-    cluster.start(1, &[&founders]);
-    cluster.wait_ready(0);
+    cluster.start_with(0, &[&founders, "--listen-dns", &local(dns).to_string()]);
+    cluster.start_with(1, &[&founders]);
+    cluster.wait_ready(0).expect("ready");
     ctl(
         &quorate,
         &cluster.members[0].socket().to_string(),

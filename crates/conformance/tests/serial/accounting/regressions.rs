@@ -153,9 +153,9 @@ fn backups_on_tmpfs_fail_before_they_exhaust_the_cgroup() {
     let member = capped.server.socket();
     for number in 0..600 {
         let put = || admin::put(member, &format!("{number}"), values::noise(number, 200_000));
-        admin::persist(conformance::several::TIMEOUT, put).expect("a put");
+        admin::persist(conformance::cluster::TIMEOUT, put).expect("a put");
     }
-    conformance::wait::until(conformance::several::TIMEOUT, "a warning", || {
+    conformance::wait::until(conformance::cluster::TIMEOUT, "a warning", || {
         capped.server.log().contains("move the backups to a disk")
     });
     restart(&mut capped, Signal::KILL);

@@ -8,7 +8,7 @@ use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-use conformance::cluster::admin;
+use conformance::cluster::{Cluster, TIMEOUT, admin};
 use conformance::grpc::{self, Grpc, block_on};
 use conformance::need;
 use conformance::programs::{self, Program};
@@ -17,7 +17,6 @@ use proto::etcdserverpb as pb;
 use rustix::process::Signal;
 
 use super::Page;
-use conformance::several::{Several, TIMEOUT};
 
 const SUITE: &str = "movements of metrics";
 
@@ -209,7 +208,11 @@ fn members_in_trouble_move_the_same_series_as_on_etcd() {
     ];
     let clusters = programs.each_ref().map(leader_and_follower);
     let sockets = |member: usize| clusters.each_ref().map(|c| c.members[member].socket());
-    let signal = |member, signal| clusters.iter().for_each(|c| c.signal(member, signal));
+    let signal = |member, signal| {
+        clusters
+            .iter()
+            .for_each(|c| c.signal(member, signal).expect("running"))
+    };
     let (leaders, followers) = (sockets(0), sockets(1));
     let (mut leader, mut follower) = (Comparison::of(leaders), Comparison::of(followers));
     for step in THROUGH_A_FOLLOWER {
@@ -259,20 +262,20 @@ fn members_in_trouble_move_the_same_series_as_on_etcd() {
 }
 
 /// Two members. The second one never campaigns.
-fn leader_and_follower(program: &Program) -> Several {
-    let mut several = Several::new(program, 2);
-    let cluster = several.initial_cluster();
-    several.start(0, &["--initial-cluster", &cluster]);
+fn leader_and_follower(program: &Program) -> Cluster {
+    let mut cluster = Cluster::unstarted(program, 2);
+    let initial = cluster.initial_cluster();
+    cluster.start_with(0, &["--initial-cluster", &initial]);
     let patient = [
         "--election-timeout=50000",
         "--initial-election-tick-advance=false",
     ];
-    several.start(
+    cluster.start_with(
         1,
-        &[&["--initial-cluster", &cluster][..], &patient].concat(),
+        &[&["--initial-cluster", &initial][..], &patient].concat(),
     );
-    (0..2).for_each(|member| several.wait_ready(member));
-    several
+    (0..2).for_each(|member| cluster.wait_ready(member).expect("ready"));
+    cluster
 }
 
 impl Load {

@@ -2,10 +2,9 @@
 
 use std::net::SocketAddr;
 
-use conformance::cluster::admin;
+use conformance::cluster::{Cluster, admin};
 use conformance::grpc;
 use conformance::server::{Launch, metric};
-use conformance::several::Several;
 use conformance::{need, programs, suite, values, wait};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
@@ -146,20 +145,20 @@ fn a_start_that_cannot_fit_says_how_much_it_needs() {
 fn a_member_takes_a_snapshot_that_does_not_fit_beside_its_index() {
     let program = need!(SUITE, programs::quorate());
     let (_, high) = need!(SUITE, capped::memory_high(&program, 72 << 20));
-    let mut several = Several::new(&program, 3);
-    several.found(&["--snapshot-count=10", "--snapshot-catchup-entries=10"]);
-    let [first, _, last] = [0, 1, 2].map(|member| several.members[member].socket());
+    let mut cluster = Cluster::unstarted(&program, 3);
+    cluster.bootstrap(&["--snapshot-count=10", "--snapshot-catchup-entries=10"]);
+    let [first, _, last] = [0, 1, 2].map(|member| cluster.members[member].socket());
     let keys = fill(first, 200_000, 0);
     admin::revision(last).expect("it has all keys");
-    several.signal(2, Signal::TERM);
-    several.wait_end(2);
+    cluster.signal(2, Signal::TERM).expect("running");
+    cluster.wait_end(2).expect("an exit");
     let put = |number| admin::put(first, "large", values::noise(number, 1 << 20));
     for number in 0..100 {
         admin::persist(TIMEOUT, || put(number)).expect("a put");
     }
-    several.members[2].program = high.around(&program);
-    several.start(2, &[]);
-    several.wait_log(2, "the member starts again");
+    cluster.members[2].program = high.around(&program);
+    cluster.start_with(2, &[]);
+    cluster.wait_log(2, "the member starts again");
     let revision = admin::revision(first).expect("a revision");
     let hash = |member| admin::persist(TIMEOUT, || admin::hash_kv(member, revision));
     assert_eq!(hash(last).expect("a hash"), hash(first).expect("a hash"));

@@ -3,15 +3,14 @@
 use std::fs;
 use std::os::unix::fs::FileExt as _;
 
-use conformance::cluster::admin;
-use conformance::several::Several;
+use conformance::cluster::{Cluster, admin};
 use conformance::snapshots::{Tool, json, save};
 use conformance::values::noise;
 
 use super::*;
 
 /// Three members that are not started yet. The last one has the second value for `key`, the others the first.
-pub(crate) fn diverged(quorate: &Program, key: &str, values: [&str; 2]) -> Several {
+pub(crate) fn diverged(quorate: &Program, key: &str, values: [&str; 2]) -> Cluster {
     let folder = tempfile::tempdir().expect("a scratch folder");
     let files = values.map(|value| {
         let (server, file) = (Server::start(quorate), folder.path().join(value));
@@ -20,44 +19,44 @@ pub(crate) fn diverged(quorate: &Program, key: &str, values: [&str; 2]) -> Sever
         save(&ctl, &file);
         file
     });
-    let several = Several::new(quorate, 3);
-    let cluster = several.initial_cluster();
-    for (one, file) in several.members.iter().zip([0, 0, 1]) {
+    let cluster = Cluster::unstarted(quorate, 3);
+    let initial = cluster.initial_cluster();
+    for (one, file) in cluster.members.iter().zip([0, 0, 1]) {
         let (url, dir) = (one.peer_url(), one.data_dir());
         let mut args = vec!["snapshot", "restore", text(&files[file])];
         args.extend(["--name", &one.name, "--data-dir", text(&dir)]);
-        args.extend(["--initial-cluster", &cluster]);
+        args.extend(["--initial-cluster", &initial]);
         args.extend(["--initial-advertise-peer-urls", &url]);
         ok(Tool::ours(quorate).run(&args));
     }
-    several
+    cluster
 }
 
 #[test]
 fn no_restore_has_the_data_of_a_leader_that_differs() {
     let place = Place::folder();
-    let mut several = diverged(&place.quorate, "k", ["right", "wrong"]);
-    let cluster = format!("--initial-cluster={}", several.initial_cluster());
+    let mut cluster = diverged(&place.quorate, "k", ["right", "wrong"]);
+    let initial = format!("--initial-cluster={}", cluster.initial_cluster());
     // The wrong member most likely leads first.
     for (member, timeout) in [(2, "500"), (0, "5000"), (1, "5000")] {
         let flags = [
-            &cluster,
+            &initial,
             "--backup-url",
             &place.url,
             "--election-timeout",
             timeout,
         ];
-        several.start(member, &flags);
+        cluster.start_with(member, &flags);
     }
-    several.wait_log(2, "it no longer serves clients");
-    let later = || admin::put(several.members[0].socket(), "later", b"1".into());
+    cluster.wait_log(2, "it no longer serves clients");
+    let later = || admin::put(cluster.members[0].socket(), "later", b"1".into());
     admin::persist(LIMIT, later).expect("a put");
     let is_complete = |member: usize| {
-        let socket = several.members[member].socket();
+        let socket = cluster.members[member].socket();
         metric(socket, "quorate_backup_restorable_revision") >= 3 && age(socket) == 0.0
     };
     wait::until(LIMIT, "complete backups", || (0..2).any(is_complete));
-    drop(several);
+    drop(cluster);
     assert_eq!(place.restored_keys(&[]), "k right later 1");
 
     let listed = json(&place.run(&["list", "-w", "json"]));

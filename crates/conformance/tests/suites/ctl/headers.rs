@@ -1,9 +1,8 @@
 //! The response header of etcd 3.8, and the outputs that must not show its new field.
 
-use conformance::cluster::admin;
+use conformance::cluster::{Cluster, admin};
 use conformance::grpc::{self, Grpc, block_on};
 use conformance::proxies::until;
-use conformance::several::Several;
 use proto::etcdserverpb as pb;
 
 use super::*;
@@ -12,8 +11,8 @@ const SUITE: &str = "response headers";
 
 #[test]
 fn a_follower_names_the_leader_in_its_headers() {
-    let mut cluster = Several::new(&need!(SUITE, programs::quorate()), 2);
-    cluster.found(&[]);
+    let mut cluster = Cluster::unstarted(&need!(SUITE, programs::quorate()), 2);
+    cluster.bootstrap(&[]);
     until("a follower names its leader", || {
         cluster.members.iter().find_map(|member| {
             let status = admin::status(member.socket()).ok()?;

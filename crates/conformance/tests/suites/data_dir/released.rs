@@ -7,11 +7,10 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::process::Command;
 
-use conformance::cluster::admin;
+use conformance::cluster::{TIMEOUT, admin};
 use conformance::ctl::{Answer, Ctl};
 use conformance::programs::{self, Program};
 use conformance::server::{Launch, Server, free_ports, http, http_get, metric};
-use conformance::several::TIMEOUT;
 use conformance::{need, wait};
 use rustix::process::Signal;
 use serde_json::Value;

@@ -2,8 +2,8 @@
 
 use std::io::{BufRead as _, BufReader, Write as _};
 
+use conformance::cluster::Cluster;
 use conformance::grpc::Call;
-use conformance::several::Several;
 use pb::watch_request::RequestUnion;
 
 use super::*;
@@ -378,8 +378,8 @@ fn each_watcher_needs_its_own_permission_and_learns_when_it_is_lost() {
 #[test]
 fn a_watch_goes_on_at_another_member_and_ends_without_a_leader_if_asked_to() {
     let program = need!(SUITE, programs::quorate());
-    let mut members = Several::new(&program, 3);
-    members.found(&[]);
+    let mut members = Cluster::unstarted(&program, 3);
+    members.bootstrap(&[]);
     let sockets: Vec<_> = members
         .members
         .iter()
@@ -424,7 +424,7 @@ fn a_watch_goes_on_at_another_member_and_ends_without_a_leader_if_asked_to() {
             ended.expect_err("no leader").to_string(),
             "code 14: etcdserver: no leader"
         );
-        members.start(0, &[]);
+        members.start_with(0, &[]);
         patient.expect(last + 1..=write(&client).await).await;
     });
 }

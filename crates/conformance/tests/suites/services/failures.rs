@@ -40,7 +40,7 @@ fn a_member_that_differs_serves_neither_dns_nor_the_catalog() {
             local(dns),
             local(catalog)
         );
-        cluster.start(member, &flags.split(' ').collect::<Vec<_>>());
+        cluster.start_with(member, &flags.split(' ').collect::<Vec<_>>());
     }
     cluster.wait_log(2, "it no longer serves clients");
     let [dns, catalog] = ports[2];
