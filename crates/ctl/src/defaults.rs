@@ -7,10 +7,11 @@ use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::flags::Kind;
-use crate::line::Line;
+use cli::flags::Kind;
+use cli::line::Line;
+use cli::os_error;
+
 use crate::online::{self, variables::name_of};
-use crate::os_error;
 
 const OF_MACHINE: &str = "/etc/etcd/etcdctl.conf";
 /// Below `$XDG_CONFIG_HOME`, or `~/.config`.

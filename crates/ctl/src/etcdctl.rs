@@ -6,11 +6,14 @@
 
 use std::ffi::OsString;
 
+use cli::line::{Line, Mistake, Syntax};
+use cli::{CommandError, usage};
+
 use crate::defaults::Defaults;
-use crate::line::{Line, Mistake, Syntax};
 use crate::offline::etcdutl;
 use crate::online::{self, v2};
-use crate::{CommandError, usage};
+
+pub use crate::online::whole_table as table;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Tool {
@@ -20,7 +23,7 @@ enum Tool {
 }
 
 /// Runs the command named by `args`.
-pub(crate) fn run(args: &[OsString]) -> Result<(), CommandError> {
+pub fn run(args: &[OsString]) -> Result<(), CommandError> {
     let (defaults, mistake) = match Defaults::read() {
         Ok(defaults) => (defaults, None),
         Err(mistake) => (Defaults::default(), Some(mistake)),
@@ -37,7 +40,7 @@ pub(crate) fn run(args: &[OsString]) -> Result<(), CommandError> {
         Tool::V2 => v2::run(line),
         Tool::V3 => online::run(line),
         Tool::Offline => match usage::parse(&mut line, online::GROUPS)? {
-            Some(given) => crate::memory::watched(|| etcdutl::run_for_etcdctl(&given)),
+            Some(given) => cli::memory::watched(|| etcdutl::run_for_etcdctl(&given)),
             None => Ok(()),
         },
     }

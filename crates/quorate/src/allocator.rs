@@ -4,11 +4,15 @@
 //! with glibc's allocator.
 
 use std::alloc::{GlobalAlloc, Layout};
+use std::ffi::c_long;
+use std::time::Duration;
 
 use libmimalloc_sys::{
     mi_free, mi_malloc, mi_malloc_aligned, mi_realloc, mi_realloc_aligned, mi_zalloc,
     mi_zalloc_aligned,
 };
+use member::allocator_trim::{Churn, Usage};
+use member::memory::Memory;
 
 /// Every block that is at least as large as this is aligned to it. `MI_MAX_ALIGN_SIZE` in mimalloc's
 /// `types.h`.
@@ -67,5 +71,83 @@ unsafe impl GlobalAlloc for Mimalloc {
                 mi_realloc_aligned(pointer.cast(), size, layout.align()).cast()
             }
         }
+    }
+}
+
+/// Keeps the kernel from giving 2 MiB of memory where 4 KiB are needed. With the allocator's many
+/// small areas that was a third of the memory of a member with 100,000 keys.
+pub(crate) fn use_small_pages() {
+    // An old kernel does not know the call, and the member then needs more memory.
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
+}
+
+/// `mi_option_purge_delay` in `mimalloc.h`, in milliseconds.
+const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
+/// Its usual value here, and that during [`Churn`].
+const SOON_MS: c_long = 10;
+const LATE_MS: c_long = 10_000;
+
+/// Makes the allocator return freed memory to the system after 10 ms instead of a second. A busy
+/// member reuses its memory before that, but then in other places, and so it needed half as much
+/// again.
+///
+/// Must run before anything is freed: the first free page sets one deadline for all that follow it.
+pub(crate) fn return_memory_soon() {
+    return_memory_after(SOON_MS);
+}
+
+fn return_memory_after(delay_ms: c_long) {
+    // SAFETY: this stores a number that the allocator reads when it frees memory.
+    #[allow(unsafe_code)]
+    unsafe {
+        libmimalloc_sys::mi_option_set(PURGE_DELAY, delay_ms);
+    }
+}
+
+/// The allocator returns memory only when something else is freed. A member at rest would keep what a
+/// large compaction has freed, so a thread asks for it. The same thread notices [`Churn`].
+pub(crate) fn return_memory_at_rest(configured_limit: Option<u64>) {
+    member::allocator_trim::set_allocator(|| return_memory(true));
+    let collect = move || {
+        let (mut churn, mut held) = (Churn::default(), false);
+        let limit = || Memory::new(configured_limit).limit();
+        loop {
+            std::thread::sleep(Duration::from_secs(1));
+            let holds = Usage::of_this_process().is_some_and(|usage| churn.is_on(usage, limit));
+            return_memory_after(if holds { LATE_MS } else { SOON_MS });
+            // What was held has a late deadline, which a shorter delay does not move.
+            return_memory(std::mem::replace(&mut held, holds) && !holds);
+            if churn.is_over() {
+                member::allocator_trim::ask();
+            }
+        }
+    };
+    // Without this thread the member only needs more memory.
+    let _ = std::thread::Builder::new()
+        .name("memory".into())
+        .spawn(collect);
+}
+
+/// Returns free memory of the calling thread and of ended ones. With `all`, also the pages that the
+/// thread would soon use again.
+fn return_memory(all: bool) {
+    // SAFETY: any thread may call this at any time.
+    #[allow(unsafe_code)]
+    unsafe {
+        libmimalloc_sys::mi_collect(all);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Another version of the allocator could number its options in another way.
+    #[test]
+    #[allow(unsafe_code)]
+    fn the_number_is_that_of_the_option_whose_default_is_a_second() {
+        // SAFETY: this only reads a number.
+        let default = unsafe { libmimalloc_sys::mi_option_get(PURGE_DELAY) };
+        assert_eq!(default, 1_000);
     }
 }

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgMatches, Command};
+use cli::flags::Given as _;
 
 use super::*;
-use crate::flags::Given as _;
 
 /// Commands, and their flags as `name:type`. A type without a name is `string`. `name/n` has the
 /// letter `n`. The flags of a group belong to all of its commands.

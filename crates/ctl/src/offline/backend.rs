@@ -13,10 +13,10 @@ use storage::fault::Fault;
 const ROWS_AHEAD: usize = 16;
 
 /// Takes the number of a row's bucket, its key and its value.
-pub(crate) type Visit<'a> = &'a mut dyn FnMut(usize, &[u8], &[u8]) -> ControlFlow<()>;
+pub type Visit<'a> = &'a mut dyn FnMut(usize, &[u8], &[u8]) -> ControlFlow<()>;
 
 /// `written` is that of [`storage::etcd::write_backend`].
-pub(crate) fn write(
+pub fn write(
     path: &Path,
     mut planner: Planner,
     rows: impl Fn(Visit<'_>) -> Result<(), Fault> + Send,

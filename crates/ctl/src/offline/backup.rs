@@ -5,11 +5,10 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use clap::{ArgMatches, Command};
+use cli::CommandError;
+use cli::flags::{self, Given as _};
 use storage::datadir::Layout;
 use storage::disk::{Disk, OsDisk};
-
-use crate::CommandError;
-use crate::flags::{self, Given as _};
 
 pub(crate) fn command() -> Command {
     Command::new("backup")

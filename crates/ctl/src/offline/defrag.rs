@@ -9,6 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cli::{CommandError, os_error};
 use state::{Params, State};
 use storage::catalog::Catalog;
 use storage::datadir::{self, DataDir, Layout, Permissions};
@@ -16,8 +17,6 @@ use storage::disk::OsDisk;
 use storage::fault::{Fault, FaultKind};
 use storage::human;
 use storage::segments::SegmentsOptions;
-
-use crate::{CommandError, os_error};
 
 /// A segment with a larger share of live bytes is not rewritten, as in `Maintenance.Defragment`.
 const LIVE_SHARE_MAX: f64 = 0.95;

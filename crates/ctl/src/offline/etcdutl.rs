@@ -1,6 +1,6 @@
 //! The commands and flags of `etcdutl` as one table, and the dispatch from arguments to a command.
 //!
-//! [`crate::line`] reads the arguments. [`crate::usage`] writes help and error texts in the form of
+//! [`cli::line`] reads the arguments. [`cli::usage`] writes help and error texts in the form of
 //! etcd's tool. Names, types, defaults and help texts: upstream `etcdutl/ctl.go` and
 //! `etcdutl/etcdutl/*_command.go`.
 
@@ -10,14 +10,13 @@ use std::time::Duration;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{ArgAction, ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use cli::flags::{self, Given as _, parse_duration, parse_int, parse_uint};
+use cli::line::{Line, Syntax};
+use cli::{CommandError, say, usage};
 use go::{parse_bool, read_duration};
 
 use super::{defrag, hashkv, restore, status, storage_version};
-use crate::flags::{self, Given as _, parse_duration, parse_int, parse_uint};
-use crate::line::{Line, Syntax};
 use crate::print::columns::Printer;
-use crate::print::say;
-use crate::{CommandError, documents, usage};
 
 /// The release of etcd whose `etcdutl` this reproduces.
 const VERSION: &str = "3.7.1";
@@ -172,12 +171,12 @@ pub(crate) struct Restore {
 }
 
 /// All commands and flags.
-pub(crate) fn table() -> clap::Command {
+pub fn table() -> clap::Command {
     Etcdutl::command()
 }
 
 /// Runs the command named by `args`.
-pub(crate) fn run(args: &[OsString]) -> Result<(), CommandError> {
+pub fn run(args: &[OsString]) -> Result<(), CommandError> {
     let mut line = Line::read(table(), Syntax::Cobra, args);
     let Some(given) = usage::parse(&mut line, &[])? else {
         return Ok(());
@@ -290,7 +289,7 @@ fn completion(shell: &[String]) -> Result<(), CommandError> {
     let [shell] = shell else {
         return Err(format!("accepts 1 arg(s), received {}", shell.len()).into());
     };
-    documents::completion(&[shell.clone(), "etcdutl".to_owned()], &[])
+    cli::completion::print(shell, table())
 }
 
 /// The one item, if there is exactly one.

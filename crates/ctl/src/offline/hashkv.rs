@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cli::CommandError;
 use prost::Message;
 use proto::mvccpb::KeyValue;
 use state::{Importer, Params, ReadError};
@@ -14,7 +15,6 @@ use storage::disk::MemDisk;
 use storage::segments::SegmentsOptions;
 
 use super::snapshot_file::{SnapshotFile, Stop, feed};
-use crate::CommandError;
 use crate::print::columns::{Column, Printer};
 
 pub(crate) fn run(path: &Path, revision: i64, printer: Printer) -> Result<(), CommandError> {

@@ -16,7 +16,7 @@ type Cluster = BTreeMap<String, Vec<String>>;
 
 /// The members of `cluster`, by ascending id, and the id of the member called `name`. Its URLs in
 /// `cluster` must equal the advertised ones.
-pub(crate) fn members(
+pub fn members(
     cluster: &str,
     token: &str,
     name: &str,

@@ -12,6 +12,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use cli::CommandError;
 use prost::Message;
 use proto::raftpb;
 use state::membership::{self, ChangeContext, Member};
@@ -28,10 +29,9 @@ use storage::wal::{self, Batch, Identity, Wal};
 use super::etcdutl::Restore;
 use super::initial_cluster;
 use super::snapshot_file::{SnapshotFile, Stop, feed};
-use crate::CommandError;
 
 /// Term of the entries a cluster is founded with.
-pub(crate) const FOUNDING_TERM: u64 = 1;
+pub const FOUNDING_TERM: u64 = 1;
 
 pub(crate) fn run(flags: &Restore) -> Result<(), CommandError> {
     let [path] = flags.file.as_slice() else {
@@ -188,7 +188,7 @@ fn fill_store(store: &Path, founding: &Founding, reader: &Reader) -> Result<V2Ke
 }
 
 /// Writes the entries that found a cluster, as committed.
-pub(crate) fn fill_log(wal: &mut Wal, members: &[Member]) -> Result<(), Fault> {
+pub fn fill_log(wal: &mut Wal, members: &[Member]) -> Result<(), Fault> {
     let entries: Vec<_> = members
         .iter()
         .zip(1..)
@@ -229,7 +229,7 @@ fn founding_entry(member: &Member, index: u64) -> raftpb::Entry {
 /// Rejects a directory that is in use. It may be new or empty, or hold only the leftovers of a
 /// killed restore.
 /// The data directory may also have the `ignored` names.
-pub(crate) fn refuse_used(
+pub fn refuse_used(
     layout: &Layout,
     wal_dir: Option<&Path>,
     ignored: &[&str],

@@ -6,13 +6,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cli::os_error;
 use sha2::{Digest, Sha256};
 use storage::bolt::{Entry, Reader};
 use storage::datadir::Layout;
 use storage::disk::{Disk, File, Open, OsDisk, read_exact_at, read_full_at};
 use storage::fault::{Fault, FaultKind};
-
-use crate::os_error;
 
 /// Size of the hash at the end of a snapshot.
 const HASH_BYTES: u64 = 32;

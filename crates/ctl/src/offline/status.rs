@@ -7,13 +7,13 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::path::Path;
 
+use cli::CommandError;
 use prost::Message;
 use proto::mvccpb::KeyValue;
 use storage::bolt::Entry;
 use storage::human;
 
 use super::snapshot_file::SnapshotFile;
-use crate::CommandError;
 use crate::print::columns::{Column, Printer, Value};
 
 pub(crate) fn run(path: &Path, write_out: &str) -> Result<(), CommandError> {

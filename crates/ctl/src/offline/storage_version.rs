@@ -8,6 +8,7 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 
+use cli::{CommandError, os_error};
 use migrate::Source;
 use state::version::Version;
 use storage::bolt::{Entry, Planner, Reader};
@@ -18,7 +19,6 @@ use storage::etcd;
 use storage::fault::Fault;
 
 use super::backend::{self, Visit};
-use crate::{CommandError, os_error};
 
 const KEY: &[u8] = b"storageVersion";
 
@@ -32,11 +32,11 @@ pub(crate) fn run(data_dir: &Path, target: &str, force: bool) -> Result<(), Comm
                 format!("version \"{target}\" is not supported; the newest is {newest}").into(),
             );
         }
-        return super::migrate::back(&layout, target);
+        return super::rollback::back(&layout, target);
     }
     let path = etcd::backend_path(&layout.etcds_dir());
     std::fs::metadata(&path).map_err(|why| os_error("stat", &path, &why))?;
-    super::migrate::become_owner(&layout)?;
+    super::rollback::become_owner(&layout)?;
     let _locked = Switch::lock(Arc::new(OsDisk), layout.clone())?;
     let source = Source::read(&OsDisk, &layout)?;
     let current = source.as_ref().and_then(|source| source.storage_version);

@@ -1,14 +1,14 @@
 //! `alarm`: lists alarms and ends them.
 
 use clap::{ArgMatches, Command};
+use cli::CommandError;
+use cli::flags::{Given as _, rest};
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmRequest, AlarmResponse};
 use proto::methods::Method;
 
 use super::chosen;
 use super::session::Session;
-use crate::CommandError;
-use crate::flags::{Given as _, rest};
 
 pub(super) fn command() -> Command {
     let command = |name, about| Command::new(name).about(about).arg(rest());

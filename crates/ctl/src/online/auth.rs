@@ -1,6 +1,8 @@
 //! `auth`: enables and disables authentication.
 
 use clap::{ArgMatches, Command};
+use cli::flags::Given as _;
+use cli::{CommandError, say};
 use client::Channel;
 use proto::error;
 use proto::etcdserverpb::{
@@ -13,9 +15,6 @@ use tokio::time::Instant;
 
 use super::session::Session;
 use super::{chosen, in_group};
-use crate::CommandError;
-use crate::flags::Given as _;
-use crate::print::say;
 
 /// Name of the user and of the role that must exist before authentication can be enabled.
 const ROOT: &str = "root";

@@ -8,6 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use clap::{Arg, ArgMatches, Command};
+use cli::flags::{Given as _, switch, text};
+use cli::{CommandError, EXIT_INTERRUPTED, say};
 use client::{Channel, Error};
 use proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DefragmentRequest, DefragmentResponse,
@@ -20,9 +22,6 @@ use tokio::time::Instant;
 use super::session::Session;
 use super::turn::Signals;
 use super::{chosen, end_of_prefix, in_group};
-use crate::flags::{Given as _, switch, text};
-use crate::print::say;
-use crate::{CommandError, EXIT_INTERRUPTED};
 
 /// Duration of `check perf`.
 const PERF_TIME: Duration = Duration::from_secs(60);

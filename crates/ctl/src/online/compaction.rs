@@ -1,14 +1,13 @@
 //! `compaction`: drops old revisions.
 
 use clap::{ArgMatches, Command};
+use cli::flags::{Given as _, rest, switch};
+use cli::{CommandError, say};
 use proto::etcdserverpb::{CompactionRequest, CompactionResponse};
 use proto::methods::Method;
 
 use super::only;
 use super::session::Session;
-use crate::CommandError;
-use crate::flags::{Given as _, rest, switch};
-use crate::print::say;
 
 pub(super) fn command() -> Command {
     Command::new("compaction")

@@ -3,14 +3,13 @@
 use std::time::Instant;
 
 use clap::{ArgMatches, Command};
+use cli::flags::rest;
+use cli::{CommandError, say};
 use proto::etcdserverpb::{DefragmentRequest, DefragmentResponse};
 use proto::methods::Method;
 
 use super::endpoint;
 use super::session::Session;
-use crate::CommandError;
-use crate::flags::rest;
-use crate::print::say;
 
 pub(super) fn command() -> Command {
     Command::new("defrag")

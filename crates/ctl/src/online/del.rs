@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use clap::{ArgMatches, Command};
+use cli::CommandError;
+use cli::flags::{Given as _, rest, switch};
 use proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse};
 use proto::methods::Method;
 
 use super::keys;
 use super::session::Session;
-use crate::CommandError;
-use crate::flags::{Given as _, rest, switch};
 
 /// Time to interrupt the deletion of a range.
 const WARNING: Duration = Duration::from_secs(2);

@@ -1,14 +1,14 @@
 //! `downgrade`: lowers the version of the cluster by one minor, so that older members can join.
 
 use clap::{ArgMatches, Command};
+use cli::CommandError;
+use cli::flags::Given as _;
 use proto::etcdserverpb::DowngradeRequest;
 use proto::etcdserverpb::downgrade_request::DowngradeAction;
 use proto::methods::Method;
 
 use super::session::Session;
 use super::{chosen, in_group};
-use crate::CommandError;
-use crate::flags::Given as _;
 use crate::print::Downgraded;
 
 pub(super) fn command() -> Command {

@@ -4,14 +4,14 @@ use std::pin::pin;
 
 use bytes::Bytes;
 use clap::{ArgMatches, Command};
+use cli::CommandError;
+use cli::flags::{Given as _, rest, switch};
 use client::concurrency::{self, Observer, Waiter};
 use proto::etcdserverpb::RangeResponse;
 
 use super::lock::TTL_S;
 use super::session::Session;
 use super::turn::{self, Signals};
-use crate::CommandError;
-use crate::flags::{Given as _, rest, switch};
 
 pub(super) fn command() -> Command {
     Command::new("elect")

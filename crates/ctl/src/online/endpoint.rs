@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use clap::{ArgMatches, Command};
+use cli::CommandError;
+use cli::flags::{Given as _, number, rest, switch};
 use client::{Channel, Endpoint};
 use proto::error;
 use proto::etcdserverpb::{
@@ -14,8 +16,6 @@ use proto::methods::Method;
 
 use super::chosen;
 use super::session::Session;
-use crate::CommandError;
-use crate::flags::{Given as _, number, rest, switch};
 use crate::print::{HashOf, Health, StatusOf};
 
 pub(super) fn command() -> Command {
@@ -150,7 +150,7 @@ async fn health(mut session: Session, endpoints: Vec<Endpoint>) -> Result<(), Co
     answers
         .iter()
         .filter_map(|health| health.unreachable.as_deref())
-        .for_each(crate::warn_unreachable);
+        .for_each(cli::warn_unreachable);
     if answers.iter().all(|health| health.error.is_empty()) {
         Ok(())
     } else {

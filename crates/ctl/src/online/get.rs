@@ -1,14 +1,14 @@
 //! `get`: reads keys.
 
 use clap::{ArgMatches, Command};
+use cli::CommandError;
+use cli::flags::{Given as _, number, rest, switch, text};
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
 use proto::methods::Method;
 
 use super::keys;
 use super::session::Session;
-use crate::CommandError;
-use crate::flags::{Given as _, number, rest, switch, text};
 use crate::print::Format;
 
 pub(super) fn command() -> Command {

@@ -1,6 +1,8 @@
 //! `lease`: grants, ends, shows and prolongs leases.
 
 use clap::{ArgMatches, Command};
+use cli::flags::{Given as _, switch};
+use cli::{CommandError, EXIT_BAD_CONNECTION, say};
 use client::lease::KeepAlive;
 use proto::error;
 use proto::etcdserverpb::{
@@ -11,9 +13,7 @@ use proto::methods::Method;
 
 use super::session::Session;
 use super::{chosen, in_group, only};
-use crate::flags::{Given as _, switch};
-use crate::print::{Format, Revoked, say};
-use crate::{CommandError, EXIT_BAD_CONNECTION};
+use crate::print::{Format, Revoked};
 
 pub(super) fn command() -> Command {
     let command = |name, about, usage| in_group("lease", name, about, usage);

@@ -8,13 +8,13 @@ use std::{ffi::OsStr, io, pin::pin};
 
 use bytes::Bytes;
 use clap::{ArgMatches, Command};
+use cli::CommandError;
+use cli::flags::{Given as _, number, rest};
 use client::concurrency::Waiter;
 use tokio::sync::oneshot;
 
 use super::session::Session;
 use super::turn::{self, Signals};
-use crate::CommandError;
-use crate::flags::{Given as _, number, rest};
 
 /// Seconds for a time to live that is no time. Source: upstream `client/v3/concurrency/session.go`.
 pub(super) const TTL_S: i64 = 60;

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{ArgMatches, Command};
+use cli::flags::{Given as _, number, rest, switch, text, unsigned};
+use cli::{CommandError, say};
 use client::watch::Watch;
 use client::{Channel, Endpoint};
 use proto::error;
@@ -22,9 +24,6 @@ use proto::mvccpb::{Event, KeyValue};
 
 use super::session::Session;
 use super::{keys, only, pages, watch};
-use crate::CommandError;
-use crate::flags::{Given as _, number, rest, switch, text, unsigned};
-use crate::print::say;
 
 /// How often the number of copied changes is printed.
 const REPORT_EVERY: Duration = Duration::from_secs(30);

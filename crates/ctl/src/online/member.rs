@@ -1,6 +1,8 @@
 //! `member`: shows and changes the members of the cluster.
 
 use clap::{ArgMatches, Command};
+use cli::flags::{Given as _, switch, text};
+use cli::{CommandError, say};
 use client::Url;
 use prost::Message;
 use proto::etcdserverpb::{
@@ -15,9 +17,7 @@ use super::promotion::Promotion;
 use super::quorum::Quorum;
 use super::session::Session;
 use super::{chosen, in_group, member_id, only};
-use crate::CommandError;
-use crate::flags::{Given as _, switch, text};
-use crate::print::{Format, MemberChanged, say};
+use crate::print::{Format, MemberChanged};
 
 pub(super) fn command() -> Command {
     let command = |name, about, usage| in_group("member", name, about, usage);

@@ -6,12 +6,10 @@
 //!
 //! Start with [`table`]. Source: upstream `etcdctl/ctlv3/`.
 
-pub(crate) mod agent;
 mod alarm;
 mod auth;
 mod check;
 mod compaction;
-pub(crate) mod console;
 mod defrag;
 mod del;
 mod downgrade;
@@ -23,17 +21,14 @@ mod lock;
 mod make_mirror;
 mod member;
 mod move_leader;
-pub(crate) mod own;
-pub(crate) mod pages;
-mod promotion;
+pub mod pages;
+pub mod promotion;
 mod put;
-mod quorum;
-pub mod rejoin;
+pub mod quorum;
 mod role;
-pub(crate) mod service;
-pub(crate) mod session;
+pub mod session;
 mod snapshot;
-mod turn;
+pub(crate) mod turn;
 mod txn;
 mod user;
 pub(crate) mod v2;
@@ -41,13 +36,11 @@ pub(crate) mod variables;
 mod watch;
 
 use clap::{ArgMatches, Command};
+use cli::flags::Given as _;
+use cli::line::Line;
+use cli::usage::Groups;
+use cli::{CommandError, say, show, usage};
 use client::concurrency::end_of_prefix;
-
-use crate::flags::Given as _;
-use crate::line::Line;
-use crate::print::{say, show};
-use crate::usage::Groups;
-use crate::{CommandError, usage};
 
 /// The release of etcd whose `etcdctl` this reproduces.
 const VERSION: &str = "3.7.1";
@@ -91,12 +84,12 @@ fn in_group(group: &str, name: &'static str, about: &'static str, usage: &'stati
     Command::new(name)
         .about(about)
         .override_usage(usage)
-        .arg(crate::flags::rest())
+        .arg(cli::flags::rest())
 }
 
 /// All commands and flags.
 pub(crate) fn table() -> Command {
-    let command = |name, about| Command::new(name).about(about).arg(crate::flags::rest());
+    let command = |name, about| Command::new(name).about(about).arg(cli::flags::rest());
     Command::new("etcdctl")
         .about("A simple command line client for etcd3.")
         .after_help(
@@ -134,7 +127,7 @@ pub(crate) fn table() -> Command {
 }
 
 /// The same, with the commands that only the v2 API has. For completion and manual pages.
-pub(crate) fn whole_table() -> Command {
+pub fn whole_table() -> Command {
     table().subcommands(v2::commands_only_here())
 }
 
@@ -159,7 +152,7 @@ pub(crate) fn run(mut line: Line) -> Result<(), CommandError> {
             let args = given.args();
             let shell = only(&args, "completion command needs the name of a shell")?;
             let shell = String::from_utf8_lossy(shell).into_owned();
-            return crate::documents::completion(&[shell, "etcdctl".to_owned()], &[]);
+            return cli::completion::print(&shell, whole_table());
         }
         ("version", _) => {
             say!("etcdctl version: {VERSION}\nAPI version: {API_VERSION}");

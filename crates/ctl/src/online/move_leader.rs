@@ -1,13 +1,13 @@
 //! `move-leader`: makes another member the leader.
 
 use clap::{ArgMatches, Command};
+use cli::CommandError;
+use cli::flags::{Given as _, rest};
 use proto::etcdserverpb::{MoveLeaderRequest, StatusRequest, StatusResponse};
 use proto::methods::Method;
 
 use super::only;
 use super::session::Session;
-use crate::CommandError;
-use crate::flags::{Given as _, rest};
 use crate::print::LeaderMoved;
 
 pub(super) fn command() -> Command {

@@ -14,7 +14,6 @@ use proto::methods::Method;
 use storage::human;
 
 use super::quorum::{Listing, Quorum, cause, may_pass};
-use crate::print;
 
 /// Committed entries that a learner may still have to apply. The commit index is read before the
 /// learner's, so entries that are written meanwhile do not count: a busy cluster reaches this, too.
@@ -35,23 +34,23 @@ pub struct Progress {
 pub type Probe<'a> = &'a dyn Fn() -> Result<Progress, String>;
 
 /// The waiting for one learner.
-pub(super) struct Promotion<'a> {
+pub struct Promotion<'a> {
     quorum: &'a mut Quorum,
     id: u64,
     /// Without one, the learner is asked at its client URLs.
     probe: Option<Probe<'a>>,
     learner: Option<Channel>,
-    lines: print::Progress,
+    lines: cli::Progress,
 }
 
 impl<'a> Promotion<'a> {
-    pub(super) fn new(quorum: &'a mut Quorum, id: u64, probe: Option<Probe<'a>>) -> Self {
+    pub fn new(quorum: &'a mut Quorum, id: u64, probe: Option<Probe<'a>>) -> Self {
         Promotion {
             quorum,
             id,
             probe,
             learner: None,
-            lines: print::Progress::new(),
+            lines: cli::Progress::new(),
         }
     }
 
@@ -60,10 +59,7 @@ impl<'a> Promotion<'a> {
     ///
     /// # Errors
     /// The learner was removed, the probe has failed, or the cluster refuses for good.
-    pub(super) async fn run(
-        mut self,
-        may_promote: &dyn Fn(&Listing) -> bool,
-    ) -> Result<Listing, String> {
+    pub async fn run(mut self, may_promote: &dyn Fn(&Listing) -> bool) -> Result<Listing, String> {
         let id = self.id;
         loop {
             let listing = self.until_caught_up().await?;

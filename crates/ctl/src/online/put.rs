@@ -3,12 +3,12 @@
 use std::io::Read as _;
 
 use clap::{ArgMatches, Command};
+use cli::CommandError;
+use cli::flags::{Given as _, rest, switch, text};
 use proto::etcdserverpb::{PutRequest, PutResponse};
 use proto::methods::Method;
 
 use super::session::Session;
-use crate::CommandError;
-use crate::flags::{Given as _, rest, switch, text};
 
 pub(super) fn command() -> Command {
     Command::new("put")

@@ -36,14 +36,14 @@ impl Listing {
     }
 }
 
-pub(super) struct Quorum {
-    pub(super) session: Session,
+pub struct Quorum {
+    pub session: Session,
     /// To the voter that answered last.
-    pub(super) voter: Option<Channel>,
+    pub voter: Option<Channel>,
 }
 
 impl Quorum {
-    pub(super) fn new(session: Session) -> Quorum {
+    pub fn new(session: Session) -> Quorum {
         Quorum {
             session,
             voter: None,
@@ -54,7 +54,7 @@ impl Quorum {
     ///
     /// # Errors
     /// Of the endpoints' errors, the one that says most.
-    pub(super) async fn list(&mut self) -> Result<Listing, Error> {
+    pub async fn list(&mut self) -> Result<Listing, Error> {
         let session = &self.session;
         if let Some(voter) = self.voter.take()
             && let Ok(listing) = listing(session, &voter).await
@@ -87,7 +87,7 @@ impl Quorum {
     ///
     /// # Panics
     /// If the last [`Quorum::list`] failed.
-    pub(super) async fn call<Q: Message, R: Message + Default>(
+    pub async fn call<Q: Message, R: Message + Default>(
         &self,
         method: Method,
         request: &Q,
@@ -98,7 +98,7 @@ impl Quorum {
 
     /// Like [`Quorum::call`], but to the leader if it responds at its client URLs. A follower that
     /// forwards a call loses the identity from a client certificate, and older etcd also the token.
-    pub(super) async fn call_leader<Q: Message, R: Message + Default>(
+    pub async fn call_leader<Q: Message, R: Message + Default>(
         &self,
         listing: &Listing,
         method: Method,
@@ -149,7 +149,7 @@ async fn listing(session: &Session, voter: &Channel) -> Result<Listing, Error> {
 }
 
 /// Whether the same call may succeed later, or at another member.
-pub(super) fn may_pass(why: &Error) -> bool {
+pub fn may_pass(why: &Error) -> bool {
     match why {
         Error::DeadlineExceeded { .. } => true,
         Error::Status(status) => {
@@ -162,7 +162,7 @@ pub(super) fn may_pass(why: &Error) -> bool {
 }
 
 /// Why no connection was made, if that is the error.
-pub(super) fn unreachable(why: &Error) -> Option<&str> {
+pub fn unreachable(why: &Error) -> Option<&str> {
     match why {
         Error::DeadlineExceeded { unreachable } => unreachable.as_deref(),
         Error::Status(_) => None,
@@ -170,6 +170,6 @@ pub(super) fn unreachable(why: &Error) -> Option<&str> {
 }
 
 /// The text that helps most.
-pub(super) fn cause(why: &Error) -> String {
+pub fn cause(why: &Error) -> String {
     unreachable(why).map_or_else(|| why.to_string(), str::to_owned)
 }

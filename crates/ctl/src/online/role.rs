@@ -1,6 +1,8 @@
 //! `role`: shows and changes roles and their permissions.
 
 use clap::{ArgMatches, Command};
+use cli::CommandError;
+use cli::flags::{Given as _, switch};
 use proto::authpb::{Permission, permission};
 use proto::etcdserverpb::{
     AuthRoleAddRequest, AuthRoleAddResponse, AuthRoleDeleteRequest, AuthRoleDeleteResponse,
@@ -12,8 +14,6 @@ use proto::methods::Method;
 
 use super::session::Session;
 use super::{chosen, end_of_prefix, in_group, only};
-use crate::CommandError;
-use crate::flags::{Given as _, switch};
 use crate::print::{AuthChanged, RoleOf};
 
 pub(super) fn command() -> Command {

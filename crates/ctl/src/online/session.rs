@@ -1,10 +1,14 @@
 //! What all commands of the v3 API share: flags, and calls with a time limit.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches};
+use cli::flags::{self, Given as _, Kind};
+use cli::line::Line;
+use cli::{CommandError, EXIT_BAD_CONNECTION, terminal};
 use client::http1::Http;
 use client::{Channel, Credentials, Endpoint, Error, Options, TlsOptions};
 use prost::Message;
@@ -12,12 +16,11 @@ use proto::methods::Method;
 use tokio::time::Instant;
 
 use super::variables;
-use crate::flags::{self, Given as _, Kind};
-use crate::print::Printer;
-use crate::{CommandError, EXIT_BAD_CONNECTION, terminal};
+use crate::defaults::Defaults;
+use crate::print::{Format, Printer};
 
 /// Flags of every command. Source: upstream `etcdctl/ctlv3/ctl.go`.
-pub(crate) fn flags() -> Vec<Arg> {
+pub fn flags() -> Vec<Arg> {
     use flags::{duration, list, number, switch, text};
     let flags = vec![
         text(
@@ -97,11 +100,23 @@ pub(crate) fn flags() -> Vec<Arg> {
     flags.into_iter().map(|flag| flag.global(true)).collect()
 }
 
+/// Adds the [`flags`] that the defaults files of `etcdctl` and `variables` set to a command line.
+pub fn apply_environment(
+    line: &mut Line,
+    variables: impl Iterator<Item = (OsString, OsString)>,
+) -> Result<(), CommandError> {
+    Defaults::read()?.apply(line);
+    for warning in variables::apply(line, variables)? {
+        eprintln!("warning: {warning}");
+    }
+    Ok(())
+}
+
 /// The settings of one run.
 #[derive(Clone, Debug)]
-pub(crate) struct Session {
+pub struct Session {
     pub(super) printer: Printer,
-    pub(super) options: Options,
+    pub options: Options,
     command_timeout: Duration,
     /// Whether the user asked for a time limit.
     is_limited: bool,
@@ -111,7 +126,7 @@ pub(crate) struct Session {
 
 impl Session {
     /// Checks the flags of every command.
-    pub(crate) fn new(given: &ArgMatches) -> Result<Self, CommandError> {
+    pub fn new(given: &ArgMatches) -> Result<Self, CommandError> {
         let printer = Printer::new(given.text("write-out"), given.is_on("hex"))?;
         let (domain, name) = (
             given.text("discovery-srv"),
@@ -162,24 +177,29 @@ impl Session {
             printer,
             options,
             command_timeout: given.duration("command-timeout"),
-            on_unreachable: crate::warn_unreachable,
+            on_unreachable: cli::warn_unreachable,
             is_limited: given.value_source("command-timeout") == Some(ValueSource::CommandLine),
         })
     }
 
+    /// The value of `--write-out`.
+    pub fn format(&self) -> Format {
+        self.printer.format
+    }
+
     /// Leaves the limit on the size of a request to the server.
-    pub(crate) fn without_send_limit(mut self) -> Self {
+    pub fn without_send_limit(mut self) -> Self {
         self.options.message_bytes_max.0 = usize::MAX;
         self
     }
 
     /// The endpoints of the cluster as given.
-    pub(super) fn endpoints(&self) -> &[Endpoint] {
+    pub fn endpoints(&self) -> &[Endpoint] {
         &self.options.endpoints
     }
 
     /// A channel to the cluster, for a user who has logged in.
-    pub(crate) async fn channel(&self) -> Result<Channel, CommandError> {
+    pub async fn channel(&self) -> Result<Channel, CommandError> {
         let mistakes = self.endpoints().iter().map(Endpoint::mistake);
         if let Some(mistakes) = mistakes.collect::<Option<Vec<_>>>() {
             // No waiting helps.
@@ -189,10 +209,7 @@ impl Session {
     }
 
     /// The same, to some endpoints.
-    pub(super) async fn channel_to(
-        &self,
-        endpoints: Vec<Endpoint>,
-    ) -> Result<Channel, CommandError> {
+    pub async fn channel_to(&self, endpoints: Vec<Endpoint>) -> Result<Channel, CommandError> {
         let options = Options {
             endpoints,
             ..self.options.clone()
@@ -205,7 +222,7 @@ impl Session {
     }
 
     /// A channel to one endpoint, for a user who has not logged in yet.
-    pub(super) fn channel_of(&self, endpoint: &Endpoint) -> Result<Channel, Error> {
+    pub fn channel_of(&self, endpoint: &Endpoint) -> Result<Channel, Error> {
         let channel = Channel::new(Options {
             endpoints: vec![endpoint.clone()],
             ..self.options.clone()
@@ -245,7 +262,7 @@ impl Session {
     }
 
     /// The end of a short call that begins now.
-    pub(crate) fn deadline(&self) -> Option<Instant> {
+    pub fn deadline(&self) -> Option<Instant> {
         Some(Instant::now() + self.command_timeout)
     }
 
@@ -255,7 +272,7 @@ impl Session {
     }
 
     /// One short call to the cluster.
-    pub(super) async fn call<Q: Message, R: Message + Default>(
+    pub async fn call<Q: Message, R: Message + Default>(
         &self,
         method: Method,
         request: &Q,
@@ -272,19 +289,6 @@ impl Session {
     ) -> Result<R, CommandError> {
         let channel = self.channel().await?;
         Ok(channel.unary(method, request, self.long_deadline()).await?)
-    }
-}
-
-impl From<Error> for CommandError {
-    fn from(why: Error) -> Self {
-        let reason = match &why {
-            Error::DeadlineExceeded { unreachable } => unreachable.clone(),
-            Error::Status(_) => None,
-        };
-        CommandError {
-            reason,
-            ..CommandError::from(why.to_string())
-        }
     }
 }
 

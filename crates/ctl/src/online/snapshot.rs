@@ -6,14 +6,13 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::{ArgMatches, Command};
+use cli::flags::{Given as _, rest};
+use cli::{CommandError, EXIT_INTERRUPTED, os_error, say};
 use proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use proto::methods::Method;
 
 use super::session::Session;
 use super::{chosen, only};
-use crate::flags::{Given as _, rest};
-use crate::print::say;
-use crate::{CommandError, EXIT_INTERRUPTED, os_error};
 
 /// A backup is a file of whole pages, followed by its SHA-256.
 const PAGE_BYTES_MIN: u64 = 512;

@@ -3,6 +3,7 @@
 use std::io;
 
 use bytes::Bytes;
+use cli::CommandError;
 use client::concurrency::{Lost, Waiter};
 use client::lease::KeepAlive;
 use client::{Channel, Error};
@@ -10,17 +11,15 @@ use proto::etcdserverpb::{LeaseGrantRequest, LeaseGrantResponse, RangeRequest, R
 use proto::methods::Method;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::CommandError;
-
 /// The signals that end a wait or a turn, and not the program.
-pub(super) struct Signals {
+pub struct Signals {
     interrupt: Signal,
     terminate: Signal,
 }
 
 impl Signals {
     /// From now on these signals do not end the program.
-    pub(super) fn catch() -> Result<Signals, CommandError> {
+    pub fn catch() -> Result<Signals, CommandError> {
         let catch =
             |kind| signal(kind).map_err(|why: io::Error| CommandError::from(why.to_string()));
         Ok(Signals {
@@ -30,7 +29,7 @@ impl Signals {
     }
 
     /// Waits for one of them.
-    pub(super) async fn next(&mut self) {
+    pub async fn next(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}
             _ = self.terminate.recv() => {}

@@ -6,6 +6,9 @@ use std::ffi::OsString;
 use std::io::BufRead;
 
 use clap::{ArgMatches, Command};
+use cli::flags::{Given as _, rest, switch};
+use cli::line::{Line, Syntax};
+use cli::{CommandError, say};
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{Compare, RequestOp, TxnRequest, TxnResponse};
@@ -13,10 +16,6 @@ use proto::methods::Method;
 
 use super::session::Session;
 use super::{del, get, put};
-use crate::CommandError;
-use crate::flags::{Given as _, rest, switch};
-use crate::line::{Line, Syntax};
-use crate::print::say;
 
 pub(super) fn command() -> Command {
     Command::new("txn")

@@ -1,6 +1,8 @@
 //! `user`: shows and changes users.
 
 use clap::{ArgMatches, Command};
+use cli::flags::{Given as _, switch, text};
+use cli::{CommandError, say, terminal};
 use proto::authpb::UserAddOptions;
 use proto::etcdserverpb::{
     AuthRoleGetRequest, AuthUserAddRequest, AuthUserAddResponse, AuthUserChangePasswordRequest,
@@ -13,9 +15,7 @@ use proto::methods::Method;
 
 use super::session::Session;
 use super::{chosen, in_group, only, words};
-use crate::flags::{Given as _, switch, text};
-use crate::print::{AuthChanged, RoleOf, UserOf, say};
-use crate::{CommandError, terminal};
+use crate::print::{AuthChanged, RoleOf, UserOf};
 
 pub(super) fn command() -> Command {
     let command = |name, about, usage| in_group("user", name, about, usage);

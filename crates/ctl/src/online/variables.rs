@@ -4,9 +4,9 @@
 
 use std::ffi::{OsStr, OsString};
 
-use crate::CommandError;
-use crate::flags::Kind;
-use crate::line::Line;
+use cli::CommandError;
+use cli::flags::Kind;
+use cli::line::Line;
 
 const PREFIX: &str = "ETCDCTL_";
 /// Variables with the prefix that are no flags.
@@ -17,7 +17,7 @@ const OTHERS: [&str; 3] = [
 ];
 
 /// The name of the variable that sets a flag.
-pub(crate) fn name_of(flag: &str) -> String {
+pub fn name_of(flag: &str) -> String {
     format!("{PREFIX}{}", flag.to_uppercase().replace('-', "_"))
 }
 
@@ -85,7 +85,7 @@ fn set(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::line::Syntax;
+    use cli::line::Syntax;
 
     /// The values of a flag with its variable set, and the number of warnings.
     fn applied(words: &str, flag: &str, value: &str) -> Result<(Vec<OsString>, usize), String> {

@@ -5,6 +5,9 @@ use std::io::BufRead as _;
 use std::sync::Arc;
 
 use clap::{Arg, ArgMatches, Command, value_parser};
+use cli::flags::{Given as _, number, rest, switch};
+use cli::line::{Line, Syntax};
+use cli::{CommandError, EXIT_INTERRUPTED, say};
 use client::Channel;
 use client::watch::Watch;
 use proto::error;
@@ -13,10 +16,7 @@ use tokio::sync::{broadcast, mpsc};
 
 use super::session::Session;
 use super::{end_of_prefix, txn};
-use crate::flags::{Given as _, number, rest, switch};
-use crate::line::{Line, Syntax};
-use crate::print::{Printer, say};
-use crate::{CommandError, EXIT_INTERRUPTED};
+use crate::print::Printer;
 
 /// Lines and requests for progress that wait. The reader of standard input waits when it is full.
 const WAITING_MAX: usize = 16;

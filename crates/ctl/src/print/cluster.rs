@@ -220,7 +220,7 @@ impl Printable for Vec<Health> {
                 ),
                 error => {
                     // Both streams may end in one log, which keeps the order of the lines.
-                    super::write_bytes(&std::mem::take(&mut out.0));
+                    cli::output::write_bytes(&std::mem::take(&mut out.0));
                     eprintln!("{endpoint} is unhealthy: failed to commit proposal: {error}");
                 }
             }

@@ -1,7 +1,7 @@
 //! Results of the offline tools: one row of columns. Source: upstream `etcdutl/etcdutl/printer*.go`.
 
-use super::say;
-use crate::CommandError;
+use cli::CommandError;
+use cli::say;
 
 /// One printed value, with its name for people, its names for programs, and its forms.
 pub(crate) struct Column {
@@ -161,6 +161,6 @@ mod tests {
         ];
         assert_eq!(text(Printer::Table), lines.join("\n"));
         let refused = Printer::Protobuf.text(&columns()).expect_err("no text");
-        assert_eq!(refused.code, crate::EXIT_BAD_FEATURE);
+        assert_eq!(refused.code, cli::EXIT_BAD_FEATURE);
     }
 }

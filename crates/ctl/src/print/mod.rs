@@ -11,26 +11,18 @@ pub(crate) mod columns;
 pub(crate) mod json;
 mod kv;
 mod lease;
-mod progress;
 mod table;
 
-use std::io::Write;
-
+use cli::CommandError;
 use proto::etcdserverpb::ResponseHeader;
-
-use crate::CommandError;
 
 pub(crate) use auth::{AuthChanged, RoleOf, UserOf};
 pub(crate) use cluster::{Downgraded, HashOf, Health, LeaderMoved, MemberChanged, StatusOf};
 pub(crate) use lease::Revoked;
-pub(crate) use progress::Progress;
-
-/// The status that a shell reports for a program that the signal SIGPIPE ends, as it ends etcd's.
-const EXIT_BROKEN_PIPE: i32 = 141;
 
 /// The formats of `--write-out`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Format {
+pub enum Format {
     Simple,
     Fields,
     Json,
@@ -62,46 +54,6 @@ impl Out {
     pub(crate) fn line(&mut self, bytes: &[u8]) {
         self.0.extend_from_slice(bytes);
         self.0.push(b'\n');
-    }
-}
-
-/// As `println!`, for a reader that may leave early, as in `etcdctl ls | head -1`.
-macro_rules! say {
-    ($($text:tt)*) => { $crate::print::write_line(format_args!($($text)*)) };
-}
-pub(crate) use say;
-
-/// As [`say`], without the end of the line.
-macro_rules! show {
-    ($($text:tt)*) => { $crate::print::write_text(format_args!($($text)*)) };
-}
-pub(crate) use show;
-
-pub(crate) fn write_line(text: std::fmt::Arguments<'_>) {
-    let mut out = std::io::stdout().lock();
-    written(writeln!(out, "{text}"));
-}
-
-pub(crate) fn write_text(text: std::fmt::Arguments<'_>) {
-    let mut out = std::io::stdout().lock();
-    written(write!(out, "{text}").and_then(|()| out.flush()));
-}
-
-pub(crate) fn write_bytes(bytes: &[u8]) {
-    written(std::io::stdout().lock().write_all(bytes));
-}
-
-/// Ends the program when standard output takes no more.
-fn written(outcome: std::io::Result<()>) {
-    match outcome {
-        Ok(()) => {}
-        Err(why) if why.kind() == std::io::ErrorKind::BrokenPipe => {
-            std::process::exit(EXIT_BROKEN_PIPE);
-        }
-        Err(why) => {
-            eprintln!("Error: write /dev/stdout: {why}");
-            std::process::exit(1);
-        }
     }
 }
 
@@ -147,9 +99,7 @@ impl Printer {
 
     /// Prints an answer.
     pub(crate) fn print(self, answer: &impl Printable) -> Result<(), CommandError> {
-        let text = self.text(answer)?;
-        let mut out = std::io::stdout().lock();
-        written(out.write_all(&text).and_then(|()| out.flush()));
+        cli::output::write_bytes(&self.text(answer)?);
         Ok(())
     }
 
@@ -212,19 +162,4 @@ fn hex(bytes: &[u8]) -> Vec<u8> {
 
 fn quoted(text: &str) -> String {
     go::quote(text.as_bytes())
-}
-
-/// Anybody who may write a key chooses these texts, so none may steer the terminal.
-pub(crate) fn harmless(text: &str) -> String {
-    let steers = |letter: char| {
-        letter.is_control() || matches!(letter, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-    };
-    let escaped = |letter: char| {
-        if steers(letter) {
-            letter.escape_default().to_string()
-        } else {
-            letter.to_string()
-        }
-    };
-    text.chars().map(escaped).collect()
 }

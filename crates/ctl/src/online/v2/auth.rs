@@ -1,6 +1,8 @@
 //! `user`, `role` and `auth`: who may do what.
 
 use clap::{ArgMatches, Command};
+use cli::flags::{Given as _, repeated, rest, switch, text};
+use cli::{CommandError, say, show, terminal};
 use http::{Method, StatusCode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -8,9 +10,6 @@ use serde_json::{Value, json};
 
 use super::keys::canonical;
 use super::session::{BAD_ARGS, Call, Error, Session, name_and_password, parse};
-use crate::flags::{Given as _, repeated, rest, switch, text};
-use crate::print::{say, show};
-use crate::{CommandError, terminal};
 
 /// A role as servers describe it.
 #[derive(Debug, Default, Deserialize, PartialEq)]

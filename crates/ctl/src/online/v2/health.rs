@@ -4,14 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{ArgMatches, Command};
+use cli::flags::{Given as _, rest, switch};
+use cli::{CommandError, say};
 use http::Response;
 use serde_json::Value;
 
 use super::members::{Member, Members};
 use super::session::{NOT_HEALTHY, SERVER_ERROR, Session};
-use crate::CommandError;
-use crate::flags::{Given as _, rest, switch};
-use crate::print::say;
 
 /// Pause between two rounds with `--forever`.
 const PAUSE: Duration = Duration::from_secs(10);

@@ -3,14 +3,13 @@
 use std::io::Read as _;
 
 use clap::{ArgMatches, Command};
+use cli::flags::{Given as _, number, rest, switch, text};
+use cli::{CommandError, say};
 use go::url::{escaped_path, query_escape};
 use http::Method;
 
 use super::node::{KeysResponse, Node};
 use super::session::{BAD_ARGS, Call, SERVER_ERROR, Session, wrong};
-use crate::CommandError;
-use crate::flags::{Given as _, number, rest, switch, text};
-use crate::print::say;
 
 pub(super) fn commands() -> Vec<Command> {
     let command = |name, usage: &str, about| {

@@ -1,15 +1,14 @@
 //! `member`: shows and changes the members of the cluster.
 
 use clap::{ArgMatches, Command};
+use cli::flags::{Given as _, rest};
+use cli::{CommandError, say};
 use client::Url;
 use http::{Method, StatusCode};
 use serde::Deserialize;
 use serde_json::json;
 
 use super::session::{BAD_ARGS, Call, Error, Session, parse};
-use crate::CommandError;
-use crate::flags::{Given as _, rest};
-use crate::print::say;
 
 /// A member as servers describe it.
 #[derive(Debug, Default, Deserialize)]

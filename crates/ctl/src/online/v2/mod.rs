@@ -14,13 +14,12 @@ mod session;
 mod watch;
 
 use clap::{ArgMatches, Command};
+use cli::flags::Given as _;
+use cli::line::{Line, Mistake};
+use cli::usage::Groups;
+use cli::{CommandError, flags, say, show, usage};
 
-use crate::flags::Given as _;
-use crate::line::{Line, Mistake};
 use crate::offline::backup;
-use crate::print::{say, show};
-use crate::usage::Groups;
-use crate::{CommandError, flags, usage};
 
 /// Exit code for an unknown command.
 const EXIT_UNKNOWN: u8 = 3;
@@ -128,7 +127,7 @@ async fn run_command(name: &str, given: &ArgMatches) -> Result<(), CommandError>
 mod tests {
     use super::*;
 
-    use crate::line::Syntax;
+    use cli::line::Syntax;
 
     fn read(line: &str) -> Line {
         let words: Vec<_> = line.split(' ').map(Into::into).collect();

@@ -1,12 +1,12 @@
 //! Keys and directories in answers, and their three forms of output.
 
 use bytes::Bytes;
+use cli::say;
 use http::{Response, StatusCode};
 use serde::Deserialize;
 
 use super::session::{Error, parse};
 use crate::print::json::{self, Object};
-use crate::print::say;
 
 /// The answer to a request about keys.
 #[derive(Debug, Deserialize)]

@@ -8,6 +8,8 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use clap::{Arg, ArgMatches};
+use cli::flags::{Given as _, duration, switch, text};
+use cli::{CommandError, terminal};
 use client::http1::{self, Http};
 use client::{Endpoint, TlsOptions, shuffle};
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
@@ -15,9 +17,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::members::Members;
-use crate::flags::{Given as _, duration, switch, text};
 use crate::online::session::discovered;
-use crate::{CommandError, terminal};
 
 /// Exit codes. Source: upstream 3.4 `etcdctl/ctlv2/command/error.go`.
 pub(super) const BAD_ARGS: u8 = 1;

@@ -3,14 +3,13 @@
 use std::ffi::OsString;
 
 use clap::{Arg, ArgMatches, Command, value_parser};
+use cli::flags::{Given as _, number, rest, switch};
+use cli::{CommandError, os_error, say};
 use http::Method;
 
 use super::keys::path;
 use super::node::{KeysResponse, Node};
 use super::session::{BAD_ARGS, Call, SERVER_ERROR, Session, wrong};
-use crate::flags::{Given as _, number, rest, switch};
-use crate::print::say;
-use crate::{CommandError, os_error};
 
 pub(super) fn commands() -> [Command; 2] {
     let command = |name, usage: &str, about| {

@@ -1,0 +1,62 @@
+//! Writes to standard output, whose reader may exit early.
+
+use std::io::Write as _;
+
+/// The status that a shell reports for a program that the signal SIGPIPE ends, as it ends etcd's.
+const EXIT_BROKEN_PIPE: i32 = 141;
+
+/// As `println!`, for a reader that may leave early, as in `etcdctl ls | head -1`.
+#[macro_export]
+macro_rules! say {
+    ($($text:tt)*) => { $crate::output::write_line(format_args!($($text)*)) };
+}
+
+/// As [`say`], without the end of the line.
+#[macro_export]
+macro_rules! show {
+    ($($text:tt)*) => { $crate::output::write_text(format_args!($($text)*)) };
+}
+
+pub fn write_line(text: std::fmt::Arguments<'_>) {
+    let mut out = std::io::stdout().lock();
+    written(writeln!(out, "{text}"));
+}
+
+pub fn write_text(text: std::fmt::Arguments<'_>) {
+    let mut out = std::io::stdout().lock();
+    written(write!(out, "{text}").and_then(|()| out.flush()));
+}
+
+pub fn write_bytes(bytes: &[u8]) {
+    let mut out = std::io::stdout().lock();
+    written(out.write_all(bytes).and_then(|()| out.flush()));
+}
+
+/// Ends the program when standard output takes no more.
+fn written(outcome: std::io::Result<()>) {
+    match outcome {
+        Ok(()) => {}
+        Err(why) if why.kind() == std::io::ErrorKind::BrokenPipe => {
+            std::process::exit(EXIT_BROKEN_PIPE);
+        }
+        Err(why) => {
+            eprintln!("Error: write /dev/stdout: {why}");
+            std::process::exit(1);
+        }
+    }
+}
+
+/// Anybody who may write a key chooses these texts, so none may steer the terminal.
+pub fn harmless(text: &str) -> String {
+    let steers = |letter: char| {
+        letter.is_control() || matches!(letter, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    };
+    let escaped = |letter: char| {
+        if steers(letter) {
+            letter.escape_default().to_string()
+        } else {
+            letter.to_string()
+        }
+    };
+    text.chars().map(escaped).collect()
+}

@@ -1,0 +1,139 @@
+//! `backup list`: shows what can be restored, from the names of the objects.
+
+use backup::{History, Line, Point};
+use clap::{ArgMatches, Command};
+use cli::flags::Given as _;
+use cli::{CommandError, say};
+use serde_json::{Value, json};
+use storage::human::size;
+
+use super::source::{self, Source};
+use super::times::show;
+
+pub(super) fn command() -> Command {
+    Command::new("list")
+        .about("Shows what can be restored, from when to when")
+        .override_usage("quorate backup list --from URL [flags]")
+        .after_help("-w json prints it for programs. No key is needed. The exit status is 1 if the names show damage.")
+}
+
+pub(super) fn run(given: &ArgMatches) -> Result<(), CommandError> {
+    let is_json = match given.text("write-out") {
+        "json" => true,
+        "simple" | "table" => false,
+        _ => {
+            return Err(CommandError::bad_feature(
+                "backup list writes simple or json",
+            ));
+        }
+    };
+    let (source, wanted) = (Source::open(given)?, source::line(given));
+    let lines = source.inventory.lines.iter();
+    let lines = lines.filter(|(line, _)| wanted.is_none_or(|number| number == line.number));
+    let is_sound = (lines.clone()).all(|(_, history)| history.problems().is_empty());
+    if is_json {
+        say!(
+            "{}",
+            json!({ "lines": lines.map(to_json).collect::<Vec<_>>() })
+        );
+    } else {
+        say!("{}", lines.map(to_text).collect::<Vec<_>>().join("\n\n"));
+    }
+    if source.inventory.omitted.count > 0 {
+        eprintln!(
+            "warning: the place has {} objects, of which {} are not shown; unless it is append-only, check that the members may delete there",
+            source.inventory.count(),
+            source.inventory.omitted.count
+        );
+    }
+    match is_sound && !source.has_damaged_copy {
+        true => Ok(()),
+        false => Err(
+            "the backups are damaged; the listed moments can still be restored"
+                .to_owned()
+                .into(),
+        ),
+    }
+}
+
+fn is_encrypted(history: &History) -> bool {
+    history.objects.keys().any(|object| object.is_encrypted)
+}
+
+fn to_text((line, history): (&Line, &History)) -> String {
+    let mut rows = vec![format!(
+        "line {} of cluster {:x}: {} in {} objects{}",
+        line.number,
+        line.cluster_id,
+        size(history.bytes()),
+        history.objects.len(),
+        match (
+            is_encrypted(history),
+            history.objects.keys().all(|object| object.is_encrypted)
+        ) {
+            (true, true) => ", encrypted",
+            (true, false) => ", partly encrypted",
+            (false, _) => "",
+        }
+    )];
+    let spans = history.spans();
+    for span in &spans {
+        let (from, to) = (span.from.text(&show), span.to.text(&show));
+        rows.push(match span.from.index == span.to.index {
+            true => format!("  the moment  {from}"),
+            false => format!("  any moment  from {from}\n              to   {to}"),
+        });
+    }
+    if spans.is_empty() {
+        rows.push("  nothing can be restored: there is no complete base".to_owned());
+    }
+    if let Some(base) = history.bases().last() {
+        rows.push(format!(
+            "  last base   {}, {} keys",
+            base.at.text(&show),
+            base.keys
+        ));
+    }
+    let proof = history.proof().map(|(_, time_ms)| show(time_ms));
+    rows.push(format!(
+        "  last proof  {}",
+        proof.as_deref().unwrap_or("none")
+    ));
+    rows.extend(history.jumps().iter().map(|jump| {
+        let (after, to) = (jump.after.text(&show), show(jump.to_ms));
+        format!("  clock       went back to {to} after {after}")
+    }));
+    rows.extend(
+        history
+            .findings()
+            .map(|found| format!("  alarm       {found}")),
+    );
+    if history.is_stale() {
+        rows.push("  STALE       the uploads of a later leader are not here".to_owned());
+    }
+    let problems = history.problems().into_iter();
+    rows.extend(problems.map(|problem| format!("  DAMAGE      {}", problem.text(&show))));
+    rows.join("\n")
+}
+
+fn to_json((line, history): (&Line, &History)) -> Value {
+    let time = |ms| go::rfc3339::micros(std::time::Duration::from_millis(ms)).to_string();
+    let point =
+        |at: Point| json!({ "time": time(at.time_ms), "revision": at.revision, "index": at.index });
+    let spans = history.spans().into_iter();
+    let spans = spans.map(|span| json!({ "from": point(span.from), "to": point(span.to) }));
+    let problems = history.problems().into_iter();
+    json!({
+        "line": line.number,
+        "cluster": format!("{:x}", line.cluster_id),
+        "bytes": history.bytes(),
+        "objects": history.objects.len(),
+        "encrypted": is_encrypted(history),
+        "spans": spans.collect::<Vec<_>>(),
+        "bases": history.bases().iter().map(|base| point(base.at)).collect::<Vec<_>>(),
+        "proof": history.proof().map(|(_, time_ms)| time(time_ms)),
+        "alarms": history.findings().map(|found| json!({ "index": found.index, "member": format!("{:x}", found.member) })).collect::<Vec<_>>(),
+        "stale": history.is_stale(),
+        "damage": problems.map(|problem| problem.text(&show)).collect::<Vec<_>>(),
+    })
+}

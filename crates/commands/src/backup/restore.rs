@@ -1,0 +1,195 @@
+//! `backup restore`: creates the data directory of a new cluster's member, or a snapshot file. All or
+//! nothing, as `snapshot restore`.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use backup::{Plan, Target};
+use clap::{ArgMatches, Command};
+use cli::flags::{Given as _, switch, text, unsigned};
+use cli::{CommandError, say};
+use ctl::initial_cluster;
+use ctl::restore::{FOUNDING_TERM, fill_log, refuse_used};
+use state::membership::{Member, id_to_hex};
+use storage::datadir::{DataDir, Layout, Permissions, State};
+use storage::disk::OsDisk;
+use storage::wal::{self, Identity};
+
+use super::bump::Bump;
+use super::founding::{Founding, flags};
+use super::snapshot;
+use super::source::{self, Source, is_given, local};
+
+const PEER_URL: &str = "http://localhost:2380";
+/// Leaves room for more restores, and for all writes.
+const BUMP_MAX: u64 = 1 << 50;
+
+pub(super) fn command() -> Command {
+    Command::new("restore")
+        .about("Makes a data directory or a snapshot file of a point; without --at or --revision, of the newest")
+        .override_usage("quorate backup restore --from URL [--at TIME | --revision N] --data-dir DIR [flags]")
+        .args([
+            text("data-dir", "the new member's data directory; it must be empty, or not exist"),
+            text("wal-dir", "its log directory, if that is elsewhere"),
+            text("snapshot", "write this file for `etcdutl snapshot restore`, instead of a data directory"),
+            text("name", "the new member's name").default_value("default"),
+            text("initial-cluster", "all members of the new cluster, as NAME=PEER-URL,… (default: this one alone)"),
+            text("initial-advertise-peer-urls", "this member's peer URLs (default: those in --initial-cluster, or http://localhost:2380)"),
+            text("initial-cluster-token", "token of the new cluster").default_value("etcd-cluster"),
+            unsigned("bump-revision", "add this to the revision and compact, so that clients with a cache notice; 0 keeps the history. Without the flag it is added as often as it takes to pass all lines")
+                .default_value("1000000000"),
+            switch("dry-run", "show what would be read, try the key, and write nothing"),
+        ])
+}
+
+fn members(given: &ArgMatches) -> Result<(Vec<Member>, u64), String> {
+    let (name, token) = (given.text("name"), given.text("initial-cluster-token"));
+    let (mut cluster, mut urls) = (
+        given.text("initial-cluster").to_owned(),
+        given.text("initial-advertise-peer-urls").to_owned(),
+    );
+    if urls.is_empty() {
+        let pairs = cluster.split(',').filter_map(|pair| pair.split_once('='));
+        let own = pairs
+            .filter(|(other, _)| *other == name)
+            .map(|(_, url)| url.to_owned());
+        urls = own
+            .reduce(|all, url| all + "," + &url)
+            .unwrap_or(PEER_URL.to_owned());
+    }
+    if cluster.is_empty() {
+        let pairs: Vec<_> = urls.split(',').map(|url| format!("{name}={url}")).collect();
+        cluster = pairs.join(",");
+    }
+    initial_cluster::members(&cluster, token, name, &urls)
+}
+
+/// The path that a flag gives to write to.
+fn target(given: &ArgMatches, flag: &str) -> Result<Option<PathBuf>, CommandError> {
+    let why = match given.text(flag) {
+        "" => return Ok(None),
+        "-" => "standard output can't be used; name a path",
+        path if Path::new(path).starts_with("~") => "the shell has not replaced the ~; write $HOME",
+        path => return Ok(Some(path.into())),
+    };
+    Err(CommandError::bad_args(format!("--{flag}: {why}")))
+}
+
+pub(super) fn run(given: &ArgMatches) -> Result<(), CommandError> {
+    let path = |flag| target(given, flag);
+    let (wish, bump) = (source::wish(given)?, given.unsigned("bump-revision"));
+    if bump > BUMP_MAX {
+        return Err(CommandError::bad_args(format!(
+            "--bump-revision is at most {BUMP_MAX}"
+        )));
+    }
+    let (members, own) = members(given).map_err(CommandError::bad_args)?;
+    let (wal_dir, file, is_dry) = (path("wal-dir")?, path("snapshot")?, given.is_on("dry-run"));
+    let layout = path("data-dir")?.map(|dir| Layout::new(dir, wal_dir.clone()));
+    match (&layout, &file) {
+        (Some(layout), None) => {
+            refuse_used(layout, wal_dir.as_deref(), &["lost+found"]).map_err(|why| {
+                format!("{why}; stop the member and move its directory aside, or name a new one")
+            })?
+        }
+        (None, Some(file)) if !is_given(given, "initial-cluster") => snapshot::refuse_used(file)?,
+        (None, None) if is_dry => {}
+        _ => {
+            return Err(CommandError::bad_args(
+                "say where the data goes: either --data-dir DIR with the flags of its cluster, or --snapshot FILE",
+            ));
+        }
+    }
+    let mut source = Source::open_for(given, wish)?;
+    source.allows_unverified = given.is_on("allow-unverified");
+    let plan = source.plan(wish)?;
+    let bump = match is_given(given, "bump-revision") {
+        true => Bump::Exactly(bump),
+        false => Bump::Beyond(source.inventory.revision_max(), bump),
+    };
+    let tried = backup::try_key(&source.archive, &plan);
+    tried.map_err(|failure| source.explain(&failure))?;
+    match (layout, file) {
+        (Some(layout), _) if !is_dry => Ok(create(
+            &source,
+            &plan,
+            layout,
+            &Founding { members, own, bump },
+        )?),
+        (_, Some(file)) if !is_dry => Ok(snapshot::write(&source, &plan, &file, bump)?),
+        _ => {
+            let word = if wish.target == Target::Newest {
+                "point:  "
+            } else {
+                "at most:"
+            };
+            say!("{word} {}", plan.until.text(&super::times::show));
+            say!("Nothing was written, because of --dry-run.");
+            Ok(())
+        }
+    }
+}
+
+fn create(source: &Source, plan: &Plan, layout: Layout, founding: &Founding) -> Result<(), String> {
+    let dir = layout.data_dir().to_owned();
+    let data_dir = DataDir::acquire(Arc::new(OsDisk), layout, Permissions::Warn);
+    let mut data_dir = data_dir.map_err(|fault| fault.to_string())?;
+    if data_dir.state() != State::Fresh {
+        return Err(format!("a member has begun to use {}", dir.display()));
+    }
+    for warning in data_dir.warnings() {
+        eprintln!("warning: {warning}");
+    }
+    let filled = fill(source, plan, &mut data_dir, founding);
+    let (flags, cluster_id) = filled.map_err(|why| match data_dir.abandon() {
+        Ok(()) => format!("{why}\nNothing was written to {}.", dir.display()),
+        Err(left) => format!("{why}\nand it could not be cleaned up: {left}"),
+    })?;
+    advise(&dir, founding, cluster_id, &flags);
+    Ok(())
+}
+
+/// Returns the flags that give the same result again, and the new cluster's id.
+fn fill(
+    source: &Source,
+    plan: &Plan,
+    data_dir: &mut DataDir,
+    founding: &Founding,
+) -> Result<(String, u64), String> {
+    let Founding { members, own, bump } = founding;
+    let store = data_dir.begin_restore().map_err(|fault| local(&fault))?;
+    let restored = source.restore(plan, Arc::new(OsDisk), &store, *own as u32)?;
+    let (at, bump) = (restored.at, bump.at(restored.at.revision));
+    founding.refuse_late(&source.inventory, plan.line, &restored)?;
+    let identity = Identity {
+        cluster_id: founding.cluster_id(plan.line, at, bump),
+        member_id: *own,
+    };
+    let created = data_dir.create(identity, wal::Options::default(), |wal, _| {
+        restored.found(members, FOUNDING_TERM, bump)?;
+        fill_log(wal, members)
+    });
+    created.map_err(|fault| local(&fault))?;
+    super::bump::say(at.revision, bump);
+    Ok((flags(plan.line, at, bump), identity.cluster_id))
+}
+
+fn advise(dir: &Path, founding: &Founding, cluster_id: u64, flags: &str) {
+    let own = founding
+        .members
+        .iter()
+        .find(|member| member.id == founding.own);
+    let (own, dir) = (own.expect("it is one of them"), dir.display());
+    say!(
+        "Restored {dir}: member {} ({}) of the new cluster {}. Start it with this name and directory.",
+        own.name,
+        own.peer_urls().join(","),
+        id_to_hex(cluster_id)
+    );
+    if founding.members.len() > 1 {
+        say!("The other members need the same point: restore them with {flags}.");
+    }
+    if rustix::process::geteuid().is_root() {
+        say!("For etcd.service, first run: chown -R etcd:etcd {dir}");
+    }
+}

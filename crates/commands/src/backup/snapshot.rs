@@ -1,0 +1,89 @@
+//! Writes a restored point as the file of `etcdctl snapshot save`.
+
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::ops::ControlFlow;
+use std::path::Path;
+use std::sync::Arc;
+
+use backup::Plan;
+use cli::{Progress, say};
+use ctl::backend::{self, Visit};
+use sha2::{Digest as _, Sha256};
+use state::ReadView;
+use storage::bolt::Planner;
+use storage::disk::{OsDiskUnsynced, parent_of};
+use storage::fault::Fault;
+
+use super::bump::Bump;
+use super::scratch::Scratch;
+use super::source::{Source, local, share};
+
+pub(super) fn refuse_used(file: &Path) -> Result<(), String> {
+    match file.symlink_metadata() {
+        Ok(_) => Err(format!(
+            "{} exists; remove it, or name a new file",
+            file.display()
+        )),
+        Err(_) => Ok(()),
+    }
+}
+
+pub(super) fn write(source: &Source, plan: &Plan, file: &Path, bump: Bump) -> Result<(), String> {
+    let scratch = Scratch::new(parent_of(file))?;
+    let restored = source.restore(plan, Arc::new(OsDiskUnsynced), &scratch.dir, 0)?;
+    let (new, bump) = (scratch.dir.join("snapshot"), bump.at(restored.at.revision));
+    write_rows(&restored.view(), bump, &new).map_err(|fault| local(&fault))?;
+    refuse_used(file)?;
+    let finish = || {
+        let (mut new_file, mut hash) = (
+            File::options().read(true).append(true).open(&new)?,
+            Sha256::new(),
+        );
+        io::copy(&mut new_file, &mut hash)?;
+        new_file.write_all(&hash.finalize())?;
+        new_file.sync_all()?;
+        fs::rename(&new, file)?;
+        File::open(parent_of(file))?.sync_all()
+    };
+    finish().map_err(|error| local(&Fault::write_failed(file.display(), &error)))?;
+    super::bump::say(restored.at.revision, bump);
+    say!(
+        "Wrote {}. `etcdutl snapshot restore` makes a member of it.",
+        file.display()
+    );
+    Ok(())
+}
+
+fn write_rows(view: &ReadView, bump: u64, path: &Path) -> Result<(), Fault> {
+    let (planner, mut progress) = (Planner::new(&view.snapshot_buckets()), Progress::new());
+    let mut written = |done, total| {
+        progress.show(|| share("writing", done, total));
+        Ok(())
+    };
+    backend::write(path, planner, |visit| rows(view, bump, visit), &mut written)
+}
+
+/// The rows of the file, with the number of their bucket: no alarms, and the two rows of a bump.
+fn rows(view: &ReadView, bump: u64, visit: Visit<'_>) -> Result<(), Fault> {
+    let buckets = view.snapshot_buckets();
+    let mut visit = |bucket, key: &[u8], value: &[u8]| {
+        let number = buckets.iter().position(|name| *name == bucket);
+        visit(number.expect("it is listed"), key, value)
+    };
+    // Both come before the last row, which is the term.
+    let mut added = state::bump_rows(view.revision(), bump)?
+        .into_iter()
+        .peekable();
+    view.snapshot_rows(|bucket, key, value| {
+        let mut is_left_out = bucket == "alarm";
+        while let Some(row) = added.next_if(|row| (row.0, &row.1[..]) <= (bucket, key)) {
+            is_left_out |= (row.0, &row.1[..]) == (bucket, key);
+            visit(row.0, &row.1, &row.2)?;
+        }
+        match is_left_out {
+            true => ControlFlow::Continue(()),
+            false => visit(bucket, key, value),
+        }
+    })
+}

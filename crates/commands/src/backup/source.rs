@@ -1,0 +1,350 @@
+//! Opens the repository that the flags name, finds their point in it, and explains what goes wrong.
+
+use std::borrow::Cow;
+use std::path::Path;
+use std::sync::Arc;
+
+use archive::{Access, Archive, Identity, Location};
+use backup::{
+    Failure, Inventory, Line, Occurrence, Plan, Refusal, Restored, Scope, Site, Store as _, Target,
+    Wish,
+};
+use clap::ArgMatches;
+use clap::parser::ValueSource;
+use cli::flags::Given as _;
+use cli::{CommandError, Progress, say};
+use storage::disk::Disk;
+use storage::fault::{Fault, FaultKind};
+use storage::human::size;
+
+use super::times::{self, show};
+
+/// Clocks that differ by less than this get no remark.
+const CLOCKS_MS: u64 = 3_000;
+
+/// A repository, as it was listed.
+pub(super) struct Source {
+    pub(super) archive: Archive,
+    pub(super) inventory: Inventory,
+    /// The names in one copy show damage, which `inventory` may hide.
+    pub(super) has_damaged_copy: bool,
+    /// See [`archive::Listing`].
+    pub(super) copies: Vec<(Archive, Result<Inventory, String>)>,
+    has_identity: bool,
+    /// See the flag `--allow-unverified`.
+    pub(super) allows_unverified: bool,
+}
+
+pub(super) fn is_given(given: &ArgMatches, flag: &str) -> bool {
+    given
+        .value_source(flag)
+        .is_some_and(|source| source != ValueSource::DefaultValue)
+}
+
+/// The value of a member's variable, which counts without the flag.
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+fn repeated<'g>(given: &'g ArgMatches, flag: &str) -> impl Iterator<Item = &'g String> {
+    given.get_many(flag).into_iter().flatten()
+}
+
+pub(super) fn urls(given: &ArgMatches) -> Vec<String> {
+    let mut urls: Vec<String> = repeated(given, "from").cloned().collect();
+    urls.extend(variable("ETCD_BACKUP_URL").filter(|_| urls.is_empty()));
+    urls
+}
+
+pub(super) fn line(given: &ArgMatches) -> Option<u32> {
+    is_given(given, "line").then(|| u32::try_from(given.unsigned("line")).unwrap_or(u32::MAX))
+}
+
+/// The point that the flags name.
+pub(super) fn wish(given: &ArgMatches) -> Result<Wish, CommandError> {
+    let named = ["at", "revision", "index"].map(|flag| is_given(given, flag));
+    let target = match named {
+        [false, false, false] => Target::Newest,
+        [true, false, false] => {
+            let time = times::read(given.text("at"), &chrono::Local, times::now());
+            Target::Time(time.map_err(|why| CommandError::bad_args(format!("--at: {why}")))?)
+        }
+        [false, true, false] => match i64::try_from(given.unsigned("revision")) {
+            Ok(revision @ 1..) => Target::Revision(revision),
+            _ => return Err(CommandError::bad_args("--revision: revisions count from 1")),
+        },
+        [false, false, true] => Target::Index(given.unsigned("index")),
+        _ => {
+            return Err(CommandError::bad_args(
+                "give only one of --at, --revision and --index",
+            ));
+        }
+    };
+    let occurrence = match given.text("occurrence") {
+        "" => None,
+        "earlier" => Some(Occurrence::Earlier),
+        "later" => Some(Occurrence::Later),
+        _ => return Err(CommandError::bad_args("--occurrence is earlier or later")),
+    };
+    Ok(Wish {
+        target,
+        line: line(given),
+        occurrence,
+    })
+}
+
+/// A line of progress in bytes.
+pub(super) fn share(doing: &str, done: u64, total: u64) -> String {
+    let percent = done * 100 / total.max(1);
+    format!("{doing}: {percent}% ({} of {})", size(done), size(total))
+}
+
+/// Returns a function that takes the bytes done since its last call, and sometimes prints their sum.
+pub(super) fn progress(doing: &str, total: u64) -> impl FnMut(u64) -> Result<(), Fault> {
+    let (mut done, mut progress) = (0, Progress::new());
+    move |bytes| {
+        done = total.min(done + bytes);
+        progress.show(|| share(doing, done, total));
+        Ok(())
+    }
+}
+
+/// A fault of this machine. Its own advice is for a member.
+pub(super) fn local(fault: &Fault) -> String {
+    match fault.kind() {
+        FaultKind::NoSpace => format!(
+            "{}; the disk is full. Free some space, or use another one; temporary files go where TMPDIR says",
+            fault.finding()
+        ),
+        _ => fault.finding().to_owned(),
+    }
+}
+
+fn bytes_of(plan: &Plan) -> u64 {
+    let objects = plan.base.parts.iter().chain(&plan.pieces);
+    objects.map(|object| object.size).sum()
+}
+
+impl Source {
+    pub(super) fn open(given: &ArgMatches) -> Result<Source, CommandError> {
+        Source::open_scope(given, Scope::All)
+    }
+
+    /// Skips the log long before the target, of which an append-only bucket has millions of objects.
+    pub(super) fn open_for(given: &ArgMatches, wish: Wish) -> Result<Source, CommandError> {
+        if urls(given).len() > 1 {
+            return Source::open(given);
+        }
+        let source = Source::open_scope(given, Scope::Since(wish.target))?;
+        let skipped = &source.inventory.omitted.log_before;
+        let is_in_scope = |plan: Plan| skipped.get(&plan.line) <= Some(&plan.base.at.index);
+        if skipped.is_empty() || backup::plan(&source.inventory, wish).is_ok_and(is_in_scope) {
+            return Ok(source);
+        }
+        Source::open(given)
+    }
+
+    fn open_scope(given: &ArgMatches, scope: Scope) -> Result<Source, CommandError> {
+        let urls = urls(given);
+        let bad =
+            |flag: &'static str| move |why| CommandError::bad_args(format!("--{flag}: {why}"));
+        let copies = urls.iter().map(|url| Location::parse(url));
+        let copies = copies.collect::<Result<Vec<_>, _>>().map_err(bad("from"))?;
+        if copies.is_empty() {
+            return Err(CommandError::bad_args(
+                "name the backups with --from URL; it is the members' ETCD_BACKUP_URL",
+            ));
+        }
+        let mut identities = Vec::new();
+        for file in repeated(given, "identity") {
+            let file = if file == "-" { "/dev/stdin" } else { file };
+            identities.extend(Identity::read_all(Path::new(file)).map_err(bad("identity"))?);
+        }
+        let file = Some(given.text("credentials-file").to_owned()).filter(|file| !file.is_empty());
+        let file = file.or_else(|| variable("ETCD_BACKUP_CREDENTIALS_FILE"));
+        let uses_metadata = match is_given(given, "use-metadata") {
+            true => given.is_on("use-metadata"),
+            false => variable("ETCD_BACKUP_USE_METADATA").and_then(go::read_bool) == Some(true),
+        };
+        let access = Access {
+            variables: config::Env::of_this_process().env,
+            file: file.map(Into::into),
+            uses_metadata,
+        };
+        let has_identity = !identities.is_empty();
+        let archive = Archive::reader(copies, &access, identities)?;
+        let listing = archive.listing(scope)?;
+        let lines: Vec<_> = listing.all.lines.keys().collect();
+        let are_rivals = |pair: &&[&Line]| pair[0].number == pair[1].number && urls.len() > 1;
+        if let Some(pair) = lines.windows(2).find(are_rivals) {
+            let (one, other) = (pair[0].cluster_id, pair[1].cluster_id);
+            return Err(format!("--from names the backups of two clusters, {one:x} and {other:x}; repeat it only for copies").into());
+        }
+        if let Some((line, index)) = listing.all.omitted.horizon {
+            eprintln!(
+                "warning: the {} objects don't fit into this program's memory; all up to index {index} of line {} are ignored. Give it \
+                 more memory to reach them",
+                listing.all.count(),
+                line.number
+            );
+        }
+        let source = Source {
+            has_damaged_copy: super::copies::compare(&listing),
+            archive,
+            inventory: listing.all,
+            copies: listing.copies,
+            has_identity,
+            allows_unverified: false,
+        };
+        source.with_line(line(given))
+    }
+
+    /// One of the copies, on its own.
+    pub(super) fn alone(&self, archive: &Archive, inventory: Inventory) -> Source {
+        Source {
+            archive: archive.clone(),
+            inventory,
+            has_damaged_copy: false,
+            copies: Vec::new(),
+            has_identity: self.has_identity,
+            allows_unverified: self.allows_unverified,
+        }
+    }
+
+    /// Checks that it has the line of this number, or any line.
+    pub(super) fn with_line(self, number: Option<u32>) -> Result<Source, CommandError> {
+        let lines = &self.inventory.lines;
+        let why = match number {
+            _ if lines.is_empty() && self.archive.location().to_string().contains("v1-line") => {
+                "this is the folder of one line; name the folder above it".to_owned()
+            }
+            _ if lines.is_empty() => Refusal::Empty(self.inventory.nested).text(&show),
+            Some(number) if !lines.keys().any(|line| line.number == number) => {
+                Refusal::NoLine(number).text(&show)
+            }
+            _ => return Ok(self),
+        };
+        Err(why.into())
+    }
+
+    /// Plans the way to a point, and prints it.
+    pub(super) fn plan(&self, wish: Wish) -> Result<Plan, CommandError> {
+        let plan = backup::plan(&self.inventory, wish).map_err(|why| match why {
+            Refusal::Outside(..) if self.inventory.lines.len() > 1 => {
+                why.text(&show)
+                    + "\nThat holds for one line; `quorate backup list` shows the others."
+            }
+            _ => why.text(&show),
+        })?;
+        let history = &self.inventory.lines[&plan.line];
+        let (newest, now) = (history.restorable().unwrap_or(plan.until), times::now());
+        if newest.time_ms > now + CLOCKS_MS {
+            let (newest, now) = (show(newest.time_ms), show(now));
+            eprintln!(
+                "warning: the clocks differ: the newest backup is from {newest}, and here it is {now}"
+            );
+        }
+        if let Target::Time(time) = wish.target {
+            if time > newest.time_ms.max(now) + CLOCKS_MS {
+                let (time, now, newest) = (show(time), show(now), newest.text(&show));
+                return Err(format!(
+                    "{time} is in the future: it is {now}. Check the zone. The newest point is {newest}, which is taken without --at"
+                )
+                .into());
+            }
+            say!("time:    {}", show(time));
+            if time > newest.time_ms {
+                say!(
+                    "         the backups have no change after {}",
+                    show(newest.time_ms)
+                );
+            }
+        }
+        say!(
+            "line:    {} of cluster {:x}",
+            plan.line.number,
+            plan.line.cluster_id
+        );
+        let before = self.inventory.newest(..plan.line);
+        if let Some((Line { number, .. }, end)) = before.filter(|_| wish.line.is_none()) {
+            say!(
+                "         if that is a trial cluster, add --line {number}, which ends at {}",
+                end.text(&show)
+            );
+        }
+        say!(
+            "base:    {}, {} keys",
+            plan.base.at.text(&show),
+            plan.base.keys
+        );
+        let objects = 1 + plan.base.parts.len() + plan.pieces.len();
+        say!("to read: {objects} objects, {}", size(bytes_of(&plan)));
+        Ok(plan)
+    }
+
+    /// Builds the state of a plan in `dir`, and prints its point.
+    pub(super) fn restore(
+        &self,
+        plan: &Plan,
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        salt: u32,
+    ) -> Result<Restored, String> {
+        let mut site = Site {
+            disk,
+            dir,
+            salt,
+            progress: &mut progress("restoring", bytes_of(plan)),
+        };
+        let mut plan = Cow::Borrowed(plan);
+        let mut restored = backup::restore(&self.archive, &plan, &mut site);
+        if matches!(restored, Err(Failure::Broken(_) | Failure::Wrong(_)))
+            && self.inventory.omitted.log_before.contains_key(&plan.line)
+        {
+            plan.to_mut().widen(self.archive.list()?);
+            restored = backup::restore(&self.archive, &plan, &mut site);
+        }
+        if let (Err(Failure::Wrong(problem)), true) = (&restored, self.allows_unverified) {
+            eprintln!("warning: the restored data may be wrong: {}", problem.what);
+            plan.to_mut().is_checked = false;
+            restored = backup::restore(&self.archive, &plan, &mut site);
+        }
+        for why in self.archive.bypassed() {
+            eprintln!("warning: {why}; another copy has made up for it");
+        }
+        let restored = restored.map_err(|failure| self.explain(&failure))?;
+        for damage in &restored.bypassed {
+            eprintln!("warning: {damage}; other objects have made up for it");
+        }
+        let keys = restored.view().readable_key_count();
+        say!("point:   {}, {keys} keys", restored.at.text(&show));
+        Ok(restored)
+    }
+
+    pub(super) fn explain(&self, failure: &Failure) -> String {
+        match failure {
+            Failure::Broken(problem) => problem.text(&show),
+            Failure::Wrong(problem) => {
+                let older = problem.good.map(|good| {
+                    format!(" An older base leads up to {}, which --index {} restores.", good.text(&show), good.index)
+                });
+                format!(
+                    "{}.{} Choose a point that `quorate backup verify` shows as right, or take a snapshot of a healthy member. \
+                     --allow-unverified restores this data anyway",
+                    problem.what,
+                    older.unwrap_or_default()
+                )
+            }
+            Failure::Locked if self.has_identity => {
+                "the backups are encrypted to another key than that of --identity. Compare `age-keygen -y FILE` with the members' \
+                 --backup-recipients; if that was changed, give the old key and the new one"
+                    .to_owned()
+            }
+            Failure::Locked => {
+                "the backups are encrypted; name the file of the secret key with --identity".to_owned()
+            }
+            Failure::Store(why) => why.clone(),
+            Failure::Site(fault) => local(fault),
+        }
+    }
+}

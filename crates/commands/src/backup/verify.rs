@@ -1,0 +1,135 @@
+//! `backup verify`: restores all that a repository has, and compares it with the hashes of the live data.
+
+use std::sync::Arc;
+
+use backup::{Failure, Refusal, Site};
+use clap::{ArgMatches, Command};
+use cli::{CommandError, say};
+use storage::disk::OsDiskUnsynced;
+
+use super::scratch::Scratch;
+use super::source::{self, Source, progress};
+use super::times::show;
+
+pub(super) fn command() -> Command {
+    Command::new("verify")
+        .about("Restores all backups in a temporary directory, and compares them with the live data's hashes")
+        .override_usage("quorate backup verify --from URL [flags]")
+        .after_help("It needs room for the data in $TMPDIR or /var/tmp. The exit status is 0 only if all is proven, of each copy.")
+}
+
+pub(super) fn run(given: &ArgMatches) -> Result<(), CommandError> {
+    let (all, urls) = (Source::open(given)?, source::urls(given));
+    let (scratch, wanted) = (Scratch::temporary()?, source::line(given));
+    if let [_] = urls[..] {
+        let damaged = "the backups are damaged; a copy of the repository, as a second --from, may make up for it";
+        prove(&all, wanted, &scratch, damaged)?;
+        say!("The backups are right.");
+        return Ok(());
+    }
+    // A copy that is behind may lack what another one needs.
+    let (mut failed, mut right, mut is_damaged) = (Vec::new(), None, false);
+    for (url, (archive, listed)) in urls.iter().zip(&all.copies) {
+        say!("copy {url}");
+        let own = listed.clone().map_err(CommandError::from);
+        let copy = own.and_then(|inventory| all.alone(archive, inventory).with_line(wanted));
+        if let Err(why) = copy.and_then(|copy| prove(&copy, wanted, &scratch, "it is damaged")) {
+            say!("  FAILED  {}", why.text);
+            failed.push(url.as_str());
+            is_damaged |= listed.is_ok();
+        } else if listed
+            .as_ref()
+            .is_ok_and(|own| !own.is_behind(&all.inventory))
+        {
+            right = Some(url);
+        }
+    }
+    if failed.is_empty() {
+        say!("The backups are right, in each copy.");
+        return Ok(());
+    }
+    let failed = failed.join(" and ");
+    if let Some(right) = right {
+        let advice = if is_damaged {
+            ", so copy from there what is damaged or missing"
+        } else {
+            ""
+        };
+        return Err(format!("{failed} can't be proven. {right} is right{advice}").into());
+    }
+    say!("all copies together");
+    prove(
+        &all,
+        wanted,
+        &scratch,
+        "the backups are damaged, and no copy makes up for it",
+    )?;
+    Err(format!("{failed} can't be proven alone. Together the copies are right, so give all of them to a restore").into())
+}
+
+/// Prints the findings in one line, or in all. `damaged` is the error for damage.
+fn prove(
+    source: &Source,
+    wanted: Option<u32>,
+    scratch: &Scratch,
+    damaged: &str,
+) -> Result<(), CommandError> {
+    let (mut problems, mut locked) = (0, 0);
+    // Numbers of the last line, and of the last one with a base.
+    let (mut last, mut based) = (None, None);
+    for (line, history) in &source.inventory.lines {
+        if wanted.is_some_and(|number| number != line.number) {
+            continue;
+        }
+        say!("line {} of cluster {:x}", line.number, line.cluster_id);
+        let mut site = Site {
+            disk: Arc::new(OsDiskUnsynced),
+            dir: &scratch.dir,
+            salt: 0,
+            progress: &mut progress("verifying", history.bytes()),
+        };
+        let report = backup::verify(&source.archive, history, 0, &mut site);
+        let report = report.map_err(|failure| source.explain(&failure))?;
+        for base in &report.bases {
+            let (from, hashes) = (base.from.text(&show), base.compared);
+            if let Some(to) = base.to.map(|to| to.text(&show)) {
+                say!("  right   from {from}\n          to   {to}; hashes compared: {hashes}");
+            }
+            if base.locked > 0 {
+                say!(
+                    "  locked  after {from}; only checksums compared: {}",
+                    base.locked
+                );
+            }
+            locked += base.locked;
+        }
+        for problem in &report.problems {
+            say!("  DAMAGE  {}", problem.text(&show));
+        }
+        problems += report.problems.len();
+        last = Some(line.number);
+        match report.bases.is_empty() {
+            true => say!("  nothing can be restored: there is no complete base"),
+            false => based = last,
+        }
+    }
+    let mut lines = source.inventory.lines.iter();
+    let newest = lines.rfind(|(line, _)| Some(line.number) == last);
+    let stale = newest.and_then(|(_, history)| history.restorable().filter(|_| history.is_stale()));
+    let why = match (problems, locked, based == last) {
+        (1.., _, _) => damaged.to_owned(),
+        (_, 1.., _) => format!(
+            "the checksums are right, but {}",
+            source.explain(&Failure::Locked)
+        ),
+        (_, _, false) => {
+            "the newest line has no complete base yet; see the log of the cluster's leader"
+                .to_owned()
+        }
+        _ => match stale {
+            Some(end) => Refusal::Stale(end).text(&show),
+            None => return Ok(()),
+        },
+    };
+    Err(why.into())
+}

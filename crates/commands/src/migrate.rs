@@ -1,0 +1,203 @@
+//! `quorate migrate`: checks the data directory of etcd before a takeover, and leads back.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::{Args, Parser};
+use cli::{CommandError, os_error, say};
+use ctl::rollback::back;
+use migrate::{Size, Source};
+use state::membership::id_to_hex;
+use state::version::Version;
+use storage::datadir::switch::{self, Owner, Switch};
+use storage::datadir::{Layout, need_log};
+use storage::disk::{Disk, OsDisk};
+use storage::{etcd, human};
+
+use super::own_command;
+
+/// What a takeover needs for a row and for a byte, on a small machine with a slow disk.
+const ROW_TIME: Duration = Duration::from_micros(3);
+const BYTES_PER_S: u64 = 100 << 20;
+/// A running etcd changes the pages that are being read.
+const ATTEMPTS_IN_USE: usize = 5;
+
+#[derive(Parser)]
+#[command(
+    name = "quorate migrate",
+    about = "The switch from etcd, and back. The takeover itself needs no command: start Quorate with etcd's options",
+    after_help = "Exit codes: 0 done or possible, 1 refused, 2 wrong arguments."
+)]
+enum Migrate {
+    /// Says whether etcd's directory can be taken over, in what time and space. Changes nothing
+    Check(Dirs),
+    /// Writes the directory of a release of etcd for a stopped member
+    Back {
+        #[command(flatten)]
+        dirs: Dirs,
+        /// The release of etcd, from 3.2 to 3.7
+        #[arg(long, value_name = "X.Y", value_parser = release)]
+        to: Version,
+    },
+    /// Removes the files that a takeover or the way back has kept aside
+    Clean(Dirs),
+}
+
+#[derive(Args)]
+struct Dirs {
+    /// The data directory
+    #[arg(long, value_name = "DIR")]
+    data_dir: PathBuf,
+    /// The WAL directory, if it lies elsewhere
+    #[arg(long, value_name = "DIR")]
+    wal_dir: Option<std::ffi::OsString>,
+}
+
+impl Dirs {
+    fn layout(self) -> Result<Layout, String> {
+        let wal_dir = self.wal_dir.filter(|dir| !dir.is_empty());
+        let layout = Layout::new(self.data_dir, wal_dir.map(PathBuf::from));
+        need_member(&layout)?;
+        Ok(layout)
+    }
+}
+
+pub(crate) fn run(args: &[String]) -> Result<(), CommandError> {
+    match own_command("quorate migrate", args)? {
+        None => Ok(()),
+        Some(Migrate::Check(dirs)) => check(&dirs.layout()?),
+        Some(Migrate::Back { dirs, to }) => back(&dirs.layout()?, to),
+        Some(Migrate::Clean(dirs)) => clean(&dirs.layout()?),
+    }
+}
+
+/// Reads `3.5`, `v3.5` or `3.5.21`.
+fn release(text: &str) -> Result<Version, String> {
+    let text = text.strip_prefix('v').unwrap_or(text);
+    let version = Version::parse(text).or_else(|| Version::parse(&format!("{text}.0")));
+    let known = Version::new(3, 2, 0)..=state::Params::default().version.minor_only();
+    let version = version
+        .map(Version::minor_only)
+        .filter(|v| known.contains(v));
+    version.ok_or_else(|| format!("known are 3.2 to 3.{}", known.end().minor))
+}
+
+/// Refuses a directory without a member, and names the likely mistake.
+fn need_member(layout: &Layout) -> Result<(), String> {
+    let dir = layout.data_dir();
+    let names = OsDisk
+        .list(dir)
+        .map_err(|why| os_error("open", dir, &why))?;
+    let has_member = |dir: &Path| Layout::new(dir, None).has_member(&OsDisk);
+    if has_member(dir).map_err(|why| os_error("open", &layout.member_dir(), &why))? {
+        return Ok(());
+    }
+    if names.iter().any(|name| name == "proxy") {
+        return Err(format!(
+            "{} is that of a v2 proxy, which has no data; both programs use it as it is",
+            dir.display()
+        ));
+    }
+    let near = names.iter().map(|name| dir.join(name));
+    let mut near = near.chain(dir.parent().map(Path::to_owned));
+    Err(match near.find(|dir| has_member(dir).unwrap_or(false)) {
+        Some(meant) => format!(
+            "there is no member in {}; do you mean --data-dir {}?",
+            dir.display(),
+            meant.display()
+        ),
+        None => format!("there is no member in {}", dir.display()),
+    })
+}
+
+fn check(layout: &Layout) -> Result<(), CommandError> {
+    let dir = layout.data_dir().display();
+    if switch::is_interrupted(&OsDisk, layout)? {
+        say!("A switch in {dir} was interrupted. The next start of Quorate finishes it.");
+        return Ok(());
+    }
+    if !layout.is_etcds(&OsDisk).unwrap_or(true) {
+        say!("{dir} has a member of Quorate already. `quorate verify` checks it.");
+        return Ok(());
+    }
+    let backend = std::fs::File::open(etcd::backend_path(&layout.etcds_dir()));
+    let is_in_use = backend.is_ok_and(|file| file.try_lock_shared().is_err());
+    let mut read = Source::read(&OsDisk, layout);
+    for _ in 1..ATTEMPTS_IN_USE {
+        if is_in_use && read.is_err() {
+            read = Source::read(&OsDisk, layout);
+        }
+    }
+    let Some(source) = read? else {
+        say!("etcd has stored nothing in {dir}. Quorate starts as with an empty directory.");
+        return Ok(());
+    };
+    let size = match source.size(layout) {
+        Err(_) if is_in_use => source.size_max(),
+        size => size?,
+    };
+    report(
+        &source,
+        size,
+        OsDisk.free_space(&layout.member_dir()).unwrap_or(0),
+    );
+    migrate::need_space(&OsDisk, &layout.member_dir(), size.bytes)?;
+    migrate::need_space(&OsDisk, &layout.wal_dir(), source.log_bytes())?;
+    source.warning().inspect(|text| say!("WARNING  {text}"));
+    let how = match () {
+        () if source.is_backup => "It is a backup: start Quorate on it with --force-new-cluster.",
+        () if source.is_before_3_4() => {
+            "Stop ALL members of etcd first, then start Quorate with the same options on each."
+        }
+        () if is_in_use => "etcd is running: stop it, then start Quorate with the same options.",
+        () => "Start Quorate with etcd's options.",
+    };
+    say!("\nThis directory can be taken over. {how}");
+    Ok(())
+}
+
+fn report(source: &Source, size: Size, free: u64) {
+    let (identity, view) = (source.identity(), &source.committed);
+    let [member, cluster] = [identity.member_id, identity.cluster_id].map(id_to_hex);
+    let name = view.members().get(identity.member_id);
+    let name = name.map_or(String::new(), |member| format!(" {:?}", member.name));
+    say!("member   {member}{name}");
+    let version = source.version().map(|v| format!("{}.{}", v.major, v.minor));
+    let (version, members) = (version.as_deref(), view.members().members.len());
+    let version = version.unwrap_or("not decided");
+    say!("cluster  {cluster}, version {version}, members: {members}");
+    let torn = match source.is_torn() {
+        true => "; a last record that was never acknowledged is left out",
+        false => "",
+    };
+    say!("log      up to entry {}{torn}", source.last_index());
+    say!(
+        "data     {} records, {} nodes of the v2 API",
+        size.rows,
+        view.v2().len()
+    );
+    let [needed, free] = [size.bytes, free].map(human::size);
+    say!("space    about {needed}, of {free} free");
+    let rows = ROW_TIME.as_secs_f64() * size.rows as f64;
+    let seconds = rows + size.bytes as f64 / BYTES_PER_S as f64;
+    say!("time     about {} s", seconds.ceil());
+}
+
+fn clean(layout: &Layout) -> Result<(), CommandError> {
+    if switch::is_interrupted(&OsDisk, layout)? {
+        let text = "a switch was interrupted; start the member, or repeat `quorate migrate back`";
+        return Err(text.to_owned().into());
+    }
+    let has_kept = |owner: &Owner| owner.kept_dirs(layout)[0].exists();
+    if [Owner::Etcd, Owner::Quorate].iter().any(has_kept) {
+        need_log(&OsDisk, layout)?;
+    }
+    let removed = Switch::remove_kept(&OsDisk, layout)?;
+    for dir in &removed {
+        say!("removed {}", dir.display());
+    }
+    if removed.is_empty() {
+        say!("nothing is kept aside in {}", layout.data_dir().display());
+    }
+    Ok(())
+}

@@ -1,0 +1,421 @@
+//! `quorate rejoin`: brings back a member whose data is lost.
+//!
+//! ```text
+//!   check --> remove --> set the data aside --> add as a learner --> run it --> promote --> stop
+//! ```
+//!
+//! The command keeps no notes. [`plan::choose`] finds the next step from the cluster's list and the
+//! directory, so a run may end anywhere.
+//!
+//! No step costs the quorum. The removal and the addition follow a linearizable read that the other
+//! members have answered without this one, and a learner has no vote. The promotion is left out if
+//! the others would have no majority when this process stops the member.
+
+pub(crate) mod cluster;
+pub(crate) mod local;
+mod plan;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use client::{TlsOptions, Url};
+use config::{Config, Env};
+use ctl::quorum::Listing;
+use lifecycle::rejoin::{self as steps, Found, Peers, Reserved};
+use proto::etcdserverpb::Member;
+
+use crate::unit::Unit;
+use cluster::{Arguments, Cluster, NoListing};
+use local::Place;
+use plan::Step;
+
+/// The member has caught up, and is still a learner.
+const EXIT_LEARNER: u8 = 3;
+/// Time for a change of the members to be applied by another member, or by this one.
+const SPREAD_TIMEOUT: Duration = Duration::from_secs(10);
+const PAUSE: Duration = Duration::from_millis(20);
+
+const WITHOUT_QUORUM: &str = "Start the members that are down, and run this again. If a majority is \
+    lost for good, as with one of two members: stop the rest, start the one with the newest data once \
+    with --force-new-cluster, and run this again";
+
+/// As `println!`, but a reader that has left does not end the work.
+macro_rules! say {
+    ($($text:tt)*) => {{
+        use std::io::Write as _;
+        let _ = writeln!(std::io::stdout(), $($text)*);
+    }};
+}
+
+/// Runs the command with the arguments after its name.
+pub(crate) fn run(args: &[String]) -> ExitCode {
+    let arguments = match Arguments::read(args) {
+        Ok(arguments) => arguments,
+        Err(code) => return code,
+    };
+    let unit = Unit::find();
+    let service = unit.as_ref().map(Unit::options).unwrap_or_default();
+    let read = config::read_for_tool(&arguments.member, &Env::of_this_process(), &service);
+    let (config, file) = match read {
+        Ok(read) => read,
+        Err(exit) => return exit.act(),
+    };
+    let unit = unit.filter(|unit| file.as_ref().is_some_and(|file| unit.reads(file)));
+    file.inspect(|file| say!("The member's options are those in {file}."));
+    let rejoined = Place::enter(config, unit).and_then(|place| rejoin(&arguments, &place));
+    rejoined.unwrap_or_else(|why| {
+        eprintln!("Error: {why}");
+        ExitCode::FAILURE
+    })
+}
+
+fn rejoin(arguments: &Arguments, place: &Place) -> Result<ExitCode, String> {
+    let config = &place.config;
+    if config.force_new_cluster || lifecycle::is_proxy(config)? {
+        let why = "these options start a proxy or have --force-new-cluster; correct them first";
+        return Err(why.to_owned());
+    }
+    let found = place.as_user(|| steps::inspect(config))?;
+    let peers = place.as_user(|| Peers::new(config))?;
+    let (cluster, listing) = connect(arguments, config, &peers)?;
+    let own_urls = texts(&config.urls.advertise_peer);
+    let answers = peers.ask(&own_urls).iter().any(Result::is_ok);
+    let step = plan::choose(config, &found, answers, &listing, arguments.sets_aside)?;
+    let mut work = Work {
+        place,
+        peers,
+        cluster,
+    };
+    let (id, listing) = match step {
+        Step::Promote(id) => {
+            say!("Member {id:x} runs as a learner.");
+            work.cluster.promote(id, None, &|_| true)?;
+            say!("Promoted member {id:x}.");
+            return Ok(ExitCode::SUCCESS);
+        }
+        _ if place.is_service_active() => {
+            let why = "etcd.service runs or is about to start again";
+            return Err(format!("{why}; run `systemctl stop etcd` first"));
+        }
+        Step::CatchUp(id) => {
+            say!("Going on with the learner {id:x}.");
+            (id, listing)
+        }
+        Step::Replace(old) => work.replace(old, &found, &listing)?,
+    };
+    work.catch_up(id, &listing)
+}
+
+/// Finds the other members, and checks that they have a quorum.
+fn connect(
+    arguments: &Arguments,
+    config: &Config,
+    peers: &Peers,
+) -> Result<(Cluster, Listing), String> {
+    let own = &config.urls.advertise_peer;
+    let named = config.bootstrap.initial_cluster.values().flatten();
+    let named: Vec<_> = named.filter(|url| !own.contains(url)).cloned().collect();
+    let (known, silent): (Vec<_>, Vec<_>) =
+        (peers.ask(&texts(&named)).into_iter()).partition(Result::is_ok);
+    let known: Vec<_> = known.into_iter().flatten().collect();
+    let mut endpoints = arguments.endpoints.clone();
+    if endpoints.is_empty() && known.is_empty() {
+        let silent: Vec<_> = silent.into_iter().filter_map(Result::err).collect();
+        let why = match silent.is_empty() {
+            true => "--initial-cluster names no other member".to_owned(),
+            false => format!(
+                "no member of --initial-cluster answers ({})",
+                silent.join("; ")
+            ),
+        };
+        return Err(format!(
+            "{why}. Name the client URLs of the other members with --endpoints. If none is left, \
+             restore from a snapshot"
+        ));
+    }
+    if endpoints.is_empty() {
+        let voters = known.iter().flat_map(|cluster| &cluster.members);
+        let voters = voters.filter(|member| !member.is_learner && member.peer_urls() != texts(own));
+        endpoints
+            .extend(voters.flat_map(|member| dialable(&member.client_urls, member.peer_urls())));
+        endpoints.sort();
+        endpoints.dedup();
+    }
+    let is_tls = |url: &String| Url::parse(url).is_ok_and(|url| url.is_tls());
+    let tls = endpoints.iter().any(is_tls).then(|| own_tls(config));
+    let mut cluster = Cluster::new(arguments, &endpoints, tls)?;
+    let listing = cluster.list().map_err(|why| match why {
+        NoListing::Unreachable(why) => format!(
+            "no member answers clients ({why}); check --endpoints, --cacert, --cert and --key"
+        ),
+        NoListing::NoQuorum(why) => {
+            format!("the other members have no quorum ({why}). {WITHOUT_QUORUM}")
+        }
+        NoListing::Refused(why) => {
+            format!("the cluster refuses ({why}); name a user with the role root by --user")
+        }
+    })?;
+    match known.iter().find(|other| other.id != listing.cluster_id) {
+        None => Ok((cluster, listing)),
+        Some(other) => Err(format!(
+            "the endpoints belong to cluster {:x}, but a member of --initial-cluster to cluster \
+             {:x}; correct one of them",
+            listing.cluster_id, other.id
+        )),
+    }
+}
+
+/// A member's client URLs, with the host of its peer URL in the place of `0.0.0.0` and `[::]`, and
+/// of a loopback address if that member is on another machine.
+fn dialable(client_urls: &[String], peer_urls: &[String]) -> Vec<String> {
+    let peer = peer_urls.iter().filter_map(|url| Url::parse(url).ok());
+    let peer = peer
+        .min_by_key(Url::is_loopback)
+        .filter(|url| !url.is_socket());
+    let dialable = |text: &String| {
+        let (url, peer) = (Url::parse(text).ok()?, peer.as_ref()?);
+        let is_any = url
+            .hostname()
+            .parse()
+            .is_ok_and(|ip: IpAddr| ip.is_unspecified());
+        let host = peer.host_port().rsplit_once(':')?.0;
+        (is_any || url.is_loopback() && !peer.is_loopback()).then(|| {
+            url.with_host(format!("{host}:{}", url.port_text()))
+                .to_string()
+        })
+    };
+    let urls = client_urls.iter();
+    urls.map(|url| dialable(url).unwrap_or(url.clone()))
+        .collect()
+}
+
+/// The member's files for clients. The other members usually trust the same authority.
+fn own_tls(config: &Config) -> TlsOptions {
+    let own = config.client_tls.clone();
+    let is_asked = own.client_cert_auth || own.trusted_ca_file.is_some();
+    let pair = own.client_cert_file.zip(own.client_key_file);
+    let pair = pair.or(own.cert_file.zip(own.key_file));
+    TlsOptions {
+        certificate: pair.filter(|_| is_asked),
+        authorities: own.trusted_ca_file,
+        ..TlsOptions::default()
+    }
+}
+
+struct Work<'a> {
+    place: &'a Place,
+    peers: Peers,
+    cluster: Cluster,
+}
+
+impl Work<'_> {
+    /// Puts a new learner in the place of the member `old`. Returns its id, and all members.
+    fn replace(
+        &mut self,
+        old: Option<u64>,
+        found: &Found,
+        listing: &Listing,
+    ) -> Result<(u64, Listing), String> {
+        let (place, config) = (self.place, &self.place.config);
+        self.check_start(old, listing)?;
+        let reserved = place.as_user(|| Reserved::new(config))?;
+        let now = place.as_user(|| steps::inspect(config))?;
+        if (now.has_data, now.identity) != (found.has_data, found.identity) {
+            return Err("another process has changed the data directory; run this again".into());
+        }
+        if let Some(old) = old {
+            let removed = self.cluster.remove(old);
+            removed.map_err(|why| format!("member {old:x} was not removed: {why}"))?;
+            say!(
+                "Removed member {old:x} from cluster {:x}.",
+                listing.cluster_id
+            );
+        }
+        // Only now: as long as the cluster counts on this data, a start must find it.
+        if found.has_data {
+            for dir in place.as_user(|| reserved.set_aside())? {
+                say!("Moved its data to {}.", dir.display());
+            }
+        }
+        let added = self
+            .cluster
+            .add_learner(&texts(&config.urls.advertise_peer));
+        let (id, listing) = added.map_err(|why| {
+            format!(
+                "the member was not added: {why}. Start or remove the members that are down, and \
+                 run this again"
+            )
+        })?;
+        say!("Added member {id:x} as a learner.");
+        self.until_known(id, &listing)?;
+        Ok((id, listing))
+    }
+
+    /// Finds before the first change what would keep the new member from starting.
+    fn check_start(&self, old: Option<u64>, listing: &Listing) -> Result<(), String> {
+        let urls = peer_urls(listing.members.iter().filter(|m| Some(m.id) != old));
+        let answers = self.peers.ask(&urls);
+        if !answers.iter().any(Result::is_ok) {
+            let why: Vec<_> = answers.into_iter().filter_map(Result::err).collect();
+            return Err(format!(
+                "no other member answers at its peer URL ({}). If a member's address has changed, run \
+                 `etcdctl member update ID --peer-urls=URL` for it; otherwise check the network, and \
+                 the certificates for peers",
+                why.join("; ")
+            ));
+        }
+        if let Some((url, version)) = self.peers.old_etcd(&urls) {
+            return Err(format!(
+                "the member at {url} is etcd {version}, and its cluster knows no learners; replace \
+                 this member with that release of etcd"
+            ));
+        }
+        let joining = joining(&self.place.config, old, listing)?;
+        let obstacles = self.place.as_user(|| Ok(steps::obstacles(&joining)))?;
+        match obstacles.is_empty() {
+            true => Ok(()),
+            false => Err(format!(
+                "the member would not start: {}",
+                obstacles.join("; ")
+            )),
+        }
+    }
+
+    /// Waits until each member that answers lists the new one. A start takes its id from the first
+    /// answer, and an older list has the id of the removed member.
+    fn until_known(&self, id: u64, listing: &Listing) -> Result<(), String> {
+        let urls = peer_urls(listing.members.iter().filter(|member| member.id != id));
+        let deadline = Instant::now() + SPREAD_TIMEOUT;
+        loop {
+            let answers = self.peers.ask(&urls);
+            let mut lists = answers.iter().zip(&urls);
+            let behind = lists.find(|(answer, _)| {
+                (answer.as_ref()).is_ok_and(|list| list.members.iter().all(|m| m.id != id))
+            });
+            match behind {
+                None => return Ok(()),
+                Some((_, url)) if Instant::now() > deadline => {
+                    return Err(format!(
+                        "the member at {url} does not follow the cluster; repair or stop it, and \
+                         run this again"
+                    ));
+                }
+                Some(_) => std::thread::sleep(PAUSE),
+            }
+        }
+    }
+
+    /// Runs the learner until it has caught up, promotes it, and stops it.
+    fn catch_up(mut self, id: u64, listing: &Listing) -> Result<ExitCode, String> {
+        let place = self.place;
+        let learner = place.start(joining(&place.config, Some(id), listing)?, id)?;
+        say!("Started it; waiting until it has caught up.");
+        let may_promote = |listing: &Listing| can_do_without(&self.peers, id, listing);
+        let probe = || learner.progress();
+        let promoted = self.cluster.promote(id, Some(&probe), &may_promote);
+        if let Ok(listing) = &promoted {
+            // So its next start knows that it votes, even if the others need that vote by then.
+            let deadline = Instant::now() + SPREAD_TIMEOUT;
+            let is_behind = || probe().is_ok_and(|now| now.applied < listing.committed);
+            while is_behind() && Instant::now() < deadline {
+                std::thread::sleep(PAUSE);
+            }
+        }
+        let stopped = learner.stop();
+        let listing = stopped.and(promoted)?;
+        let start = place.how_to_start();
+        if listing.member(id).is_some_and(|member| member.is_learner) {
+            say!(
+                "Member {id:x} has caught up, and is stopped. It is still a learner: as a voter it \
+                 would be needed for the quorum.\n{start} Then run this command again to promote it."
+            );
+            return Ok(ExitCode::from(EXIT_LEARNER));
+        }
+        say!("Promoted member {id:x}, and stopped it.\n{start}");
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+/// Whether the other voters that answer now are a majority once `id` votes, too.
+fn can_do_without(peers: &Peers, id: u64, listing: &Listing) -> bool {
+    let voters = listing.members.iter();
+    let voters: Vec<_> = voters.filter(|m| !m.is_learner && m.id != id).collect();
+    let urls = peer_urls(voters.iter().copied());
+    // The caller runs an event loop on this thread.
+    let answers = std::thread::scope(|scope| scope.spawn(|| peers.ask(&urls)).join());
+    let answers = answers.unwrap_or_default().into_iter().zip(&urls);
+    let up: Vec<_> = answers
+        .filter(|(answer, _)| {
+            answer
+                .as_ref()
+                .is_ok_and(|list| list.id == listing.cluster_id)
+        })
+        .map(|(_, url)| url)
+        .collect();
+    let is_up = |voter: &&&Member| voter.peer_ur_ls.iter().any(|url| up.contains(&url));
+    2 * voters.iter().filter(is_up).count() > voters.len() + 1
+}
+
+/// The configuration with which the member joins the listed members, in the place of `own`.
+fn joining(config: &Config, own: Option<u64>, listing: &Listing) -> Result<Config, String> {
+    let mut members = BTreeMap::from([(config.name.clone(), config.urls.advertise_peer.clone())]);
+    for other in listing.members.iter().filter(|other| Some(other.id) != own) {
+        let urls = other.peer_ur_ls.iter().map(|url| Url::parse(url));
+        // Names may be empty or equal, and only the own one matters.
+        members.insert(format!("{:x}", other.id), urls.collect::<Result<_, _>>()?);
+    }
+    let mut config = config.clone();
+    config.bootstrap.initial_cluster = members;
+    config.bootstrap.existing = true;
+    config.bootstrap.discovery = None;
+    Ok(config)
+}
+
+fn peer_urls<'a>(members: impl Iterator<Item = &'a Member>) -> Vec<String> {
+    members.flat_map(|m| m.peer_ur_ls.clone()).collect()
+}
+
+fn texts(urls: &[Url]) -> Vec<String> {
+    urls.iter().map(ToString::to_string).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_client_url_that_names_no_machine_gets_the_host_of_the_peer_url() {
+        for (client, peer, expected) in [
+            (
+                "http://0.0.0.0:2379",
+                "http://10.0.0.1:2380",
+                "http://10.0.0.1:2379",
+            ),
+            (
+                "https://[::]:2379",
+                "https://[fd00::1]:2380",
+                "https://[fd00::1]:2379",
+            ),
+            (
+                "http://localhost:2379",
+                "http://one:2380",
+                "http://one:2379",
+            ),
+            (
+                "http://127.0.0.2:2379",
+                "http://127.0.0.1:2380",
+                "http://127.0.0.2:2379",
+            ),
+            (
+                "http://10.0.1.1:2379",
+                "http://10.0.0.1:2380",
+                "http://10.0.1.1:2379",
+            ),
+        ] {
+            assert_eq!(
+                super::dialable(&[client.into()], &[peer.into()]),
+                [expected]
+            );
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! Acts for `quorate rejoin` in the place of the member's service, and runs the learner.
+//!
+//! If root runs the command, each thread that touches the member's files is the service's user, so
+//! that the service can start with them. The main thread stays root, for the client's certificates.
+
+use std::os::unix::fs::DirBuilderExt as _;
+use std::sync::{Arc, mpsc};
+use std::thread::JoinHandle;
+
+use config::Config;
+use ctl::promotion::Progress;
+use lifecycle::{End, StartError, rejoin as steps};
+use logging::{Level, LogConfig, Logger};
+use machine::user::User;
+
+use crate::signals::Signals;
+use crate::unit::Unit;
+
+const INTERRUPTED: &str = "interrupted; run this again to go on";
+
+/// The member's configuration, and the user and the service that it runs with.
+pub(crate) struct Place {
+    pub(crate) config: Config,
+    /// The service, if the configuration is that of the service.
+    unit: Option<Unit>,
+    /// `None`: the user of this process.
+    user: Option<User>,
+}
+
+/// A member that runs in this process.
+pub(crate) struct Learner<'a> {
+    config: &'a Config,
+    signals: Arc<Signals>,
+    applied: Box<dyn Fn() -> u64 + Send>,
+    thread: JoinHandle<Result<(), String>>,
+}
+
+impl Place {
+    /// Moves to the service's working directory. Root takes the user of the service, or without one
+    /// the owner of the data directory.
+    pub(crate) fn enter(config: Config, unit: Option<Unit>) -> Result<Place, String> {
+        let is_root = rustix::process::geteuid().is_root();
+        let mut user = unit.as_ref().and_then(Unit::user).filter(|_| is_root);
+        if let Some(unit) = &unit {
+            make_directories(unit, user.as_ref())?;
+            let dir = unit.working_directory();
+            let entered = std::env::set_current_dir(dir);
+            if config.data_dir.is_relative() {
+                entered.map_err(|why| format!("the service's directory {dir}: {why}"))?;
+            }
+        }
+        if is_root && user.is_none() {
+            user = User::owner_of(&config.data_dir);
+        }
+        // The member's warnings belong beside the progress, and not in the service's log.
+        let level = match config.log.level {
+            Level::Info => Level::Warn,
+            level => level,
+        };
+        let log = Logger::open(&LogConfig {
+            level,
+            ..LogConfig::default()
+        });
+        log.map_err(|why| format!("cannot open the log: {why}"))?
+            .install();
+        Ok(Place {
+            config,
+            unit,
+            user: user.filter(|user| !user.uid.is_root()),
+        })
+    }
+
+    pub(crate) fn is_service_active(&self) -> bool {
+        self.unit.as_ref().is_some_and(Unit::is_active)
+    }
+
+    /// The sentence that says how to go on.
+    pub(crate) fn how_to_start(&self) -> String {
+        match (&self.unit, &self.user) {
+            (Some(_), _) => "Start it as usual: systemctl start etcd.".to_owned(),
+            (None, Some(user)) => format!("Start it as usual, as the user {}.", user.name),
+            (None, None) if rustix::process::geteuid().is_root() => format!(
+                "Start it as usual. If it does not run as root, first give {} to its user.",
+                self.config.data_dir.display()
+            ),
+            (None, None) => "Start it as usual.".to_owned(),
+        }
+    }
+
+    /// Takes one step as the member's user.
+    pub(crate) fn as_user<T: Send>(
+        &self,
+        step: impl FnOnce() -> Result<T, String> + Send,
+    ) -> Result<T, String> {
+        let user = self.user.as_ref();
+        let done = std::thread::scope(|scope| scope.spawn(|| with_user(user, step)).join());
+        done.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    }
+
+    /// Starts the learner `id`. From now on a signal stops it in good order.
+    pub(crate) fn start(&self, config: Config, id: u64) -> Result<Learner<'_>, String> {
+        let signals = Signals::handle().map_err(|why| format!("cannot handle signals: {why}"))?;
+        let (user, shared) = (self.user.clone(), signals.clone());
+        let (started, start) = mpsc::sync_channel(1);
+        let thread = std::thread::Builder::new().name("learner".into());
+        let thread =
+            thread.spawn(move || with_user(user.as_ref(), || serve(config, id, &shared, started)));
+        let thread = thread.map_err(|why| format!("cannot start a thread: {why}"))?;
+        match start.recv() {
+            Ok(applied) => Ok(Learner {
+                config: &self.config,
+                signals,
+                applied,
+                thread,
+            }),
+            Err(_) => Err(join(thread).expect_err("only a failure comes before the start")),
+        }
+    }
+}
+
+impl Learner<'_> {
+    /// # Errors
+    /// The learner has ended. [`Learner::stop`] has the reason, unless that was a signal.
+    pub(crate) fn progress(&self) -> Result<Progress, String> {
+        if self.signals.first() != 0 || self.thread.is_finished() {
+            return Err(INTERRUPTED.to_owned());
+        }
+        Ok(Progress {
+            applied: (self.applied)(),
+            bytes: steps::store_bytes(self.config),
+        })
+    }
+
+    /// # Errors
+    /// The learner has ended by itself, for this reason.
+    pub(crate) fn stop(self) -> Result<(), String> {
+        // A stop warns about each connection that it closes.
+        if logging::level() == Level::Warn {
+            logging::set_level(Level::Error);
+        }
+        self.signals.control.request_stop();
+        join(self.thread)
+    }
+}
+
+/// Makes the directories that systemd would make before a start, if they were lost with the data.
+fn make_directories(unit: &Unit, user: Option<&User>) -> Result<(), String> {
+    let Some(user) = user else { return Ok(()) };
+    for dir in unit.directories().iter().filter(|dir| !dir.exists()) {
+        let owner = (Some(user.uid.as_raw()), Some(user.gid.as_raw()));
+        let made = (dir.parent().map_or(Ok(()), std::fs::create_dir_all))
+            .and_then(|()| std::fs::DirBuilder::new().mode(0o700).create(dir))
+            .and_then(|()| std::os::unix::fs::lchown(dir, owner.0, owner.1));
+        made.map_err(|why| format!("cannot make {}: {why}", dir.display()))?;
+    }
+    Ok(())
+}
+
+/// Gives this thread the user for good, and takes the step.
+fn with_user<T>(
+    user: Option<&User>,
+    step: impl FnOnce() -> Result<T, String>,
+) -> Result<T, String> {
+    let Some(user) = user else { return step() };
+    let name = &user.name;
+    let entered = user.enter();
+    entered
+        .map_err(|why| format!("cannot become the user {name} ({why}); run this as that user"))?;
+    step().map_err(|why| format!("as the user {name}: {why}"))
+}
+
+/// The life of the learner. `started` gets the reader of its applied index.
+fn serve(
+    config: Config,
+    id: u64,
+    signals: &Signals,
+    started: mpsc::SyncSender<Box<dyn Fn() -> u64 + Send>>,
+) -> Result<(), String> {
+    let failed = |why: String| {
+        format!(
+            "{why}\nThe cluster has the learner {id:x}; run this again to go on. If its data is \
+             damaged, run `etcdctl member remove {id:x}`, and this with --set-aside"
+        )
+    };
+    let running = lifecycle::start(config, signals.control.clone()).map_err(|why| match why {
+        StartError::Stopped => INTERRUPTED.to_owned(),
+        why => failed(why.to_string()),
+    })?;
+    signals.serving();
+    // The receiver waits for this.
+    let _ = started.send(Box::new(running.applied_index()));
+    let end = running.serve(None, || {});
+    running.stop(&end).leave();
+    signals.control.remove_socket_files();
+    match end {
+        End::Requested => Ok(()),
+        End::Removed => Err(format!("member {id:x} was removed meanwhile")),
+        End::Fault(why) | End::Restart(why) | End::DataGone(why) => Err(failed(why)),
+    }
+}
+
+fn join(thread: JoinHandle<Result<(), String>>) -> Result<(), String> {
+    let ended = thread.join();
+    ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}

@@ -1,0 +1,235 @@
+//! Finds the next step of `quorate rejoin` from the cluster's list and the directory, or refuses.
+
+use client::Url;
+use config::Config;
+use ctl::quorum::Listing;
+use lifecycle::rejoin::Found;
+use proto::etcdserverpb::Member;
+
+/// Where a run begins.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// Remove the member with this id, if the cluster still has one, and add a learner. A learner
+    /// without its directory is replaced as well: it may have acknowledged entries.
+    Replace(Option<u64>),
+    /// The directory has this learner, which is stopped.
+    CatchUp(u64),
+    /// This learner runs in another process.
+    Promote(u64),
+}
+
+/// `answers`: whether a member answers at the peer URLs of `config`.
+///
+/// # Errors
+/// The reason to change nothing, and what to do instead.
+pub(super) fn choose(
+    config: &Config,
+    found: &Found,
+    answers: bool,
+    listing: &Listing,
+    sets_aside: bool,
+) -> Result<Step, String> {
+    let dir = config.data_dir.display();
+    let own = own_member(config, listing)?;
+    let stored = found.identity;
+    let stored = stored.filter(|stored| stored.cluster_id == listing.cluster_id);
+    let stored = stored.and_then(|stored| listing.member(stored.member_id));
+    match (own, stored) {
+        (Some(own), Some(stored)) if own.id == stored.id && own.is_learner => {
+            match (found.is_in_use, answers) {
+                (true, true) => return Ok(Step::Promote(own.id)),
+                (false, false) => return Ok(Step::CatchUp(own.id)),
+                _ => {}
+            }
+        }
+        (_, Some(other)) if own.is_none_or(|own| own.id != other.id) => {
+            return Err(format!(
+                "{dir} holds member {:x}, which has other peer URLs ({}); correct --data-dir and \
+                 --wal-dir, or --initial-advertise-peer-urls",
+                other.id,
+                other.peer_ur_ls.join(",")
+            ));
+        }
+        _ => {}
+    }
+    if answers {
+        let urls = super::texts(&config.urls.advertise_peer).join(",");
+        return Err(format!(
+            "the member is alive: it answers at {urls}. To replace it all the same, stop it first"
+        ));
+    }
+    if found.is_in_use {
+        return Err(format!("another process uses {dir}; stop it first"));
+    }
+    if found.has_data && !sets_aside {
+        let option = "run this again with --set-aside, which keeps the data";
+        return Err(match (stored, found.identity) {
+            (Some(valid), _) => format!(
+                "{dir} holds member {:x}, which belongs to the cluster; start it as usual. If its \
+                 data is damaged, {option}",
+                valid.id
+            ),
+            (None, Some(old)) if old.cluster_id == listing.cluster_id => {
+                format!(
+                    "{dir} holds member {:x}, which was removed; {option}",
+                    old.member_id
+                )
+            }
+            (None, Some(foreign)) => format!(
+                "{dir} holds a member of cluster {:x}, not of {:x}. If it is the right directory, \
+                 {option}",
+                foreign.cluster_id, listing.cluster_id
+            ),
+            (None, None) => format!(
+                "{dir} holds data without a log that can be read. If --data-dir and --wal-dir are \
+                 right, {option}"
+            ),
+        });
+    }
+    let old = own.map(|own| own.id);
+    may_be_added(config, old, listing)?;
+    Ok(Step::Replace(old))
+}
+
+/// The member with the peer URLs of `config`.
+fn own_member<'a>(config: &Config, listing: &'a Listing) -> Result<Option<&'a Member>, String> {
+    let sharing = |resolve: &dyn Fn(&str) -> Option<String>| -> Vec<&'a Member> {
+        let is_own = |url: Url| {
+            let mut own = config.urls.advertise_peer.chunks(1);
+            own.any(|own| config::same_urls(own, std::slice::from_ref(&url), resolve).is_ok())
+        };
+        let shares = |member: &&Member| urls_of(member).any(is_own);
+        listing.members.iter().filter(shares).collect()
+    };
+    let mut found = sharing(&|_| None);
+    if found.is_empty() {
+        found = sharing(&config::resolve);
+    }
+    match found[..] {
+        [] => Ok(None),
+        [own] => Ok(Some(own)),
+        [one, other, ..] => Err(format!(
+            "--initial-advertise-peer-urls has URLs of two members, {:x} and {:x}; correct it",
+            one.id, other.id
+        )),
+    }
+}
+
+/// Refuses an addition that the cluster would refuse, or that comes from a wrong configuration.
+fn may_be_added(config: &Config, old: Option<u64>, listing: &Listing) -> Result<(), String> {
+    let others = || listing.members.iter().filter(|m| Some(m.id) != old);
+    let learners: Vec<_> = others().filter(|member| member.is_learner).collect();
+    if let Some(learner) = learners.first()
+        && i64::try_from(learners.len()).is_ok_and(|count| count >= config.raft.learners_max)
+    {
+        return Err(format!(
+            "the cluster has as many learners as it allows; promote or remove {:x} first",
+            learner.id
+        ));
+    }
+    if old.is_some() {
+        return Ok(());
+    }
+    if let Some(namesake) = others().find(|member| member.name == config.name) {
+        return Err(format!(
+            "member {0:x} has the name {1}, but other peer URLs ({2}). If it is the lost one, run \
+             `etcdctl member remove {0:x}` first; if not, correct --name",
+            namesake.id,
+            config.name,
+            namesake.peer_ur_ls.join(",")
+        ));
+    }
+    // Such as the default. The learner would catch up all the same, on its own connections.
+    if config.urls.advertise_peer.iter().all(Url::is_loopback)
+        && !others().flat_map(urls_of).any(|url| url.is_loopback())
+    {
+        return Err(
+            "--initial-advertise-peer-urls has only addresses that other machines \
+                    cannot reach; give this command the options of the member"
+                .to_owned(),
+        );
+    }
+    Ok(())
+}
+
+fn urls_of(member: &Member) -> impl Iterator<Item = Url> {
+    let urls = member.peer_ur_ls.iter();
+    urls.filter_map(|url| Url::parse(url).ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use lifecycle::rejoin::Identity;
+
+    use super::*;
+
+    const CLUSTER: u64 = 0xc;
+
+    /// `members` has a letter for each of the ids from 1 on: voter, learner, or none. The options
+    /// are those of the third. `stored` is the member in the directory.
+    fn chosen(members: &str, stored: Option<(u64, u64)>, state: &str) -> String {
+        let url = |id| format!("http://10.0.0.{id}:2380");
+        let roles = (1..).zip(members.chars()).filter(|(_, role)| *role != '-');
+        let members = roles.map(|(id, role)| Member {
+            id,
+            name: format!("m{id}"),
+            peer_ur_ls: vec![url(id)],
+            is_learner: role == 'l',
+            ..Member::default()
+        });
+        let listing = Listing {
+            cluster_id: CLUSTER,
+            members: members.collect(),
+            committed: 0,
+            bytes: 0,
+        };
+        let mut config = Config::default();
+        config.name = "m3".to_owned();
+        if !state.contains("default") {
+            config.urls.advertise_peer = vec![Url::parse(&url(3)).expect("a URL")];
+        }
+        let found = Found {
+            is_in_use: state.contains("locked"),
+            has_data: stored.is_some() || state.contains("unreadable"),
+            identity: stored.map(|(cluster_id, member_id)| Identity {
+                cluster_id,
+                member_id,
+            }),
+        };
+        let (answers, sets_aside) = (state.contains("answers"), state.contains("aside"));
+        let step = choose(&config, &found, answers, &listing, sets_aside);
+        step.map_or_else(|why| why, |step| format!("{step:?}"))
+    }
+
+    #[test]
+    fn each_state_has_its_step_or_its_refusal() {
+        let (own, other) = (Some((CLUSTER, 3)), Some((CLUSTER, 2)));
+        for (members, stored, state, expected) in [
+            // The places at which a run can end, in their order.
+            ("vvv", None, "", "Replace(Some(3))"),
+            ("vv-", own, "aside", "Replace(None)"),
+            ("vv-", None, "aside", "Replace(None)"),
+            ("vvl", None, "", "Replace(Some(3))"),
+            ("vvl", own, "", "CatchUp(3)"),
+            ("vvl", own, "aside", "CatchUp(3)"),
+            ("vvl", own, "locked answers", "Promote(3)"),
+            ("vvv", own, "", "start it as usual"),
+            // Data is moved only on request.
+            ("vvv", own, "aside", "Replace(Some(3))"),
+            ("vv-", own, "", "which was removed"),
+            ("vvv", Some((0xd, 3)), "", "a member of cluster d"),
+            ("vvv", None, "unreadable", "without a log"),
+            // No option overrides these.
+            ("vvv", other, "aside", "holds member 2, which has other"),
+            ("vvv", None, "aside answers", "is alive"),
+            ("vvl", own, "aside answers", "is alive"),
+            ("vvv", own, "aside locked", "another process"),
+            ("vvvl", None, "", "promote or remove 4"),
+            ("vvv", None, "default", "has the name m3"),
+            ("vv-", None, "default", "other machines"),
+        ] {
+            let found = chosen(members, stored, state);
+            assert!(found.contains(expected), "{members} {state}: {found}");
+        }
+    }
+}

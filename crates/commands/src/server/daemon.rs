@@ -1,0 +1,126 @@
+//! Runs a member as the whole process: signals stop it, the service manager learns that it is ready,
+//! and its end decides the exit code.
+
+use std::process::ExitCode;
+
+use config::{Config, Console};
+use lifecycle::{End, StartError};
+use machine::service_manager;
+use transport::url::Url;
+
+use super::{fatal, v2_proxy};
+use crate::signals::{self, Signals};
+
+/// `EX_NOINPUT` of `sysexits.h`. After this status `etcd.service` does not restart the member, which
+/// would begin with an empty store.
+const EXIT_DATA_GONE: u8 = 66;
+
+/// Runs a member until a signal, its removal or a fault ends it.
+pub(crate) fn run(config: &Config) -> ExitCode {
+    let signals = match Signals::handle() {
+        Ok(signals) => signals,
+        Err(why) => return fatal(format!("cannot handle signals: {why}")),
+    };
+    loop {
+        if let Some(code) = run_once(config, &signals) {
+            return code;
+        }
+        member::allocator_trim::ask();
+        member::allocator_trim::give();
+    }
+}
+
+/// Returns `None` if the member must start again.
+fn run_once(config: &Config, signals: &Signals) -> Option<ExitCode> {
+    let name = || signals::name(signals.first());
+    let running = match lifecycle::start(config.clone(), signals.control.clone()) {
+        Ok(running) => running,
+        Err(StartError::Stopped) => {
+            tracing::info!(
+                signal = name(),
+                "received signal while starting; shutting down"
+            );
+            return Some(signals::die_by(signals.first()));
+        }
+        Err(StartError::ClusterFull(error)) => {
+            tracing::warn!(error, "discovery cluster is full, falling back to proxy");
+            return Some(v2_proxy::run(config));
+        }
+        Err(why) => return Some(fatal(why.to_string())),
+    };
+    signals.serving();
+    let end = running.serve(None, || {
+        service_manager::tell_ready();
+        greet(config);
+    });
+    if matches!(end, End::Requested) {
+        tracing::info!(signal = name(), "received signal; shutting down");
+    }
+    let remains = running.stop(&end);
+    if let End::Restart(why) = end {
+        tracing::warn!(reason = why, "the member starts again");
+        return None;
+    }
+    remains.leave();
+    // After a fault, threads may still hold the sockets.
+    signals.control.remove_socket_files();
+    Some(match end {
+        End::Requested => signals::die_by(signals.first()),
+        End::Removed => ExitCode::SUCCESS,
+        End::Fault(why) | End::Restart(why) => fatal(why),
+        End::DataGone(why) => {
+            fatal(why);
+            ExitCode::from(EXIT_DATA_GONE)
+        }
+    })
+}
+
+/// The address of the console behind a listener, if a browser on this machine gets it there.
+fn console_at(console: Console, url: &Url) -> Option<String> {
+    let address = url.hostname().parse::<std::net::IpAddr>();
+    let is_any = address
+        .as_ref()
+        .is_ok_and(|address| address.is_unspecified());
+    let is_local = is_any
+        || address.is_ok_and(|address| address.is_loopback())
+        || url.hostname() == "localhost";
+    let is_served =
+        console == Console::On || console == Console::Auto && (is_local || url.is_tls());
+    let host = if is_any {
+        format!("127.0.0.1:{}", url.port_text())
+    } else {
+        url.host_port().to_owned()
+    };
+    (is_served && !url.is_socket()).then(|| format!("{}://{host}/console/", url.scheme().name()))
+}
+
+/// Shows a new user on a terminal how to go on.
+fn greet(config: &Config) {
+    let urls = &config.urls.advertise_client;
+    let shown: Vec<_> = urls.iter().map(ToString::to_string).collect();
+    let mut command = "etcdctl".to_owned();
+    if let Some(url) = urls.first() {
+        if shown != ["http://localhost:2379"] {
+            command += &format!(" --endpoints={url}");
+        }
+        if url.is_tls() {
+            command += " --cacert=CA-FILE";
+        }
+    }
+    let data_dir = std::path::absolute(&config.data_dir);
+    let data_dir = data_dir.as_deref().unwrap_or(&config.data_dir);
+    let mut rows = vec![
+        ("Clients connect to", shown.join(", ")),
+        ("Data is kept in", data_dir.display().to_string()),
+        ("Try it", format!("{command} put hello world")),
+    ];
+    let listened = [&config.urls.listen_client_http, &config.urls.listen_client];
+    let listened = listened.into_iter().find(|urls| !urls.is_empty());
+    let console = listened
+        .into_iter()
+        .flatten()
+        .find_map(|url| console_at(config.console, url));
+    rows.extend(console.map(|link| ("Look inside", link)));
+    let title = concat!("Quorate ", env!("CARGO_PKG_VERSION"), " is ready.");
+    logging::greet(title, &rows);
+}

@@ -1,0 +1,149 @@
+//! `quorate service`: the table of commands, and `list`.
+
+mod child;
+mod register;
+
+use std::ffi::OsString;
+
+use clap::{Arg, ArgMatches, Command};
+use cli::flags::{self, Given as _};
+use cli::{CommandError, harmless, say};
+use ctl::Format;
+use ctl::session::Session;
+use services::{Listing, Prefixes, Source};
+
+use super::own::{read, with_log};
+
+/// The commands, for completion and the manual page too.
+pub(crate) fn command() -> Command {
+    let list = Command::new("list")
+        .about("Lists the instances, their health, and the keys that were left out")
+        .override_usage("quorate service list [NAME] [flags]")
+        .arg(flags::rest())
+        .arg(prefix_flag())
+        .arg(flags::switch("watch", "list them again after each change"))
+        .after_help("-w json prints each list as one line of JSON.");
+    Command::new("service")
+        .about("Registers and lists services")
+        .subcommands([list, register::command()])
+}
+
+pub(super) fn prefix_flag() -> Arg {
+    flags::list(
+        "services-prefix",
+        "key prefixes of services; registration uses the first",
+    )
+    .default_value(services::PREFIX)
+}
+
+fn prefix(given: &ArgMatches) -> Result<Prefixes, CommandError> {
+    let prefixes = Prefixes::parse(&given.list("services-prefix").join(","));
+    prefixes.map_err(|why| CommandError::bad_args(format!("--services-prefix: {why}")))
+}
+
+pub(crate) fn run(args: &[OsString]) -> Result<(), CommandError> {
+    let Some(given) = read(command(), args)? else {
+        return Ok(());
+    };
+    match super::chosen(&given) {
+        ("list", given) => with_log(list(given)),
+        (_, given) => with_log(register::run(given, args)),
+    }
+}
+
+async fn list(given: &ArgMatches) -> Result<(), CommandError> {
+    let (session, prefixes, args) = (Session::new(given)?, prefix(given)?, given.args());
+    let name = match &args[..] {
+        [] => None,
+        [name] => Some(String::from_utf8_lossy(name)),
+        _ => {
+            return Err(CommandError::bad_args(
+                "service list takes at most one name",
+            ));
+        }
+    };
+    let is_json = match session.format() {
+        Format::Json => true,
+        Format::Simple | Format::Table => false,
+        _ => {
+            return Err(CommandError::bad_feature(
+                "service list writes simple, table or json",
+            ));
+        }
+    };
+    let text_of = |mut listing: Listing| {
+        name.iter().for_each(|name| listing.keep(&prefixes, name));
+        if is_json {
+            listing.to_json()
+        } else {
+            table(&listing)
+        }
+    };
+    let source = Source::new(session.options)?;
+    let mut shown = text_of(source.list(&prefixes).await?);
+    say!("{shown}");
+    if !given.is_on("watch") {
+        return Ok(());
+    }
+    let show = |listing| {
+        let text = text_of(listing);
+        if text != shown {
+            say!("{}{text}", if is_json { "" } else { "\n" });
+            shown = text;
+        }
+    };
+    match services::watch_listing(&source, prefixes.clone(), show).await {}
+}
+
+fn table(listing: &Listing) -> String {
+    let mut rows =
+        vec![["SERVICE", "ID", "ADDRESS", "WEIGHT", "TAGS", "HEALTH"].map(str::to_owned)];
+    for service in &listing.services {
+        rows.extend(service.instances.iter().map(|instance| {
+            let health = match instance.reason.as_str() {
+                "" => instance.health.to_owned(),
+                reason => format!("{}: {reason}", instance.health),
+            };
+            let tags = if instance.tags.is_empty() {
+                "-".to_owned()
+            } else {
+                instance.tags.join(",")
+            };
+            let weight = instance.weight.to_string();
+            [
+                &service.name,
+                &instance.id,
+                &instance.address,
+                &weight,
+                &tags,
+                &health,
+            ]
+            .map(|text| harmless(text))
+        }));
+    }
+    // One long cell must not make all rows long.
+    let width = |column: usize| {
+        rows.iter()
+            .map(|row| row[column].chars().count())
+            .filter(|width| *width <= 48)
+            .max()
+    };
+    let widths: Vec<usize> = (0..rows[0].len())
+        .map(|column| width(column).unwrap_or(0))
+        .collect();
+    let lines = rows.iter().map(|row| {
+        let cells = row
+            .iter()
+            .zip(&widths)
+            .map(|(cell, width)| format!("{cell:width$}  "));
+        cells.collect::<String>().trim_end().to_owned()
+    });
+    let left_out = listing.left_out.iter().map(|left_out| {
+        format!(
+            "left out: {}: {}",
+            harmless(&left_out.key),
+            harmless(&left_out.reason)
+        )
+    });
+    lines.chain(left_out).collect::<Vec<_>>().join("\n")
+}

@@ -1,0 +1,193 @@
+//! `quorate verify`: reads every byte of a data directory that no member uses, and changes none.
+//!
+//! It prints what it has read, names all damage by file and byte, and fails if there is any. It
+//! also finds what would stop a start: a missing part, or a log and a store that do not belong
+//! together.
+
+use std::os::unix::fs::{MetadataExt as _, lchown};
+use std::path::{Path, PathBuf};
+
+use clap::Parser;
+use cli::{CommandError, Progress, os_error, say};
+use storage::catalog::{Catalog, Recovered};
+use storage::datadir::{DirLock, Layout};
+use storage::disk::{Disk, OsDisk};
+use storage::fault::FaultKind;
+use storage::segments;
+use storage::wal::{Tail, Verified as Log, Wal};
+
+#[derive(Parser)]
+#[command(
+    name = "quorate verify",
+    about = "Checks every byte of a data directory that no member uses, and changes none",
+    after_help = "Exit codes: 0 sound, 1 damaged or not to be read, 2 wrong arguments."
+)]
+struct Verify {
+    /// The data directory
+    data_dir: PathBuf,
+    /// The WAL directory, if it lies elsewhere
+    #[arg(long)]
+    wal_dir: Option<PathBuf>,
+}
+
+pub(crate) fn run(args: &[String]) -> Result<(), CommandError> {
+    let Some::<Verify>(given) = super::own_command("quorate verify", args)? else {
+        return Ok(());
+    };
+    let layout = Layout::new(&given.data_dir, given.wal_dir);
+    let _held = reserve(&layout)?;
+    let mut damage = Vec::new();
+    let log = note(&mut damage, Wal::verify(&OsDisk, &layout.wal_dir()));
+    if let Some(log) = &log {
+        report_log(log);
+    }
+    match Catalog::inspect(&OsDisk, &layout.store_dir()) {
+        Ok(None) => {
+            say!("catalog  no checkpoint yet");
+            damage.extend(log.as_ref().and_then(|log| gap(&layout.wal_dir(), log, 0)));
+        }
+        Ok(Some(recovered)) => {
+            let salt = log.as_ref().map_or(0, |log| log.identity.member_id as u32);
+            check_store(&layout.store_dir(), &recovered, salt, &mut damage);
+            // A start completes the installation of a snapshot that a crash has interrupted.
+            if let Some(log) = log.as_ref().filter(|_| !recovered.replaces_log()) {
+                damage.extend(gap(&layout.wal_dir(), log, recovered.applied.0));
+            }
+        }
+        Err(fault) => damage.push(fault.to_string()),
+    }
+    for what in &damage {
+        say!("DAMAGE   {what}");
+    }
+    if !damage.is_empty() {
+        say!(
+            "A member of a cluster repairs most damage from the others: start it while they run. The advice above is for when that fails."
+        );
+    }
+    match damage.len() {
+        0 => Ok(()),
+        1 => Err("1 place is damaged".to_owned().into()),
+        count => Err(format!("{count} places are damaged").into()),
+    }
+}
+
+/// Checks that the directory has a member of ours, and locks it against other processes.
+fn reserve(layout: &Layout) -> Result<Option<DirLock>, String> {
+    let data_dir = layout.data_dir();
+    let kind = std::fs::metadata(data_dir).map_err(|error| os_error("stat", data_dir, &error))?;
+    if !kind.is_dir() {
+        return Err(format!("{}: is not a directory", data_dir.display()));
+    }
+    let exists = |path: &Path| {
+        OsDisk
+            .exists(path)
+            .map_err(|error| os_error("stat", path, &error))
+    };
+    let is_etcds = layout.is_etcds(&OsDisk);
+    if is_etcds.map_err(|error| os_error("stat", data_dir, &error))? {
+        return Err(format!(
+            "{}: holds the data of an etcd member; etcdutl snapshot status looks into its member/snap/db",
+            data_dir.display()
+        ));
+    }
+    if !exists(&layout.member_dir())? {
+        let unfinished = if exists(&data_dir.join("member.tmp"))? {
+            " (member.tmp is one whose creation did not end; after a restore, run that again; else the next start begins anew)"
+        } else {
+            ""
+        };
+        return Err(format!(
+            "{}: there is no member{unfinished}",
+            data_dir.display()
+        ));
+    }
+    let lock = layout.lock_file();
+    let existed = exists(&lock)?;
+    match DirLock::take(std::sync::Arc::new(OsDisk), layout) {
+        Ok(held) => {
+            if !existed {
+                // If root's run is interrupted, the member must be able to open the file.
+                let _ = lchown(&lock, Some(kind.uid()), Some(kind.gid()));
+            }
+            Ok(Some(held))
+        }
+        Err(fault) if fault.kind() == FaultKind::Locked => Err(format!(
+            "{}: used by another process (it holds {}); stop that one first, or verify a copy",
+            data_dir.display(),
+            lock.display()
+        )),
+        // A read-only copy, for example.
+        Err(_) => {
+            if existed {
+                eprintln!("warn\tcannot lock {}; going on without it", lock.display());
+            }
+            Ok(None)
+        }
+    }
+}
+
+fn report_log(log: &Log) {
+    let entries = log.entries.map_or_else(
+        || "no entries".to_owned(),
+        |(first, last)| format!("entries {first} to {last}"),
+    );
+    say!(
+        "log      member {:x} of cluster {:x}: {} segments, {entries}",
+        log.identity.member_id,
+        log.identity.cluster_id,
+        log.segments.len(),
+    );
+    if let Tail::Torn { segment, byte } = &log.tail {
+        say!(
+            "log      {segment}: a torn write behind byte {byte}, which nobody was told of; the next start cuts it"
+        );
+    }
+}
+
+fn check_store(store: &Path, recovered: &Recovered, salt: u32, damage: &mut Vec<String>) {
+    say!("catalog  checkpoint of entry {}", recovered.applied.0);
+    note(damage, state::check_tables(&recovered.tables));
+    let all: u64 = recovered
+        .segments
+        .iter()
+        .map(|end| u64::from(end.records))
+        .sum();
+    let mut progress = Progress::new();
+    let seen = segments::verify(
+        std::sync::Arc::new(OsDisk),
+        store,
+        &recovered.segments,
+        salt,
+        |so_far| progress.show(|| format!("checked {} of {all} records", so_far.records)),
+    );
+    say!(
+        "store    {} segments, {} sound records, {} bytes",
+        seen.segments,
+        seen.records,
+        seen.bytes
+    );
+    damage.extend(seen.damage.iter().map(ToString::to_string));
+}
+
+/// Entries missing between log and store. A start fails because of them.
+fn gap(wal_dir: &Path, log: &Log, applied: u64) -> Option<String> {
+    let covered = log.marker.as_ref().map_or(0, |marker| marker.index);
+    let last = log.entries.map_or(covered, |(_, last)| last);
+    let first = log.entries.map_or(covered + 1, |(first, _)| first);
+    let object = format!("write-ahead log {}", wal_dir.display());
+    if last < applied {
+        return Some(format!(
+            "{object}: it ends at entry {last}, but the store has applied entry {applied}"
+        ));
+    }
+    (first > applied + 1).then(|| {
+        format!(
+            "{object}: it begins with entry {first}, but the store has applied only entry {applied}"
+        )
+    })
+}
+
+/// The value. A fault is added to the damage instead.
+fn note<T>(damage: &mut Vec<String>, result: Result<T, storage::fault::Fault>) -> Option<T> {
+    result.map_err(|fault| damage.push(fault.to_string())).ok()
+}

@@ -1,0 +1,77 @@
+//! Converts a data directory to etcd's format, for `etcdutl migrate` and `quorate migrate back`.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::sync::Arc;
+
+use cli::{CommandError, Progress, os_error, say};
+use migrate::Source;
+use rustix::process::{Gid, Uid, geteuid};
+use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
+use state::membership::id_to_hex;
+use state::version::Version;
+use storage::datadir::Layout;
+use storage::datadir::switch::{Owner, Switch};
+use storage::disk::{Disk, OsDisk};
+use storage::human;
+
+/// Goes on as the owner of the member, if this is root. The service must be able to use the new files.
+pub(super) fn become_owner(layout: &Layout) -> Result<(), String> {
+    let dir = layout.member_dir();
+    let owner = std::fs::metadata(&dir).map_err(|why| os_error("stat", &dir, &why))?;
+    if !geteuid().is_root() || owner.uid() == 0 {
+        return Ok(());
+    }
+    let (uid, gid) = (Uid::from_raw(owner.uid()), Gid::from_raw(owner.gid()));
+    set_thread_groups(&[gid])
+        .and_then(|()| set_thread_res_gid(gid, gid, gid))
+        .and_then(|()| set_thread_res_uid(uid, uid, uid))
+        .map_err(|why| {
+            format!(
+                "cannot become user {}, who owns the member: {why}",
+                owner.uid()
+            )
+        })
+}
+
+pub fn back(layout: &Layout, target: Version) -> Result<(), CommandError> {
+    become_owner(layout)?;
+    let (disk, dir): (Arc<dyn Disk>, _) = (Arc::new(OsDisk), layout.data_dir().display());
+    let release = format!("etcd {}.{}", target.major, target.minor);
+    let mut switch = Switch::lock(disk.clone(), layout.clone())?;
+    match switch.owner()? {
+        Some(Owner::Quorate) => {}
+        Some(Owner::Etcd) => {
+            let found = Source::read(&OsDisk, layout)?.and_then(|source| source.version());
+            if let Some(found) = found.filter(|found| found.minor_only() > target) {
+                return Err(format!(
+                    "{dir} has the files of etcd {}.{}, with which {release} does not start; start and stop Quorate on it, then \
+                     repeat this command",
+                    found.major, found.minor
+                )
+                .into());
+            }
+            say!("{dir} has the files of etcd already; start etcd with its options.");
+            return Ok(());
+        }
+        None => return Err(format!("the member in {dir} has no data").into()),
+    }
+    let mut lines = Progress::new();
+    let mut progress = |done, total| {
+        lines.show(|| format!("written {} of {}", human::size(done), human::size(total)));
+        Ok(())
+    };
+    let done = migrate::back(&disk, layout, &mut switch, target, &mut progress)?;
+    say!(
+        "{dir} has the files of {release} now: member {}, revision {}, log up to entry {}.",
+        id_to_hex(done.identity.member_id),
+        done.revision,
+        done.last_index
+    );
+    if let Err(why) = migrate::need_space(&OsDisk, &layout.wal_dir(), done.log_bytes) {
+        eprintln!("warning: etcd allocates its log at its start: {why}");
+    }
+    say!(
+        "Start {release} with the member's options. `quorate migrate clean` removes Quorate's files."
+    );
+    Ok(())
+}
