@@ -15,12 +15,13 @@ mod backups;
 mod by_name;
 mod certificates;
 mod control;
+mod dry_run_disk;
 mod leadership;
 mod lines;
 mod listeners;
 mod neighbours;
+mod preflight;
 mod presence;
-mod rehearsal;
 pub mod rejoin;
 mod repair;
 mod running;
@@ -28,10 +29,9 @@ mod settings;
 mod start;
 mod startup;
 mod takeover;
-mod untouched;
 
 pub use control::Control;
-pub use rehearsal::rehearse;
+pub use preflight::rehearse;
 pub use running::{End, Remains, Running};
 pub use start::{StartError, start};
 

@@ -23,7 +23,7 @@ use storage::wal::Wal;
 use transport::tls::{Role, Setup};
 
 use super::certificates;
-use super::untouched::Untouched;
+use super::dry_run_disk::DryRunDisk;
 
 /// Time limit for the answer of one member.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -51,7 +51,7 @@ fn layout(config: &Config) -> Layout {
 /// # Errors
 /// This user can't make or write them.
 pub fn inspect(config: &Config) -> Result<Found, String> {
-    let (layout, disk) = (layout(config), Arc::new(Untouched::new(&[])));
+    let (layout, disk) = (layout(config), Arc::new(DryRunDisk::new(&[])));
     let has_data = match DataDir::acquire(disk.clone(), layout.clone(), Permissions::Warn) {
         Ok(dir) => dir.state() == State::Member,
         Err(fault) if matches!(fault.kind(), FaultKind::Permission | FaultKind::ReadOnly) => {
@@ -76,7 +76,7 @@ pub fn inspect(config: &Config) -> Result<Found, String> {
 
 /// The reasons why a member with `config` would not start once its directories are empty.
 pub fn obstacles(config: &Config) -> Vec<String> {
-    // The rehearsal only pretends to make these.
+    // The preflight only pretends to make these.
     let empty = |dir: &Path| dir.join(format!("{ASIDE}0"));
     let mut config = config.clone();
     config.data_dir = empty(&config.data_dir);

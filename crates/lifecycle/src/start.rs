@@ -1,4 +1,4 @@
-//! The steps of a start. `rehearsal` takes those that change nothing, so a new step belongs there, too.
+//! The steps of a start. `preflight` takes those that change nothing, so a new step belongs there, too.
 //!
 //! The order: bind the sockets first, because a port in use is the most common mistake, and finding
 //! it costs nothing. Then open the data, then start the threads. Accept client connections only when

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 use storage::disk::{Disk, File, Lock, Open, OsDisk, parent_of};
 
-pub(super) struct Untouched {
+pub(super) struct DryRunDisk {
     /// Directories that the service manager would have made before the start.
     prepared: Vec<PathBuf>,
     /// These, and those that a start would have made.
@@ -32,12 +32,12 @@ fn may_write(path: &Path) -> io::Result<()> {
     }
 }
 
-impl Untouched {
+impl DryRunDisk {
     /// A disk on which `directories` exist, if only in pretence.
     pub(crate) fn new(directories: &[PathBuf]) -> Self {
         let missing = directories.iter().filter(|path| !path.exists());
         let prepared: Vec<_> = missing.cloned().collect();
-        Untouched {
+        DryRunDisk {
             made: Mutex::new(prepared.clone()),
             prepared,
             is_in_use: AtomicBool::new(false),
@@ -74,7 +74,7 @@ impl Untouched {
     }
 }
 
-impl Disk for Untouched {
+impl Disk for DryRunDisk {
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         if self.exists(path)? {
             return Ok(());

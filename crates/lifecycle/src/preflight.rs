@@ -23,39 +23,39 @@ use transport::listen::{Listener, SocketOptions};
 use transport::tls::{Acceptor, Address, Role, Setup};
 use transport::url::Url;
 
+use super::dry_run_disk::DryRunDisk;
 use super::startup::{self, Fence};
-use super::untouched::Untouched;
 use super::{certificates, is_proxy, settings, takeover};
 
 /// Adds to `report` what the start of a member, or of a v2 proxy, would meet on this machine.
 /// The service manager makes `directories` before the start.
 pub fn rehearse(config: &Config, directories: &[PathBuf], report: &mut Report) {
-    let mut rehearsal = Rehearsal {
+    let mut preflight = Preflight {
         config,
-        disk: Arc::new(Untouched::new(directories)),
+        disk: Arc::new(DryRunDisk::new(directories)),
         report,
     };
-    let Some(is_proxy) = rehearsal.check("data-dir", is_proxy(config)) else {
+    let Some(is_proxy) = preflight.check("data-dir", is_proxy(config)) else {
         return;
     };
     for output in &config.log.outputs {
-        rehearsal.log_file("log-outputs", output);
+        preflight.log_file("log-outputs", output);
     }
-    rehearsal.certificates();
+    preflight.certificates();
     match is_proxy {
         // A proxy holds no lock by which to know that it runs.
-        true => rehearsal.listen("listen-client-urls", &config.urls.listen_client, true),
-        false => rehearsal.member(),
+        true => preflight.listen("listen-client-urls", &config.urls.listen_client, true),
+        false => preflight.member(),
     }
 }
 
-struct Rehearsal<'a> {
+struct Preflight<'a> {
     config: &'a Config,
-    disk: Arc<Untouched>,
+    disk: Arc<DryRunDisk>,
     report: &'a mut Report,
 }
 
-impl Rehearsal<'_> {
+impl Preflight<'_> {
     fn stop(&mut self, finding: Finding) {
         self.report.stop(self.config.explain(&finding));
     }
@@ -327,7 +327,7 @@ fn is_in_use(url: &Url) -> bool {
 }
 
 /// Fails as it would to bind a Unix socket. One that exists is replaced, or is the running member's.
-fn may_bind_file(disk: &Untouched, path: &Path) -> io::Result<()> {
+fn may_bind_file(disk: &DryRunDisk, path: &Path) -> io::Result<()> {
     std::os::unix::net::SocketAddr::from_pathname(path)?;
     match std::fs::symlink_metadata(path) {
         Ok(found) if found.file_type().is_socket() => Ok(()),
