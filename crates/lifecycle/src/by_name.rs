@@ -1,4 +1,4 @@
-//! DNS and the catalog of a member. They are its clients, over pairs of sockets.
+//! A member's DNS server and service catalog. Both are clients of the member, over socket pairs.
 
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use transport::{Protocols, Transport};
 
 use super::listeners::accept_local;
 
-/// The checked options. `None`: neither is asked for.
+/// The checked options. `None`: both are disabled.
 pub(super) fn settings(config: &Config) -> Result<Option<Settings>, Mistake> {
     let given = config.services.clone();
     let settings = Settings::new(&Given {
@@ -37,13 +37,13 @@ fn credentials(config: &Config) -> Result<Credentials, Mistake> {
         ("", _) => {
             return Err(Mistake(
                 "services-password",
-                "it needs --services-user".to_owned(),
+                "requires --services-user".to_owned(),
             ));
         }
         (_, "") => user.split_once(':').ok_or_else(|| {
             Mistake(
                 "services-user",
-                "write NAME:PASSWORD, or add --services-password".to_owned(),
+                "use NAME:PASSWORD, or set --services-password".to_owned(),
             )
         })?,
         both => both,
@@ -97,9 +97,7 @@ impl ByName {
             () = accept_local(&mut connections, Protocols::Both, transport) => {}
             _ = self.server.accept() => {}
         }
-        tracing::error!(
-            "the thread of DNS and the catalog has ended; restart this member to serve them again"
-        );
+        tracing::error!("the DNS and catalog thread has exited; restart this member");
         std::future::pending().await
     }
 }

@@ -1,6 +1,6 @@
 //! A disk that reads the real one, and only pretends to change it.
 //!
-//! With it `check-config` opens a data directory by the code of a start, also while a member runs.
+//! With it `check-config` opens a data directory with the startup code, even while a member runs.
 
 use std::fs::TryLockError;
 use std::io;
@@ -33,7 +33,7 @@ fn may_write(path: &Path) -> io::Result<()> {
 }
 
 impl DryRunDisk {
-    /// A disk on which `directories` exist, if only in pretence.
+    /// A disk on which `directories` appear to exist.
     pub(crate) fn new(directories: &[PathBuf]) -> Self {
         let missing = directories.iter().filter(|path| !path.exists());
         let prepared: Vec<_> = missing.cloned().collect();
@@ -58,7 +58,7 @@ impl DryRunDisk {
     }
 
     /// The same before the data directory is made. A start opens logs and sockets then.
-    pub(crate) fn may_write_at_first(&self, path: &Path) -> io::Result<()> {
+    pub(crate) fn may_write_early(&self, path: &Path) -> io::Result<()> {
         match self.prepared.iter().any(|made| made == parent_of(path)) {
             true => Ok(()),
             false => may_write(path),

@@ -14,6 +14,7 @@
 mod backups;
 mod by_name;
 mod certificates;
+mod checks;
 mod control;
 mod dry_run_disk;
 mod leadership;

@@ -1,4 +1,5 @@
-//! Takes the steps of a start short of serving, for `check-config`.
+//! A dry run of a start, for `check-config`: runs the startup checks, then tests whether log files,
+//! certificates, the data directory and the ports could be opened.
 //!
 //! It changes nothing on disk and connects to no member. It may run beside the member whose
 //! configuration it checks. Start with [`rehearse`].
@@ -11,9 +12,6 @@ use std::sync::Arc;
 use archive::Location;
 use config::{Config, Finding, Report};
 use logging::{Level, Output};
-use member::auth::TokenKind;
-use member::cluster::root_password;
-use member::traces::Traces;
 use services::Mistake;
 use storage::datadir::{DataDir, Layout, Permissions, State, switch};
 use storage::disk::Disk as _;
@@ -23,12 +21,14 @@ use transport::listen::{Listener, SocketOptions};
 use transport::tls::{Acceptor, Address, Role, Setup};
 use transport::url::Url;
 
+use super::checks::{CHECKS, Checked};
 use super::dry_run_disk::DryRunDisk;
+use super::start::runtime;
 use super::startup::{self, Fence};
-use super::{certificates, is_proxy, settings, takeover};
+use super::{certificates, is_proxy, takeover};
 
-/// Adds to `report` what the start of a member, or of a v2 proxy, would meet on this machine.
-/// The service manager makes `directories` before the start.
+/// Reports the problems that a member, or a v2 proxy, would have when starting on this machine.
+/// The service manager creates `directories` before the start.
 pub fn rehearse(config: &Config, directories: &[PathBuf], report: &mut Report) {
     let mut preflight = Preflight {
         config,
@@ -68,61 +68,52 @@ impl Preflight<'_> {
 
     fn member(&mut self) {
         let config = self.config;
-        if let Err(why) = settings::file_limit() {
-            self.report.stop(why);
-        }
-        self.check(
-            "auth-token",
-            TokenKind::read(&config.auth.token, config.auth.token_ttl_s),
-        );
-        if let Err(why) = root_password::read(config) {
-            self.report.stop(why);
+        let mut checked = Checked::default();
+        for failure in CHECKS
+            .iter()
+            .filter_map(|check| check(config, &mut checked).err())
+        {
+            match failure.option {
+                Some(Mistake(option, why)) => self.stop(Finding::new(option, why)),
+                None => self.report.stop(failure.error.to_string()),
+            }
         }
         if let Some(output) = &config.audit_log {
             self.log_file("audit-log", output);
         }
-        self.check(
-            "distributed-tracing-address",
-            Traces::start(&config.tracing),
-        );
         if let Some(state) = self.data_dir() {
-            self.founding(state);
+            self.bootstrap(state);
         }
         for (option, urls) in config.urls.listening() {
             self.listen(option, urls, self.disk.is_in_use());
         }
-        self.by_name();
-        self.backups();
+        if let Some(settings) = &checked.services {
+            self.service_ports(settings);
+        }
+        if let Some(settings) = &checked.backups {
+            self.backup_directory(settings.archive.location());
+        }
     }
 
-    fn backups(&mut self) {
-        let archive = match super::backups::settings(self.config) {
-            Ok(Some(settings)) => settings.archive,
-            Ok(None) => return,
-            Err(Mistake(option, why)) => return self.stop(Finding::new(option, why)),
-        };
-        let Location::Folder(folder) = archive.location() else {
+    fn backup_directory(&mut self, location: &Location) {
+        let Location::Folder(folder) = location else {
             return;
         };
         let shown = folder.display();
         if let Err(why) = self.disk.may_write(folder) {
-            let text = format!("backups will fail, because {shown} can't be written: {why}");
+            let text = format!("backups will fail because {shown} is not writable: {why}");
             self.report.warn(text);
         } else if folder.starts_with("/tmp") || folder.starts_with("/var/tmp") {
             self.report.warn(format!(
-                "{shown} is no place for backups: etcd.service has a folder of its own there, which is removed when it stops"
+                "do not store backups in {shown}: etcd.service has a private temporary \
+                 directory, which is deleted when the service stops"
             ));
         }
     }
 
-    fn by_name(&mut self) {
-        let settings = match super::by_name::settings(self.config) {
-            Ok(Some(settings)) => settings,
-            Ok(None) => return,
-            Err(Mistake(option, why)) => return self.stop(Finding::new(option, why)),
-        };
+    fn service_ports(&mut self, settings: &services::Settings) {
         let bound =
-            runtime().map(|runtime| runtime.block_on(services::Ports::bind(&settings)).map(drop));
+            runtime().map(|runtime| runtime.block_on(services::Ports::bind(settings)).map(drop));
         match self.check("listen-dns", bound) {
             Some(Err(Mistake(_, why)))
                 if self.disk.is_in_use() && why.ends_with("already in use") =>
@@ -139,7 +130,7 @@ impl Preflight<'_> {
         let Output::File(path) = output else { return };
         let opened = match path.is_dir() {
             true => Err(io::ErrorKind::IsADirectory.into()),
-            false => self.disk.may_write_at_first(path),
+            false => self.disk.may_write_early(path),
         };
         if let Err(why) = opened {
             let text = format!("cannot open the log file {}: {why}", path.display());
@@ -241,18 +232,19 @@ impl Preflight<'_> {
         }
         let (dir, bytes) = (layout.member_dir(), source.size_max().bytes);
         if migrate::need_space(&*disk, &dir, bytes).is_err() {
-            self.report
-                .warn("the space may not suffice; `quorate migrate check` measures it".to_owned());
+            self.report.warn(
+                "there may not be enough free disk space; run `quorate migrate check`".to_owned(),
+            );
         }
         let dir = layout.data_dir().display();
         (self.report).warn(format!(
-            "{dir} has the data of etcd, which a start takes over"
+            "{dir} contains etcd data, which will be migrated in place at startup"
         ));
         Some(State::Member)
     }
 
-    /// Checks the options that count only without data.
-    fn founding(&mut self, state: State) {
+    /// Checks the options that apply only to an empty data directory.
+    fn bootstrap(&mut self, state: State) {
         let config = self.config;
         match (state, config.force_new_cluster, Fence::read(config)) {
             (State::Fresh, true, _) => {
@@ -271,17 +263,19 @@ impl Preflight<'_> {
         if config.bootstrap.discovery.is_some() {
             return;
         }
-        let mut mistakes = config.check_bootstrap(&config::resolve);
+        let mut errors = config.check_bootstrap(&config::resolve);
         if config.bootstrap.existing && config.bootstrap.initial_cluster.len() == 1 {
             let text = "cannot fetch cluster info from peer urls";
             let finding = Finding::new("initial-cluster-state", text);
-            let cause = "--initial-cluster names no other member to join";
-            mistakes.push(config.explain(&finding.because(cause)));
+            let cause = "--initial-cluster lists no other member to join";
+            errors.push(config.explain(&finding.because(cause)));
         }
-        for mistake in mistakes {
+        for error in errors {
             match state {
-                State::Fresh => self.report.stop(mistake),
-                State::Member => self.report.warn(format!("without its data: {mistake}")),
+                State::Fresh => self.report.stop(error),
+                State::Member => self
+                    .report
+                    .warn(format!("with an empty data directory: {error}")),
             }
         }
     }
@@ -297,19 +291,12 @@ impl Preflight<'_> {
             let Err(why) = bound else { continue };
             if (runs || self.config.socket.reuse_port) && !url.is_socket() && is_in_use(url) {
                 self.report
-                    .warn(format!("{url} is taken, presumably by the running member"));
+                    .warn(format!("{url} is in use, presumably by the running member"));
             } else {
                 self.stop(Finding::new(option, why).at(url));
             }
         }
     }
-}
-
-fn runtime() -> Result<tokio::runtime::Runtime, String> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    runtime.map_err(|why| format!("no event loop: {why}"))
 }
 
 /// Never shares the port, which would take connections from the running member.
@@ -332,6 +319,6 @@ fn may_bind_file(disk: &DryRunDisk, path: &Path) -> io::Result<()> {
     match std::fs::symlink_metadata(path) {
         Ok(found) if found.file_type().is_socket() => Ok(()),
         Ok(_) => Err(io::ErrorKind::AddrInUse.into()),
-        Err(_) => disk.may_write_at_first(path),
+        Err(_) => disk.may_write_early(path),
     }
 }

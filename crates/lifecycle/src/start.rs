@@ -1,4 +1,4 @@
-//! The steps of a start. `preflight` takes those that change nothing, so a new step belongs there, too.
+//! Starts a member. Validation belongs in `checks`, which `check-config` runs too.
 //!
 //! The order: bind the sockets first, because a port in use is the most common mistake, and finding
 //! it costs nothing. Then open the data, then start the threads. Accept client connections only when
@@ -11,12 +11,11 @@ use std::time::Duration;
 use api::{Api, heap};
 use config::{Config, InitialCheck};
 use member::audit::AuditLog;
-use member::auth::TokenKind;
 use member::backups::Backups;
 use member::calls;
 use member::calls::watching::{self, Hubs};
 use member::cluster::bootstrap::{self, BootstrapError};
-use member::cluster::{corruption, monitor, root_password};
+use member::cluster::{corruption, monitor};
 use member::memory::Memory;
 use member::peer::client::PeerClient;
 use member::peer::dial;
@@ -24,7 +23,6 @@ use member::peer::{self, Peers};
 use member::threads::backups::clear_proof;
 use member::threads::metered::MeteredDisk;
 use member::threads::{Inboxes, ThreadContext, Threads, Workers, log_repair};
-use member::traces::Traces;
 use member::{Limits, Member, defragment};
 use replica::boot::Booted;
 use state::membership;
@@ -32,12 +30,13 @@ use storage::datadir::Layout;
 use storage::disk::{OsDisk, OsDiskUnsynced};
 use tokio::runtime::Runtime;
 
-use super::by_name::{self, ByName};
+use super::by_name::ByName;
+use super::checks::{CHECKS, Checked};
 use super::leadership::elect_early;
 use super::lines::{log_identity, log_start};
 use super::listeners::Sockets;
 use super::running::{Admission, Data, End, Running};
-use super::settings::{file_limit, settings, transport_options, watch_limits};
+use super::settings::{settings, transport_options, watch_limits};
 use super::startup::{Opened, Starter};
 use super::{Control, takeover};
 
@@ -45,7 +44,7 @@ use super::{Control, takeover};
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// See [`Control::request_stop`].
-    #[error("the member was stopped while it started")]
+    #[error("the member was stopped during startup")]
     Stopped,
     /// A file that an option names can't be used.
     #[error("{0}")]
@@ -54,7 +53,7 @@ pub enum StartError {
     Listen(String),
     #[error("{0}")]
     Data(String),
-    /// The cluster can't be founded or joined.
+    /// The cluster can't be bootstrapped or joined.
     #[error("{0}")]
     Cluster(String),
     /// The cluster behind the discovery URL has all its members. This one may be a proxy instead.
@@ -79,23 +78,18 @@ impl From<BootstrapError> for StartError {
 /// # Errors
 /// No thread, socket or lock is left then.
 pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, StartError> {
-    let files = file_limit().map_err(StartError::System)?;
-    let tokens = TokenKind::read(&config.auth.token, config.auth.token_ttl_s);
-    let tokens = tokens.map_err(StartError::Config)?;
-    let root_password = root_password::read(&config).map_err(StartError::Config)?;
-    let names = by_name::settings(&config).map_err(|why| StartError::Config(why.to_string()))?;
-    let backups = super::backups::settings(&config);
-    let backups = backups.map_err(|why| StartError::Config(why.to_string()))?;
+    let mut checked = Checked::default();
+    for check in CHECKS {
+        check(&config, &mut checked).map_err(|failure| failure.error)?;
+    }
+    let (files, names) = (checked.file_limit, checked.services);
+    let tokens = checked.tokens.expect("all checks have passed");
     if config.monitoring.pprof {
         heap::start();
     }
     let audit = config.audit_log.as_ref().map(AuditLog::start).transpose();
     let audit = audit.map_err(StartError::Config)?;
-    let traces = Traces::start(&config.tracing).map_err(StartError::System)?;
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    let runtime = runtime.map_err(|why| StartError::System(format!("no event loop: {why}")))?;
+    let runtime = runtime().map_err(StartError::System)?;
     let mut sockets = Sockets::bind(&config, &runtime, &control)?;
     let name_ports = names.as_ref().map(services::Ports::bind);
     let name_ports = name_ports.map(|bind| control.unless_stopped(&runtime, bind));
@@ -130,7 +124,7 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
         .min(64);
     let inboxes = Inboxes::new(cores.div_ceil(4));
     clear_proof(&Layout::new(&config.data_dir, None).member_dir());
-    let backups = backups.map(|settings| {
+    let backups = checked.backups.map(|settings| {
         let view = booted.apply.published().view;
         Backups::new(settings, beginning.identity.cluster_id, view, &memory)
     });
@@ -150,7 +144,7 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
         tls,
         audit,
         backups,
-        traces,
+        traces: checked.traces,
     });
     for damage in &repaired {
         member.metrics.damaged_files.inc();
@@ -171,7 +165,7 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
     let transport = transport.map_err(no_thread)?;
     spawn_tasks(&runtime, &config, member, is_new, beginning.remotes);
     let admission = Admission {
-        root_password,
+        root_password: checked.root_password,
         is_compared: !is_new && config.checks.initial_corrupt != InitialCheck::Off,
     };
     let mut running = Running {
@@ -194,13 +188,19 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
     Ok(running)
 }
 
+pub(super) fn runtime() -> Result<Runtime, String> {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let runtime = builder.enable_all().build();
+    runtime.map_err(|why| format!("cannot create an event loop: {why}"))
+}
+
 fn no_thread(why: io::Error) -> StartError {
     StartError::System(format!("cannot start a thread: {why}"))
 }
 
 fn disk(config: &Config) -> Arc<MeteredDisk> {
     if config.unsafe_no_fsync {
-        tracing::warn!("--unsafe-no-fsync is set: a power cut loses acknowledged writes");
+        tracing::warn!("--unsafe-no-fsync is set: a power failure can lose acknowledged writes");
         MeteredDisk::new(Arc::new(OsDiskUnsynced))
     } else {
         MeteredDisk::new(Arc::new(OsDisk))

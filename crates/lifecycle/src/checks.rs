@@ -1,0 +1,83 @@
+//! The startup checks of a member. A start stops at the first failure; `check-config` reports all.
+//!
+//! To add a check, add a row to [`CHECKS`]. It must not write to disk or contact another member.
+
+use config::Config;
+use member::auth::TokenKind;
+use member::cluster::root_password;
+use member::traces::Traces;
+use services::Mistake;
+
+use super::{StartError, backups, by_name, settings};
+
+/// The values that the checks have loaded. The field of a failed check keeps its default.
+#[derive(Default)]
+pub(super) struct Checked {
+    pub file_limit: u64,
+    pub tokens: Option<TokenKind>,
+    pub root_password: Option<String>,
+    pub services: Option<services::Settings>,
+    pub backups: Option<member::backups::Settings>,
+    pub traces: Option<Traces>,
+}
+
+pub(super) struct Failure {
+    /// The error of a start.
+    pub error: StartError,
+    /// The option at fault, so that `check-config` can show its line in the file.
+    pub option: Option<Mistake>,
+}
+
+type Check = fn(&Config, &mut Checked) -> Result<(), Failure>;
+
+pub(super) const CHECKS: &[Check] = &[
+    |_, checked| {
+        checked.file_limit = settings::file_limit().map_err(StartError::System)?;
+        Ok(())
+    },
+    |config, checked| {
+        let tokens = TokenKind::read(&config.auth.token, config.auth.token_ttl_s);
+        checked.tokens = Some(tokens.map_err(blame("auth-token", StartError::Config))?);
+        Ok(())
+    },
+    |config, checked| {
+        checked.root_password = root_password::read(config).map_err(StartError::Config)?;
+        Ok(())
+    },
+    |config, checked| {
+        checked.services = by_name::settings(config)?;
+        Ok(())
+    },
+    |config, checked| {
+        checked.backups = backups::settings(config)?;
+        Ok(())
+    },
+    |config, checked| {
+        let failure = blame("distributed-tracing-address", StartError::System);
+        checked.traces = Traces::start(&config.tracing).map_err(failure)?;
+        Ok(())
+    },
+];
+
+fn blame(option: &'static str, kind: fn(String) -> StartError) -> impl Fn(String) -> Failure {
+    move |why| Failure {
+        error: kind(why.clone()),
+        option: Some(Mistake(option, why)),
+    }
+}
+
+impl From<StartError> for Failure {
+    fn from(error: StartError) -> Self {
+        let option = None;
+        Failure { error, option }
+    }
+}
+
+impl From<Mistake> for Failure {
+    fn from(invalid: Mistake) -> Self {
+        Failure {
+            error: StartError::Config(invalid.to_string()),
+            option: Some(invalid),
+        }
+    }
+}
