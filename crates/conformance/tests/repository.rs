@@ -20,6 +20,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("proto", &[]),
     ("protojson", &["go", "proto"]),
     ("pki", &["go"]),
+    ("health", &["proto"]),
     ("storage", &["proto"]),
     ("state", &["go", "proto", "storage"]),
     ("replica", &["proto", "storage", "state"]),
@@ -40,6 +41,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "console",
         &[
+            "health",
             "go",
             "client",
             "proto",
@@ -118,6 +120,7 @@ const ARROWS: &[(&str, &[&str])] = &[
 ];
 
 const MEMBER: &[&str] = &[
+    "health",
     "contain",
     "go",
     "machine",
@@ -218,6 +221,7 @@ const CORE: &[&str] = &[
     "http2",
     "pki",
     "protojson",
+    "health",
 ];
 
 /// Names that core crates must not use, with the reason. Only the file in `OS_DISK` may.

@@ -67,6 +67,32 @@ mod tests {
     use super::*;
 
     #[test]
+    fn every_finding_is_translated_with_the_same_values() {
+        let (_, table) = include_str!("../web/zh.js")
+            .split_once("const findings")
+            .unwrap();
+        let kinds = health::Kind::TEMPLATES
+            .iter()
+            .map(|row| serde_json::json!(row));
+        let remedies = health::Remedy::TEMPLATES
+            .iter()
+            .map(|row| serde_json::json!(row));
+        let rows: Vec<_> = kinds.chain(remedies).collect();
+        for row in &rows {
+            let [name, english] = [0, 1].map(|at| row[at].as_str().unwrap());
+            let key = format!("  '{name}':");
+            let chinese = table
+                .lines()
+                .find(|line| line.starts_with(&key))
+                .expect(name);
+            for value in ["{0}", "{1}", "{2}", "{3}"] {
+                assert_eq!(english.contains(value), chinese.contains(value), "{name}");
+            }
+        }
+        assert_eq!(table.matches("\n  '").count(), rows.len());
+    }
+
+    #[test]
     fn every_file_of_the_folder_is_served() {
         let mut found = 0;
         for folder in ["", "views/"] {

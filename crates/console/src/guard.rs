@@ -41,7 +41,7 @@ pub fn check_call(headers: &HeaderMap) -> Result<(), Box<Response<Body>>> {
     if headers.contains_key(HEADER) && site.is_none_or(|site| site == "same-origin") {
         return Ok(());
     }
-    let text = "calls of the console come from its own pages, or from a program that sends the header X-Quorate-Console";
+    let text = "console API requests must be same-origin and have the X-Quorate-Console header";
     Err(Box::new(crate::plain(StatusCode::FORBIDDEN, text)))
 }
 

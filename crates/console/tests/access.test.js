@@ -43,7 +43,7 @@ test('--console decides who gets it', async () => {
 
 test('users, roles and permissions are made, and a denial is explained', async (t) => {
   const { page, sees, press, confirm, closed, write, review } = await open(t, `${member.url}/console/#/access`);
-  await sees('Authentication is off');
+  await sees('Authentication is disabled');
   const form = async (opener, title, fill) => {
     await opener.click();
     await fill(page.locator('dialog'));
@@ -55,24 +55,24 @@ test('users, roles and permissions are made, and a denial is explained', async (
   await form(named('Add a role'), 'Add a role', () => write('Name', 'shop'));
   for (const [type, key] of [['READ', '/app/'], ['READWRITE', '/app/drafts/'], ['READ', '/secret/']]) {
     await form(named('Add a permission'), 'Add a permission', async (dialog) => {
-      await dialog.getByLabel('May').selectOption(type);
+      await dialog.getByLabel('Allow').selectOption(type);
       await dialog.getByRole('textbox').fill(key);
     });
   }
   await rowOf('shop').getByText('/secret/').waitFor();
-  await form(named('Take the permission away').last(), 'Take the permission away', () => {});
+  await form(named('Revoke the permission').last(), 'Revoke the permission', () => {});
   for (const [user, role] of [['root', 'root'], ['web', 'shop']]) {
     await form(named('Add a user'), 'Add a user', async (dialog) => {
       await write('Name', user);
       await dialog.getByLabel('Password').fill(`${user}-secret`);
     });
-    await form(named('Give a role', rowOf(user)), 'Give a role', (dialog) => dialog.getByRole('combobox').selectOption(role));
+    await form(named('Grant a role', rowOf(user)), 'Grant a role', (dialog) => dialog.getByRole('combobox').selectOption(role));
   }
-  await named('Take shop away from web').waitFor();
+  await named('Revoke shop from web').waitFor();
   await page.getByRole('combobox', { name: 'User' }).selectOption('web');
   await write('Key', '/app/x');
   await press('Check');
-  await sees('These permissions cover it');
+  await sees('Granted by these permissions');
   await write('Key', '/secret/');
   await press('Check');
   await sees('No role of web has this permission');
@@ -94,9 +94,9 @@ test('a user of one prefix sees that, and is offered only what it may do', async
   await go('keys?text=i&in=values');
   await sees('1 hit');
   await go('keys?key=/secret/key');
-  await sees('Your user may not do this');
+  await sees('Permission denied. See the Access page');
   await go('cluster');
-  await sees('The cluster is well');
+  await sees('The cluster is healthy');
   assert.deepEqual([await offers('Compact'), await offers('Add a member'), await offers('Measure')], [0, 0, 0]);
   await go('access');
   await sees('Your permissions');
@@ -119,7 +119,7 @@ test('a token that ends while a form is open costs no typed text', async (t) => 
   await member.call('auth/user/changepw', { name: 'web', password: 'another' });
   await press('Review and save');
   await confirm('Save');
-  await sees('Your sign-in has expired');
+  await sees('Your session has expired');
   await signIn(steps, 'web', 'another');
   await until('it is saved', async () => (await member.all('/app/drafts/'))['/app/drafts/one'] === 'a long text');
   assert.doesNotMatch(page.url(), /token|\.\d+$/);

@@ -28,7 +28,7 @@ test('the certificate of the browser names the user', async (t) => {
   assert.equal(await page.locator('.who strong').textContent(), 'root');
 });
 
-for (const [name, program, graphs] of [['etcd', process.env.ETCD, 'This server does not.'], ['Quorate', undefined, 'Writes per second']]) {
+for (const [name, program, graphs] of [['etcd', process.env.ETCD, 'Graphs require a Quorate member'], ['Quorate', undefined, 'Writes per second']]) {
   test(`quorate console serves one browser for each link, in front of ${name}`, async (t) => {
     const { flags } = await secured(program);
     const variables = Object.fromEntries(flags.map((flag) => flag.slice(2).split('=')).map(([name, value]) => [`ETCDCTL_${name.toUpperCase()}`, value]));
@@ -37,18 +37,18 @@ for (const [name, program, graphs] of [['etcd', process.env.ETCD, 'This server d
     const nextLink = async () => /http\S+/.exec((await lines.next()).value)[0];
     const link = await nextLink();
     const { page, sees, press, confirm, closed, write, go, downloaded } = await open(t, link);
-    await sees('1 of 1 members answer');
+    await sees('1 of 1 members reachable');
     await sees(graphs);
     assert.doesNotMatch(page.url(), /enter/);
     await press('Download a snapshot');
     assert.ok((await downloaded(() => confirm('Download'))).length > 10_000);
     await closed();
 
-    await (await open(t, link)).sees('This link was used before');
+    await (await open(t, link)).sees('This link has already been used');
     const answer = await fetch(new URL('api/v3/kv/range', link), { method: 'POST', body: '{"key":"YQ=="}', headers: { 'x-quorate-console': '1' } });
     assert.equal(answer.status, 410);
     const second = await open(t, await nextLink());
-    await second.sees('1 of 1 members answer');
+    await second.sees('1 of 1 members reachable');
     await second.go('live');
     await second.sees('watching');
 

@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { createHash } from 'node:crypto';
-import { mkdirSync, mkdtempSync, rmSync } from 'node:fs';
+import { mkdirSync, mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -17,7 +17,7 @@ async function leader() {
 
 const actOn = (page, member, name) => page.getByRole('row', { name: new RegExp(`^${member.name}`) }).getByRole('button', { name }).click();
 
-test('it shows a cluster that is well, with graphs and the largest folders', async (t) => {
+test('it shows a cluster that is healthy, with graphs and the largest folders', async (t) => {
   const [member] = members;
   // A picture for the README needs some minutes of load.
   for (let round = 0; round < Number(process.env.QUORATE_SHOT_SECONDS ?? 1) * 4; round++, await sleep(250)) {
@@ -27,12 +27,27 @@ test('it shows a cluster that is well, with graphs and the largest folders', asy
   }
   await member.put('/config/large', 'x'.repeat(100_000));
   const { page, sees, press, review } = await open(t, `${member.url}/console/`);
-  await sees('3 of 3 members answer. 1 more member may fail.');
-  await page.getByRole('img', { name: /^Writes per second: highest [1-9]/ }).waitFor();
+  await sees('3 of 3 members reachable. Tolerates 1 member failure.');
+  await page.getByRole('img', { name: /^Writes per second: peak [1-9]/ }).waitFor();
   await review('cluster');
   await press('Measure');
   await page.getByRole('row', { name: /^\/config\/ 1 98 KiB 1/ }).waitFor();
   await review('usage');
+});
+
+test('it renders the sample overview of the crate health, in both languages', async (t) => {
+  const body = readFileSync(new URL('../../health/testdata/overview.json', import.meta.url));
+  for (const [locale, texts] of Object.entries({
+    en: ['is degraded', '<b>one</b> uses 87%', 'would stop writes', '2 ms', '3 ms', '30 s ago'],
+    zh: ['<b>one</b> 已使用 87% 的存储配额', '请调大 --quota-backend-bytes', '1.5 秒', '最高 7'],
+  })) {
+    const { page, sees } = await open(t, 'about:blank', { locale });
+    await page.route('**/api/overview', (route) => route.fulfill({ body }));
+    await page.goto(`${members[0].url}/console/`);
+    const values = ['1,234', '900 MiB', '1 GiB', '64 MiB', '2 GiB', 'file:///var/backups/etcd'];
+    for (const text of [...texts, ...values]) await sees(text);
+    await sees(`etcdctl --endpoints=${members[0].url} compact 42 --physical`);
+  }
 });
 
 test('it shows the backups, and why they fail', async (t) => {
@@ -43,7 +58,7 @@ test('it shows the backups, and why they fail', async (t) => {
   await sees('create or mount the folder above it');
   mkdirSync(`${folder}/<b>`);
   await page.getByRole('row', { name: /<b>\/new now 1 .* ago$/ }).waitFor();
-  await sees('The cluster is well');
+  await sees('The cluster is healthy');
   await review('backups');
 });
 
@@ -52,12 +67,12 @@ test('it moves the leader, compacts, disarms, and downloads a snapshot', async (
   const next = members.find((member) => member !== old);
   const { page, sees, press, confirm, closed, downloaded } = await open(t, `${old.url}/console/`);
   await actOn(page, next, 'Make leader');
-  await sees(`${old.name} hands over.`);
+  await sees(`${old.name} will transfer leadership.`);
   await confirm(`Make ${next.name} the leader`);
   await page.getByRole('row', { name: new RegExp(`^${next.name} \\S+ leader`) }).waitFor();
   assert.equal(await leader(), next);
   await actOn(page, old, 'Make leader');
-  await sees(`Do this in the console of ${next.name}`);
+  await sees(`Use the console of ${next.name}`);
   await confirm('Close');
   await closed();
 
@@ -67,11 +82,11 @@ test('it moves the leader, compacts, disarms, and downloads a snapshot', async (
   await assert.rejects(old.call('kv/range', { key: base64('a'), revision: 2 }), /compacted/);
 
   await old.call('maintenance/alarm', { action: 'ACTIVATE', alarm: 'CORRUPT' });
-  await sees('The alarm CORRUPT is on.');
-  await sees('The cluster takes no writes');
+  await sees('The CORRUPT alarm is active');
+  await sees('The cluster cannot accept writes');
   await press('Disarm alarms');
   await confirm('Disarm alarms');
-  await sees('The cluster is well');
+  await sees('The cluster is healthy');
 
   await press('Download a snapshot');
   const file = await downloaded(() => confirm('Download'));
@@ -94,35 +109,37 @@ test('it adds, promotes and removes a member', async (t) => {
   await insist('Add a member');
   const [, list] = /ETCD_INITIAL_CLUSTER="(.*)"/.exec(await page.locator('dialog pre').textContent());
   await confirm('Close');
-  await sees('was added, but has not started');
+  await sees('was added but has not started');
   added.start([`--initial-cluster=${list}`, '--initial-cluster-state=existing']);
   await actOn(page, added, 'Promote');
   await insist('Promote node-4');
   await page.getByRole('row', { name: /^node-4 \S+ follower/ }).waitFor();
   await actOn(page, added, 'Remove');
-  await sees('Of the others, 1 may then fail.');
+  await sees('will then tolerate 1 failure.');
   await insist('Remove node-4');
   await closed();
-  await sees('3 of 3 members answer');
+  await sees('3 of 3 members reachable');
 });
 
 test('it says what to do while members die, and shows keys without a leader', async (t) => {
-  const { sees, go, review } = await open(t, `${members[0].url}/console/`);
-  await sees('The cluster is well');
+  const { page, sees, go, review } = await open(t, `${members[0].url}/console/`);
+  await sees('The cluster is healthy');
   await members[2].kill();
-  await sees('node-3 does not answer.');
-  await sees('No further member may fail.');
+  await sees('node-3 is unreachable.');
+  await sees('Losing a voting member would stop writes.');
   await members[1].kill();
   await assert.rejects(fetch(`${members[0].url}/v3/kv/put`, { method: 'POST', body: '{"key":"YQ=="}', signal: AbortSignal.timeout(1500) }));
-  await sees('The cluster takes no writes');
+  await sees('The cluster cannot accept writes');
   await sees(/^Put$/);
   await review('trouble');
   await go('keys?key=/config/large');
   await sees('98 KiB');
   await go('cluster');
-  await sees('There is no leader.');
+  await sees('No quorum: 1 of 3 voting members reachable');
+  await sees('quorate --force-new-cluster');
+  assert.equal(await page.getByText(/rejoin|replace/).count(), 0);
   await members[0].kill();
-  await sees('The server does not answer.');
+  await sees('The server is not responding.');
   members.forEach((member) => member.start());
-  await sees('The cluster is well');
+  await sees('The cluster is healthy');
 });

@@ -20,7 +20,7 @@ await member.putMany([
 
 test('the first view is small, and a browser finds it at /', async (t) => {
   const { page, sees } = await open(t, member.url);
-  await sees('The cluster is well');
+  await sees('The cluster is healthy');
   const bytes = await page.evaluate(() => performance.getEntries().reduce((sum, entry) => sum + (entry.transferSize ?? 0), 0));
   t.diagnostic(`first view: ${bytes} bytes`);
   assert.ok(bytes > 5000 && bytes < 150_000);
@@ -68,7 +68,7 @@ test('the server searches names and values, and a search can be stopped', async 
   await sees('11 hits');
   await review('search');
   await go('keys?text=visitor');
-  await sees('Nothing was found.');
+  await sees('No matches.');
   await go('keys?text=sessions');
   await page.locator('.pane').getByRole('button', { name: 'Show more' }).click();
   await sees('2,012 hits');
@@ -91,9 +91,9 @@ test('an edit is compared, survives a visit elsewhere, and does not replace that
   await press('Review and save');
   await sees('- two');
   await confirm('Save');
-  await sees('Somebody has changed this key');
+  await sees('another client has modified this key');
   await sees('- theirs');
-  await page.getByText('As a command').last().click();
+  await page.getByText('Equivalent command').last().click();
   await sees(/etcdctl --endpoints=\S+ put --lease=\w+ \/edit\/a \$'one\\x0d\\x0amine/);
   await review('conflict');
   assert.deepEqual(await member.all('/edit/'), { '/edit/a': 'one\r\ntheirs\r\n' });
@@ -115,7 +115,7 @@ test('folders and selections are copied, renamed, exported, imported and deleted
   await review('preview');
   await member.put('/two/1/1', 'meanwhile');
   await confirm('Duplicate');
-  await sees('were left as they are');
+  await sees('changed after the preview');
   await confirm('Close');
   assert.deepEqual(await member.all('/two/'), { ...named('/two/'), '/two/1/1': 'meanwhile' });
   await closed();
@@ -133,7 +133,7 @@ test('folders and selections are copied, renamed, exported, imported and deleted
   const choose = (buffer) => page.getByLabel('File').setInputFiles({ name: 'keys.json', mimeType: 'application/json', buffer });
   await choose(file.subarray(0, 500));
   await confirm('Preview');
-  await sees('It may be cut off');
+  await sees('may be truncated');
   await choose(Buffer.concat([Buffer.from('\ufeff'), file]));
   await confirm('Preview');
   await confirm('Import');
@@ -158,7 +158,7 @@ test('folders and selections are copied, renamed, exported, imported and deleted
 test('an action stops when its dialog is closed, and says how far it has come', async (t) => {
   await member.putMany(['a', 'b', 'c'].map((name) => [`/stop/${name}`, name]));
   const { page, sees, press, confirm, closed } = await open(t, at('keys?path=/stop/'));
-  await page.getByLabel('Select all that are shown').check();
+  await page.getByLabel('Select all shown').check();
   await press('Delete');
   const held = new Promise((resolve) => page.route('**/kv/txn', resolve, { times: 1 }));
   await sees('Delete 3 keys');
@@ -181,7 +181,7 @@ test('a rename in the v2 API leaves both keys alone if the source has changed', 
   await sees('0 new, 1 replaced');
   await v2('from', 'new');
   await confirm('Rename');
-  await sees('were left as they are');
+  await sees('changed after the preview');
   assert.deepEqual([await v2('from'), await v2('to')], ['new', 'precious']);
 });
 
@@ -221,10 +221,10 @@ test('history shows differences across a deletion, brings a value back, and ends
   const newest = await member.put('/past/a', '{"image":"shop:1.4","replicas":3}');
   const { page, sees, press, confirm, closed, go, review, offers } = await open(t, at('keys?key=/past/a&tab=history'));
   await sees('+   "replicas": 3');
-  await press('Look for an earlier key of this name');
+  await press('Find an earlier key with this name');
   await sees('+   "replicas": 1');
   await review('history');
-  await page.getByRole('button', { name: 'Bring back' }).last().click();
+  await page.getByRole('button', { name: 'Restore' }).last().click();
   await confirm('Save');
   await closed();
   assert.equal((await member.all('/past/a'))['/past/a'], '{"replicas":1}');
@@ -233,9 +233,9 @@ test('history shows differences across a deletion, brings a value back, and ends
   assert.deepEqual([await page.locator('.entries tbody tr').count(), await offers('Delete')], [1, 0]);
   await member.call('kv/compaction', { revision: newest });
   await page.locator('.entries a').click();
-  await sees('A compaction has removed this revision');
+  await sees('This revision has been compacted');
   await go('keys?key=/past/a&tab=history');
-  await sees('A compaction has removed what came before.');
+  await sees('Earlier revisions have been compacted.');
 });
 
 test('a watch has no gap after a pause or the death of the member, and names one of a compaction', async (t) => {
@@ -246,10 +246,10 @@ test('a watch has no gap after a pause or the death of the member, and names one
   await press('Pause');
   await member.put('/live/2', 'up');
   await member.call('kv/deleterange', { key: base64('/live/1') });
-  await press('Go on');
+  await press('Resume');
   await sees('deleted');
   await member.kill();
-  await sees('connecting again');
+  await sees('reconnecting');
   member.start();
   await member.ready();
   await member.put('/live/2', 'down');
@@ -261,7 +261,7 @@ test('a watch has no gap after a pause or the death of the member, and names one
   await press('Pause');
   await member.put('/live/3', 'lost');
   await member.call('kv/compaction', { revision: await member.put('/live/4', 'kept') });
-  await press('Go on');
+  await press('Resume');
   await sees('Changes are missing here');
   await sees('/live/4');
 });
@@ -317,7 +317,7 @@ test('it speaks Chinese to a browser that does', async (t) => {
 
 test('services show their instances as they come and fail, and what was left out', async (t) => {
   const { page, sees, review } = await open(t, at('services'));
-  await sees('There are no such services.');
+  await sees('No matching services.');
   await member.put('services/web/a', '{"Addr":"10.0.0.1:80","Checked":true}');
   await member.put('services/db/a', '{"Addr":"10.0.0.3:5432","tags":["<b>primary</b>"]}');
   await member.put('services/web/typo', 'hello');

@@ -6,8 +6,8 @@ import { readFileSync, readdirSync } from 'node:fs';
 import { test } from 'node:test';
 
 Object.defineProperty(globalThis, 'navigator', { value: { languages: ['en'] } });
-const [{ escape, fromText, show, typed, unescape }, { formatsOf, kubernetes, render }, { judge }, permissions, { WRITERS, parse }, { default: zh }] =
-  await Promise.all(['bytes', 'formats', 'health', 'permissions', 'transfer', 'zh'].map((name) => import(`../web/${name}.js`)));
+const [{ escape, fromText, show, typed, unescape }, { formatsOf, kubernetes, render }, permissions, { WRITERS, parse }, { default: zh }] =
+  await Promise.all(['bytes', 'formats', 'permissions', 'transfer', 'zh'].map((name) => import(`../web/${name}.js`)));
 
 /** The same strings of bytes in each run. */
 function* samples(count, pieces) {
@@ -57,8 +57,8 @@ test('files are read as people save them, and tables have no formulas', () => {
   const written = ({ head, line, tail }) => head + items.map(line).join('') + tail;
   const text = written(WRITERS.json);
   for (const saved of [Buffer.from(text), Buffer.from(`\ufeff${text.replaceAll('\n', '\r\n')}`), Buffer.from(`\ufeff${text}`, 'utf16le')]) assert.deepEqual(parse(saved), items);
-  for (const wrong of ['', text.slice(0, -9)]) assert.throws(() => parse(Buffer.from(wrong)), /cut off/);
-  for (const wrong of ['null', '["a"]', '"a"', '{"a":1}', '{"kvs":[{"key":"?"}]}', '{"kvs":[{}]}']) assert.throws(() => parse(Buffer.from(wrong)), /has no keys/);
+  for (const wrong of ['', text.slice(0, -9)]) assert.throws(() => parse(Buffer.from(wrong)), /truncated/);
+  for (const wrong of ['null', '["a"]', '"a"', '{"a":1}', '{"kvs":[{"key":"?"}]}', '{"kvs":[{}]}']) assert.throws(() => parse(Buffer.from(wrong)), /neither an export/);
   assert.ok(written(WRITERS.csv).endsWith('"\'=1+1","\' @x ""y"""\r\n'));
 });
 
@@ -67,21 +67,4 @@ test('the ranges of all roles count together', () => {
   const lacking = (kind, key, isPrefix) => permissions.judge(given, kind, key, isPrefix).lacking;
   assert.deepEqual([lacking('READ', 'b', true), lacking('READ', 'x', false), lacking('READ', 'd', true)], [null, null, null]);
   assert.deepEqual([lacking('READ', 'x', true), lacking('READ', '', true), lacking('WRITE', 'b', false)], ['x\0', '\0', 'b']);
-});
-
-test('each problem of a member is named', () => {
-  const found = (report) => {
-    const members = [{}, {}, report].map((more, at) => ({ id: `${at}`, name: `m${at}`, clientURLs: ['u'], report: { leader: '0', applied: 9000, ...more } }));
-    return judge({ members, alarms: [] }).problems.map((problem) => problem.what).join();
-  };
-  assert.equal(found({ size: 1, quota: 10, syncSeconds: 0.01, certificatesEnd: null }), '');
-  const now = Date.now() / 1000;
-  for (const [report, text] of [
-    [{ applied: 1 }, /8,999 entries behind/], [{ size: 9, quota: 10 }, /quota/], [{ memory: 8, memoryLimit: 10 }, /of memory/], [{ isMemoryShort: true }, /short/],
-    [{ syncSeconds: 1 }, /disk/], [{ roundTripSeconds: 1 }, /network/], [{ damagedFiles: 1 }, /damaged/], [{ isOutOfService: true }, /differs/],
-    [{ certificatesEnd: now - 1 }, /has expired/], [{ certificatesEnd: now + 5 * 86400 }, /expires in 5 days/],
-    [{ backups: { damage: 'a hole' } }, /backups are damaged/], [{ backups: { trouble: 'gone' } }, /backups of m2 fail/], [{ backups: { behindSeconds: 600 } }, /backups are .* behind/],
-  ]) assert.match(found(report), text);
-  const members = [null, { url: 's3://a' }].map((backups, at) => ({ id: `${at}`, name: '', clientURLs: ['u'], report: { leader: '0', backups } }));
-  assert.match(judge({ members, alarms: [] }).problems[0].what, /differ in their backups/);
 });

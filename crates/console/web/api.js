@@ -19,14 +19,14 @@ export async function send(path, init = {}) {
   const isAnonymous = path.startsWith('v2/') || path.endsWith('/authenticate');
   if (credentials.token && !isAnonymous) headers.set('Authorization', credentials.token);
   const response = await fetch(`api/${path}`, { ...init, headers }).catch((error) => broken(error, init.signal));
-  if (response.status === 410) throw new Error(t('This link was used before, or "quorate console" has started anew. Open its newest link in another tab, and try again.'));
+  if (response.status === 410) throw new Error(t('This link has already been used, or "quorate console" has restarted. Open its latest link in another tab and try again.'));
   return response;
 }
 
 /** @param {unknown} error @param {AbortSignal | null} [signal] @returns {never} */
 function broken(error, signal) {
   signal?.throwIfAborted();
-  throw new Error(t('The server does not answer. If it stays down, open the console of another member.'), { cause: error });
+  throw new Error(t('The server is not responding. If it stays down, open the console of another member.'), { cause: error });
 }
 
 /** @param {string} path @param {RequestInit} init @returns {Promise<Response>} */

@@ -18,7 +18,7 @@ const KEYS_MAX = 100_000;
 const BYTES_MAX = 200e6;
 const LISTED = 100;
 
-const tooMuch = () => new Error(t('This is too much for the browser: more than {0} keys or 200 MB. Take smaller folders, or use etcdctl.', KEYS_MAX));
+const tooMuch = () => new Error(t('The selection exceeds the browser limit of {0} keys or 200 MB. Select smaller folders or use etcdctl.', KEYS_MAX));
 
 /** @param {Store} store @param {Entry[]} entries @param {HTMLElement} progress @param {AbortSignal} signal */
 async function read(store, entries, progress, signal) {
@@ -47,8 +47,8 @@ const isV2Folder = (store, entries) => store instanceof V2 && entries.some((entr
 
 /** @param {string[]} keys */
 async function tellSkipped(keys) {
-  const content = [note(t('These are no longer as in the preview, and were left as they are.')), list(keys.slice(0, LISTED).map((key) => h('li', {}, name(key))), keys.length)];
-  await (keys.length ? ask({ title: t('Not everything was done'), content }) : toast(t('Done')));
+  const content = [note(t('These keys changed after the preview and were skipped.')), list(keys.slice(0, LISTED).map((key) => h('li', {}, name(key))), keys.length)];
+  await (keys.length ? ask({ title: t('Some keys were skipped'), content }) : toast(t('Done')));
 }
 
 /** @param {Store} store @param {string} title @param {Change[]} all */
@@ -76,7 +76,7 @@ async function review(store, title, all) {
       }
     }
   };
-  const summary = note(t('{0} new, {1} replaced, {2} the same.', changes.length - replaced, replaced, all.length - changes.length));
+  const summary = note(t('{0} new, {1} replaced, {2} unchanged.', changes.length - replaced, replaced, all.length - changes.length));
   const emptied = changes.filter(({ before, value }) => before && !value).length;
   const content = [summary, emptied > 0 && warning(t('{0} value would become empty.|{0} values would become empty.', emptied)), list(changes.slice(0, LISTED).map(item), changes.length), commands(...store.changeCommands(changes)), progress];
   if (await ask({ title, content, action: title, act })) await tellSkipped(skipped);
@@ -147,14 +147,14 @@ export async function copy(store, entries, from, isMove) {
     if (wanted.some(({ key }) => sources.has(key))) throw new Error(t('The new names overlap the old ones. Choose another name.'));
     changes = await compared(store, wanted, progress, signal);
   };
-  const partly = isV2Folder(store, entries) && warning(t('Only keys are taken. The folders with their TTLs, and hidden keys, stay where they are.'));
+  const partly = isV2Folder(store, entries) && warning(t('Only keys are included. Directories, their TTLs and hidden keys stay in place.'));
   return (await ask({ title, content: [field(t('New name'), to), partly, progress], action: t('Preview'), act })) && review(store, title, changes);
 }
 
 /** @param {Store} store @param {Entry[]} entries */
 export async function exportKeys(store, entries) {
   const counts = await Promise.all(entries.map(async ({ key, isFolder }) => (isFolder ? (await store.count(key)).count : 1)));
-  const [kind, progress] = [select([['json', t('JSON, which can be imported')], ['csv', t('CSV, for a spreadsheet')]]), note()];
+  const [kind, progress] = [select([['json', t('JSON (can be imported)')], ['csv', t('CSV (for spreadsheets)')]]), note()];
   const act = async (/** @type {AbortSignal} */ signal) => {
     const { head, line, tail } = WRITERS[kind.value];
     download(`keys.${kind.value}`, [head, ...(await read(store, entries, progress, signal)).map(line), tail]);
@@ -178,6 +178,6 @@ export async function importKeys(store) {
     const plain = await compared(store, items.map(({ key, value }) => ({ key: typed(before.value) + key, value })), progress, signal);
     changes = plain.map((change) => ({ ...change, lease: change.before?.lease, ttl: change.before?.ttl }));
   };
-  const content = [note(t('An export, the output of "etcdctl get -w json", or a JSON object of names and texts.')), field(t('File'), file), field(t('Put this before each name'), before), progress];
+  const content = [note(t('Choose a console export, the output of "etcdctl get -w json", or a JSON object that maps keys to strings.')), field(t('File'), file), field(t('Key prefix to add'), before), progress];
   return (await ask({ title: t('Import'), content, action: t('Preview'), act })) && review(store, t('Import'), changes);
 }

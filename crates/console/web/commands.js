@@ -35,17 +35,19 @@ export function curl(method, request) {
 /** @param {string} verb @param {string} key @param {string} query */
 export const curlV2 = (verb, key, query = '') => `curl -X ${verb} ${quote(`${base()}/v2/keys${escape(key)}${query && `?${query}`}`)}`;
 
+/** A command with a button that copies it. @param {string} line */
+export function copyable(line) {
+  const code = h('code', {}, line);
+  const copy = async () => {
+    getSelection()?.selectAllChildren(code);
+    // Without TLS, only localhost has the clipboard. The selection serves elsewhere.
+    await navigator.clipboard?.writeText(line).then(() => toast(t('Copied')));
+  };
+  return h('div', { class: 'command' }, code, button(t('Copy'), copy));
+}
+
 /** @param {...(string | null)} lines the same action for several programs */
 export function commands(...lines) {
   const usable = lines.flatMap((line) => (line && line.length < BYTES_MAX ? [line] : []));
-  const one = (/** @type {string} */ line) => {
-    const code = h('code', {}, line);
-    const copy = async () => {
-      getSelection()?.selectAllChildren(code);
-      // Without TLS, only localhost has the clipboard. The selection serves elsewhere.
-      await navigator.clipboard?.writeText(line).then(() => toast(t('Copied')));
-    };
-    return h('div', { class: 'command' }, code, button(t('Copy'), copy));
-  };
-  return usable.length > 0 && h('details', {}, h('summary', {}, t('As a command')), usable.map(one));
+  return usable.length > 0 && h('details', {}, h('summary', {}, t('Equivalent command')), usable.map(copyable));
 }

@@ -34,7 +34,7 @@ function compare(a, b) {
 
 /** @param {string | null} before null if there was no key @param {string | null} after */
 export function diff(before, after) {
-  if (before === after) return note(t('The value is the same.'));
+  if (before === after) return note(t('The value is unchanged.'));
   const [old, now] = [before, after].map((value) => (value === null ? null : formatsOf(value)));
   const shared = (old ?? now ?? []).filter((format) => format !== 'yaml' && (now ?? old)?.includes(format));
   for (const format of shared) {
@@ -48,7 +48,7 @@ export function diff(before, after) {
     const sizes = [before?.length ?? 0, after?.length ?? 0];
     return h('div', {},
       h('pre', { class: 'diff', tabindex: 0 }, shown.slice(0, LINES_MAX).map(element), shown.length > LINES_MAX && t('… and {0} more', shown.length - LINES_MAX)),
-      Math.max(...sizes) > SHOWN_BYTES && h('p', { class: 'problem warn' }, t('Only the first {0} bytes are compared. There were {1}, and there are now {2}.', SHOWN_BYTES, ...sizes)));
+      Math.max(...sizes) > SHOWN_BYTES && h('p', { class: 'problem warn' }, t('Only the first {0} bytes are compared. The old value has {1} bytes and the new value {2}.', SHOWN_BYTES, ...sizes)));
   }
   return note(t('The values differ only after their first {0} bytes.', SHOWN_BYTES));
 }

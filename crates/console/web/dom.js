@@ -95,11 +95,11 @@ export const isAbort = (error) => error instanceof DOMException && error.name ==
 /** What has happened, and what to do. @param {unknown} error */
 export function explain(error) {
   const text = error instanceof Error ? error.message : String(error);
-  if (text.includes('has been compacted')) return t('A compaction has removed this revision. Choose a later one.');
+  if (text.includes('has been compacted')) return t('This revision has been compacted. Choose a later one.');
   if (text.includes('future revision')) return t('The cluster has not reached this revision.');
-  if (text.includes('permission denied')) return t('Your user may not do this. The page Access says why.');
-  if (/too large|larger than max/.test(text)) return t('This is larger than the cluster accepts (--max-request-bytes).');
-  if (/no leader|timed out/.test(text)) return t('The cluster did not answer in time. The page Cluster says why. ({0})', text);
+  if (text.includes('permission denied')) return t('Permission denied. See the Access page for details.');
+  if (/too large|larger than max/.test(text)) return t('The request exceeds the size limit (--max-request-bytes).');
+  if (/no leader|timed out/.test(text)) return t('The request timed out. See the Cluster page for the cause. ({0})', text);
   return text;
 }
 

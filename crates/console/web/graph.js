@@ -19,7 +19,7 @@ export function graph(title, points, format) {
   const top = Math.max(...points.map(([, value]) => value));
   const place = (/** @type {number[]} */ [time, value]) => `${((time - first[0]) / (last[0] - first[0] || 1)) * WIDTH},${HEIGHT - 1 - (value / (top || 1)) * (HEIGHT - 8)}`;
   const line = points.length > 1 ? points.map(place).join(' ') : `${place(first)} ${place([first[0] + 1, first[1]])}`;
-  const highest = t('highest {0}', format(top));
+  const highest = t('peak {0}', format(top));
   const picture = svg('svg', { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: 'none', role: 'img', 'aria-label': `${title}: ${highest}` });
   picture.append(svg('polygon', { points: `0,${HEIGHT} ${line} ${WIDTH},${HEIGHT}` }), svg('polyline', { points: line }));
   const value = h('strong', {}, format(last[1]));

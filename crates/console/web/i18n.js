@@ -1,8 +1,8 @@
 // Texts, numbers and times in the browser's language. The English text is its own key.
 
 export const language = navigator.languages.find((name) => /^(en|zh)\b/.test(name))?.startsWith('zh') ? 'zh' : 'en';
-/** @type {Record<string, string>} */
-const texts = language === 'zh' ? (await import('./zh.js')).default : {};
+/** @type {Record<string, Record<string, string>>} */
+const { default: texts = {}, findings = {} } = language === 'zh' ? await import('./zh.js') : {};
 
 /**
  * `{0}` stands for the first of the values. A text `one|many` is chosen by that value.
@@ -14,6 +14,12 @@ export function t(text, ...values) {
     const value = values[Number(at)];
     return typeof value === 'number' ? number(value) : value;
   });
+}
+
+/** A finding's message and advice. @param {import('./health.js').Finding} finding */
+export function findingTexts({ kind, message, remedy, advice, values }) {
+  return [[kind, message], [remedy, advice]].map(([name, english]) =>
+    (findings[name] ? t(findings[name], ...values) : english));
 }
 
 /** @param {number} value */

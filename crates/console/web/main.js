@@ -36,7 +36,7 @@ async function navigate() {
   /** @type {NonNullable<typeof shown>} */
   const now = (shown = { view, ended: new AbortController() });
   fill(nav, Object.entries(VIEWS).map(([name, [title]]) => h('a', { href: link(name), 'aria-current': name === view && 'page' }, title)));
-  if (!Object.hasOwn(VIEWS, view)) return fill(main, h('h1', {}, 'Quorate'), empty(t('There is no such page.')));
+  if (!Object.hasOwn(VIEWS, view)) return fill(main, h('h1', {}, 'Quorate'), empty(t('Page not found.')));
   const [[title, open], page] = [VIEWS[view], h('div', { class: 'page' })];
   document.title = `${title} · Quorate`;
   fill(main, h('h1', {}, title), page);

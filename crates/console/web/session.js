@@ -68,10 +68,10 @@ export async function begin() {
     credentials.token = null;
     told = await get('session');
   }
-  if (told.hasUsers && told.user === null && !(await signIn(t('This cluster has users. Sign in as one of them.')))) {
-    throw new Error(t('The console needs a user of this cluster.'));
+  if (told.hasUsers && told.user === null && !(await signIn(t('Authentication is enabled. Sign in to continue.')))) {
+    throw new Error(t('You must sign in to use the console.'));
   }
-  credentials.renew = () => signIn(t('Your sign-in has expired. Sign in again to go on where you were.'));
+  credentials.renew = () => signIn(t('Your session has expired. Sign in again to continue.'));
   const user = sessionStorage.getItem('user') ?? told.user ?? '';
   Object.assign(session, { hasUsers: told.hasUsers, user, isStandalone: !!told.endpoints, endpoint: told.endpoints?.[0] ?? location.origin });
   // Without a leader nobody can list roles. Then everything is offered, and the server decides.

@@ -23,10 +23,10 @@ export function parse(bytes) {
   try {
     file = JSON.parse(new TextDecoder(encoding, { fatal: true }).decode(bytes));
   } catch (error) {
-    throw new Error(t('This file is not complete JSON. It may be cut off. Nothing was changed. ({0})', String(error)), { cause: error });
+    throw new Error(t('The file is not valid JSON and may be truncated. Nothing was changed. ({0})', String(error)), { cause: error });
   }
-  if (file?.kvs && file.more) throw new Error(t('This file has only the first page of its keys. Nothing was changed.'));
-  const wrong = new Error(t('This file has no keys as an export has them, nor as an object of names and texts. Nothing was changed.'));
+  if (file?.kvs && file.more) throw new Error(t('The file contains only the first page of a paginated result. Nothing was changed.'));
+  const wrong = new Error(t('The file is neither an export nor an object that maps keys to strings. Nothing was changed.'));
   let pairs;
   try {
     pairs = Array.isArray(file.kvs)

@@ -1,20 +1,20 @@
-//! Reports the state of this member and of the others to the console. It needs no leader.
+//! Collects the state of all members for the console and `quorate status`. It needs no leader.
 
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use health::{Alarm, Assessed, Id, Overview, Report, Sample};
 use proto::etcdserverpb::AlarmType;
-use serde_json::{Value, json};
-use state::membership::{Member as ClusterMember, id_to_hex};
+use state::membership::Member as ClusterMember;
 use transport::metrics::Histogram;
 
 use crate::Member;
-use crate::metrics::recent::{self, Sample};
+use crate::metrics::recent;
 use crate::peer::client::RequestError;
 
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The values of this moment.
+/// The current counters and gauges.
 pub fn sample(member: &Member) -> Sample {
     let total = |times: &Histogram| (times.counts().sum::<u64>(), times.sum().as_secs_f64());
     let (metrics, links) = (&member.metrics, member.links.counts());
@@ -31,55 +31,64 @@ pub fn sample(member: &Member) -> Sample {
 }
 
 /// The state of this member.
-pub fn report(member: &Member) -> Value {
+pub fn report(member: &Member) -> Report {
     let (view, memory) = (member.view.load(), &member.settings().memory);
     let (now, before) = (sample(member), member.metrics.recent.minute_ago());
     let mean = |now: (u64, f64), before: (u64, f64)| {
         (now.0 > before.0).then(|| (now.1 - before.1) / (now.0 - before.0) as f64)
     };
     let sides = member.tls.each().into_iter().filter(|side| side.is_used());
-    json!({
-        "program": concat!("Quorate ", env!("CARGO_PKG_VERSION")),
-        "leader": id_to_hex(member.raft.get().leader),
-        "applied": view.applied().0,
-        "revision": view.revision().to_string(),
-        "keys": view.readable_key_count(),
-        "size": now.size,
-        "quota": member.settings().quota_shown,
-        "memory": now.memory,
-        "memoryLimit": memory.limit(),
-        "isMemoryShort": memory.is_short(),
-        "isOutOfService": member.raft.is_quarantined(),
-        "syncSeconds": mean(now.syncs, before.syncs),
-        "roundTripSeconds": mean(now.round_trips, before.round_trips),
-        "damagedFiles": member.metrics.damaged_files.get(),
-        "backups": member.backups.as_ref().map(|backups| backups.report()),
-        "certificatesEnd": sides.flat_map(|side| side.ends()).map(|(_, end)| end).min(),
-    })
+    Report {
+        program: concat!("Quorate ", env!("CARGO_PKG_VERSION")).to_owned(),
+        leader: Some(Id(member.raft.get().leader)),
+        applied: Some(view.applied().0),
+        revision: Some(view.revision().to_string()),
+        keys: Some(view.readable_key_count()),
+        size: Some(now.size),
+        quota: Some(member.settings().quota_shown),
+        memory: Some(now.memory),
+        memory_limit: Some(memory.limit()),
+        is_memory_short: memory.is_short(),
+        is_disk_full: member.metrics.is_disk_full.get() > 0,
+        is_quarantined: member.raft.is_quarantined(),
+        is_disputed: member.verdicts.is_disputed(),
+        sync_seconds: mean(now.syncs, before.syncs),
+        round_trip_seconds: mean(now.round_trips, before.round_trips),
+        damaged_files: member.metrics.damaged_files.get(),
+        repaired_files: member.metrics.repaired_files.get(),
+        backups: Some(member.backups.as_ref().map(|backups| backups.report())),
+        certificates_end: sides.flat_map(|side| side.ends()).map(|(_, end)| end).min(),
+    }
 }
 
-/// All members, the alarms, and this member's last hour.
-pub async fn overview(member: &Member) -> Value {
-    let (list, alarms) = {
+/// All members, the alarms, the findings, and this member's last hour.
+pub async fn overview(member: &Member) -> Assessed {
+    let (list, alarms, is_corrupt) = {
         let view = member.view.load();
-        (view.members().list(), view.alarms().get(0))
+        let is_corrupt = view.alarms().is_on(AlarmType::Corrupt);
+        (view.members().list(), view.alarms().get(0), is_corrupt)
     };
     let alarms = alarms.iter().map(|alarm| {
         let kind = AlarmType::try_from(alarm.alarm).unwrap_or_default();
-        json!({ "member": id_to_hex(alarm.member_id), "kind": kind.as_str_name() })
+        Alarm {
+            member: Id(alarm.member_id),
+            kind: kind.as_str_name().to_owned(),
+            is_quarantine: kind == AlarmType::Corrupt && !is_corrupt,
+        }
     });
     let mut hour = member.metrics.recent.samples();
     hour.push(sample(member));
-    json!({
-        "self": id_to_hex(member.member_id),
-        "members": join_all(list.iter().map(|other| row(member, other))).await,
-        "alarms": alarms.collect::<Vec<_>>(),
-        "hour": hour,
-        "slow": member.metrics.recent.slow(),
-    })
+    let overview = Overview {
+        collector: Some(Id(member.member_id)),
+        members: join_all(list.iter().map(|other| row(member, other))).await,
+        alarms: alarms.collect(),
+        hour: Some(hour),
+        slow: Some(member.metrics.recent.slow()),
+    };
+    health::assess(overview, recent::now() as i64)
 }
 
-async fn row(member: &Member, other: &ClusterMember) -> Value {
+async fn row(member: &Member, other: &ClusterMember) -> health::Member {
     let (client, urls) = (&member.peer_client, other.peer_urls());
     let answer = if other.id == member.member_id {
         Ok(report(member))
@@ -91,18 +100,22 @@ async fn row(member: &Member, other: &ClusterMember) -> Value {
             // etcd and our earlier versions know only this path.
             Err(RequestError::Refused { status, .. }) if status == 404 => {
                 let versions = client.version(urls, PEER_TIMEOUT).await;
-                versions.map(|versions| json!({ "program": format!("etcd {}", versions.server) }))
+                versions.map(|versions| Report {
+                    program: format!("etcd {}", versions.server),
+                    ..Report::default()
+                })
             }
             answer => answer,
         }
     };
-    json!({
-        "id": id_to_hex(other.id),
-        "name": other.name,
-        "peerURLs": urls,
-        "clientURLs": other.client_urls,
-        "isLearner": other.is_learner,
-        "error": answer.as_ref().err().map(ToString::to_string),
-        "report": answer.ok(),
-    })
+    health::Member {
+        id: Id(other.id),
+        name: other.name.clone(),
+        peer_urls: urls.to_vec(),
+        client_urls: other.client_urls.clone(),
+        is_learner: other.is_learner,
+        error: answer.as_ref().err().map(ToString::to_string),
+        report: answer.ok(),
+        serves_reads: None,
+    }
 }

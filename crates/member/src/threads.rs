@@ -537,6 +537,7 @@ impl LogThread {
             let outcome = self.log.run(jobs)?;
             let is_disk_full = &self.alarm.ending.is_disk_full;
             is_disk_full.store(outcome.is_none(), Ordering::Release);
+            (self.member.metrics.is_disk_full).set(outcome.is_none().into());
             self.count(metered::take_spent());
             match outcome {
                 None if !is_reported => {

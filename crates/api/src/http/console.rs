@@ -153,7 +153,7 @@ async fn list_services(exchange: Exchange<'_>, visitor: Visitor) -> Result<Respo
                 .await
         };
         let of_v2 = core_async(of_v2).await.map_err(|why| {
-            let text = format!("the keys of the v2 API below this prefix can't be listed in this member's memory: {why}");
+            let text = format!("not enough memory to list the v2 keys under this prefix: {why}");
             Status::new(Code::ResourceExhausted, text)
         })?;
         let body = of_v2.to_bytes();
@@ -191,7 +191,7 @@ impl Visitor {
     /// For those who may ask for a member's status.
     async fn overview(&self) -> Result<Value, Error> {
         core_async(invoke::typed::<()>(&self.begin(Method::Status), &())).await?;
-        Ok(member::overview::overview(&self.shard.member).await)
+        Ok(json!(member::overview::overview(&self.shard.member).await))
     }
 
     async fn page(&self, request: &pb::RangeRequest) -> Result<pb::RangeResponse, Error> {

@@ -56,7 +56,7 @@ pub fn run(options: client::Options, port: u16, announce: fn(&str)) -> Result<In
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
-    let runtime = runtime.map_err(|why| format!("no event loop: {why}"))?;
+    let runtime = runtime.map_err(|why| format!("cannot start the event loop: {why}"))?;
     runtime.block_on(async {
         let checked = Cluster::new(options.clone())?.check().await;
         checked.map_err(|why| why.message.replace("the proxy", "the console"))?;
@@ -138,7 +138,7 @@ impl Server {
             return Ok(crate::json(&json!({ "secret": sessions[0] })));
         }
         if !self.sessions.borrow().iter().any(is_shown) {
-            let text = "open the newest link that `quorate console` has printed";
+            let text = "open the latest link printed by `quorate console`";
             return Ok(crate::plain(StatusCode::GONE, text));
         }
         let answer = self.call(head, name, body).await;

@@ -1,12 +1,13 @@
-//! The state of all members, for `quorate console`. A member of Quorate knows it; those of etcd are asked
-//! one by one.
+//! Collects the state of all members for `quorate console`. A Quorate member returns it in one
+//! response; etcd members are queried individually.
 
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use client::{Endpoint, Options, Relay};
 use futures_util::future::join_all;
+use health::{Alarm, Member, Overview, Report};
 use proto::error::{self, Code};
 use proto::etcdserverpb as pb;
 use proto::methods::Method;
@@ -19,34 +20,36 @@ use super::cluster::Visitor;
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) async fn overview(visitor: &Visitor) -> Result<Value, Status> {
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() as i64;
+    Ok(json!(health::assess(collect(visitor).await?, now)))
+}
+
+async fn collect(visitor: &Visitor) -> Result<Overview, Status> {
     let members = members(visitor).await?;
     let path = format!("{}overview", crate::API);
     if let Ok(answer) = visitor.http(&http::Method::GET, &path, Bytes::new()).await
-        && let Ok(overview) = serde_json::from_slice::<Value>(answer.body())
-        && overview["members"].is_array()
+        && let Ok(overview) = serde_json::from_slice(answer.body())
     {
         return Ok(overview);
     }
     let statuses = join_all(members.iter().map(|member| status(visitor, member))).await;
-    let mut alarms = Vec::new();
-    let rows = members.iter().zip(statuses).map(|(member, status)| {
-        let errors = status.iter().flat_map(|status| &status.errors);
-        alarms.extend(errors.filter_map(|text| alarm(text)));
-        json!({
-            "id": format!("{:x}", member.id),
-            "name": member.name,
-            "peerURLs": member.peer_ur_ls,
-            "clientURLs": member.client_ur_ls,
-            "isLearner": member.is_learner,
-            "report": status.as_ref().ok().map(report),
-            "error": status.err().map(|why| why.message),
-        })
-    });
-    let rows: Vec<_> = rows.collect();
+    let mut alarms: Vec<_> = statuses
+        .iter()
+        .flatten()
+        .flat_map(Alarm::in_status)
+        .collect();
     alarms.sort();
     alarms.dedup();
-    let alarm = |(id, kind)| json!({ "member": format!("{id:x}"), "kind": kind });
-    Ok(json!({ "members": rows, "alarms": alarms.into_iter().map(alarm).collect::<Vec<_>>() }))
+    let members = members.iter().zip(statuses).map(|(member, status)| Member {
+        report: status.as_ref().ok().map(Report::from),
+        error: status.err().map(|why| why.message.into_owned()),
+        ..Member::from(member)
+    });
+    Ok(Overview {
+        members: members.collect(),
+        alarms,
+        ..Overview::default()
+    })
 }
 
 /// Only the leader takes this call.
@@ -98,25 +101,4 @@ async fn status(visitor: &Visitor, member: &pb::Member) -> Result<pb::StatusResp
     let answer =
         tokio::time::timeout(STATUS_TIMEOUT, visitor.unary(&relay, Method::Status, &[])).await;
     frame::decode(answer.map_err(|_| Status::from(&error::CONTEXT_DEADLINE_EXCEEDED))??)
-}
-
-fn report(status: &pb::StatusResponse) -> Value {
-    json!({
-        "program": format!("etcd {}", status.version),
-        "leader": format!("{:x}", status.leader),
-        "applied": status.raft_applied_index,
-        "revision": status.header.map_or(0, |header| header.revision).to_string(),
-        "size": status.db_size,
-        "quota": status.db_size_quota,
-    })
-}
-
-/// Reads `memberID:1 alarm:NOSPACE`. A list of the alarms would cost an entry in the log.
-fn alarm(text: &str) -> Option<(u64, String)> {
-    let field = |name| {
-        text.split_whitespace()
-            .find_map(|word| word.strip_prefix(name))
-    };
-    let id = field("memberID:").map_or(Some(0), |id| id.parse().ok())?;
-    Some((id, field("alarm:")?.to_owned()))
 }

@@ -12,7 +12,7 @@ import { rolesOf, session } from '../session.js';
 
 /** @type {Record<string, string>} */
 const TYPES = { READ: t('read'), WRITE: t('write'), READWRITE: t('read and write') };
-const extent = () => select([['prefix', t('all with this prefix')], ['key', t('this key')]]);
+const extent = () => select([['prefix', t('keys with this prefix')], ['key', t('this key')]]);
 
 /** @param {Permission} permission */
 function describe(permission) {
@@ -43,22 +43,22 @@ const ACTIONS = {
     return change(t('Add a user'), [field(t('Name'), user), field(t('Password'), secret)], () => ['auth/user/add', { name: user.value, password: secret.value }, words('user add', user.value)]);
   },
   /** @param {string} user */
-  setPassword: (user, secret = password()) => change(t('Change the password'), [field(t('New password of {0}', user), secret)], () => ['auth/user/changepw', { name: user, password: secret.value }, words('user passwd', user)]),
+  setPassword: (user, secret = password()) => change(t('Change the password'), [field(t('New password for {0}', user), secret)], () => ['auth/user/changepw', { name: user, password: secret.value }, words('user passwd', user)]),
   /** @param {string} user */
-  deleteUser: (user) => change(t('Delete the user'), [note(t('Clients that sign in as {0} are refused from now on.', user))], () => ['auth/user/delete', { name: user }, words('user delete', user)], true),
+  deleteUser: (user) => change(t('Delete the user'), [note(t('Clients that authenticate as {0} will be rejected.', user))], () => ['auth/user/delete', { name: user }, words('user delete', user)], true),
   /** @param {string} user @param {string[]} roles */
   grantRole(user, roles) {
     const role = select(roles.map((one) => [one, one]));
-    return change(t('Give a role'), [field(t('Role for {0}', user), role)], () => ['auth/user/grant', { user, role: role.value }, words('user grant-role', user, role.value)]);
+    return change(t('Grant a role'), [field(t('Role for {0}', user), role)], () => ['auth/user/grant', { user, role: role.value }, words('user grant-role', user, role.value)]);
   },
   /** @param {string} user @param {string} role */
-  revokeRole: (user, role) => change(t('Take the role away'), [note(t('{0} loses the permissions of {1}.', user, role))], () => ['auth/user/revoke', { name: user, role }, words('user revoke-role', user, role)], true),
+  revokeRole: (user, role) => change(t('Revoke the role'), [note(t('{0} will lose the permissions of the role {1}.', user, role))], () => ['auth/user/revoke', { name: user, role }, words('user revoke-role', user, role)], true),
   addRole: (role = input({ required: true })) => change(t('Add a role'), [field(t('Name'), role)], () => ['auth/role/add', { name: role.value }, words('role add', role.value)]),
   /** @param {string} role */
-  deleteRole: (role) => change(t('Delete the role'), [note(t('All users with {0} lose its permissions.', role))], () => ['auth/role/delete', { role }, words('role delete', role)], true),
+  deleteRole: (role) => change(t('Delete the role'), [note(t('All users with the role {0} will lose its permissions.', role))], () => ['auth/role/delete', { role }, words('role delete', role)], true),
   /** @param {string} role */
   permit(role, type = select(Object.entries(TYPES)), key = input(), which = extent()) {
-    return change(t('Add a permission'), [field(t('May'), type), field(t('Key'), key), field(t('Which'), which)], () => {
+    return change(t('Add a permission'), [field(t('Allow'), type), field(t('Key'), key), field(t('Scope'), which)], () => {
       const isPrefix = which.value === 'prefix';
       const line = etcdctl(`role grant-permission${isPrefix ? ' --prefix' : ''}`, fromText(role), type.value.toLowerCase(), typed(key.value));
       return ['auth/role/grant', { name: role, perm: { permType: type.value, ...keysOf(typed(key.value), isPrefix) } }, line];
@@ -68,7 +68,7 @@ const ACTIONS = {
   forbid(permission) {
     const { role, key, end } = permission;
     const line = etcdctl('role revoke-permission', fromText(role), key, ...(end ? [end] : []));
-    return change(t('Take the permission away'), [describe(permission)], () => ['auth/role/revoke', { role, key: btoa(key), range_end: btoa(end) }, line], true);
+    return change(t('Revoke the permission'), [describe(permission)], () => ['auth/role/revoke', { role, key: btoa(key), range_end: btoa(end) }, line], true);
   },
 };
 
@@ -80,11 +80,11 @@ function explainer(users) {
     const { roles, permissions } = users[user.selectedIndex];
     const { by, lacking } = judge(permissions, kind.value === 'READ' ? 'READ' : 'WRITE', typed(key.value), which.value === 'prefix');
     const list = (/** @type {Permission[]} */ some) => h('ul', { class: 'plain' }, some.map((one) => h('li', {}, h('strong', {}, one.role), ' ', describe(one))));
-    if (lacking === null) return fill(answer, h('p', {}, badge(t('allowed'), 'good'), ' ', t('These permissions cover it:')), list(by));
-    const reason = !roles.length ? t('{0} has no role.', user.value) : by.length ? t('The roles of {0} cover only a part of these keys. They have:', user.value) : t('No role of {0} has this permission. They have:', user.value);
+    if (lacking === null) return fill(answer, h('p', {}, badge(t('allowed'), 'good'), ' ', t('Granted by these permissions:')), list(by));
+    const reason = !roles.length ? t('{0} has no roles.', user.value) : by.length ? t('The roles of {0} cover only some of these keys. They grant:', user.value) : t('No role of {0} has this permission. The roles grant:', user.value);
     fill(answer, h('p', {}, badge(t('denied'), 'bad'), ' ', reason), list(permissions));
   };
-  return card(t('Why is this denied?'), [], inline(check, field(t('User'), user), field(t('Wants to'), kind), field(t('Key'), key), field(t('Which'), which), h('button', {}, t('Check'))), answer);
+  return card(t('Why is this denied?'), [], inline(check, field(t('User'), user), field(t('Operation'), kind), field(t('Key'), key), field(t('Scope'), which), h('button', {}, t('Check'))), answer);
 }
 
 /** @param {HTMLElement} element */
@@ -97,7 +97,7 @@ export function show(element) {
   const own = async () => {
     const me = { name: session.user, ...(await rolesOf(session.user)) };
     const rows = me.permissions.map((permission) => row(permission.role, describe(permission)));
-    return [card(t('Your permissions'), [], rows.length ? table(t('Permissions'), [t('Role'), t('Permissions')], rows) : empty(t('You have none.'))), explainer([me])];
+    return [card(t('Your permissions'), [], rows.length ? table(t('Permissions'), [t('Role'), t('Permissions')], rows) : empty(t('You have no permissions.'))), explainer([me])];
   };
 
   const all = async () => {
@@ -110,13 +110,13 @@ export function show(element) {
       return { name, roles: given, permissions: given.flatMap((role) => ofRoles.get(role) ?? permissionsOf(role)) };
     }));
     const userRows = users.map(({ name: user, roles: given }) => row(h('strong', {}, user),
-      given.map((role) => removable(role, t('Take {0} away from {1}', role, user), () => ACTIONS.revokeRole(user, role))),
-      tools(action(t('Give a role'), () => ACTIONS.grantRole(user, [...new Set([...roles, 'root'])])), action(t('Password'), () => ACTIONS.setPassword(user)), action(t('Delete'), () => ACTIONS.deleteUser(user)))));
+      given.map((role) => removable(role, t('Revoke {0} from {1}', role, user), () => ACTIONS.revokeRole(user, role))),
+      tools(action(t('Grant a role'), () => ACTIONS.grantRole(user, [...new Set([...roles, 'root'])])), action(t('Password'), () => ACTIONS.setPassword(user)), action(t('Delete'), () => ACTIONS.deleteUser(user)))));
     const roleRows = [...ofRoles].map(([role, permissions]) => row(h('strong', {}, role),
-      permissions.map((one) => (role === 'root' ? describe(one) : removable(describe(one), t('Take the permission away'), () => ACTIONS.forbid(one)))),
+      permissions.map((one) => (role === 'root' ? describe(one) : removable(describe(one), t('Revoke the permission'), () => ACTIONS.forbid(one)))),
       tools(role !== 'root' && action(t('Add a permission'), () => ACTIONS.permit(role)), action(t('Delete'), () => ACTIONS.deleteRole(role)))));
     return [
-      !session.hasUsers && h('p', { class: 'problem warn' }, t('Authentication is off: every client may do everything. To turn it on, add the user root with the role root, and run "etcdctl auth enable".')),
+      !session.hasUsers && h('p', { class: 'problem warn' }, t('Authentication is disabled, so every client has full access. To enable it, add the user root with the role root and run "etcdctl auth enable".')),
       card(t('Users'), [action(t('Add a user'), () => ACTIONS.addUser(), '')], users.length ? table(t('Users'), [t('User'), t('Roles'), ''], userRows) : empty(t('There are no users.'))),
       card(t('Roles'), [action(t('Add a role'), () => ACTIONS.addRole(), '')], roles.length ? table(t('Roles'), [t('Role'), t('Permissions'), ''], roleRows) : empty(t('There are no roles.'))),
       users.length > 0 && explainer(users),

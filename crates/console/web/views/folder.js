@@ -25,7 +25,7 @@ export async function folder(place, prefix) {
     const mayChange = (chosen.length > 0 || !!prefix) && entries.every(({ key, isFolder }) => store.mayWrite(key, isFolder));
     const action = (/** @type {string} */ text, /** @type {() => Promise<boolean>} */ act) => button(text, async () => (await act()) && refresh());
     fill(actions,
-      note(chosen.length ? t('{0} selected:', chosen.length) : t('The whole folder:')),
+      note(chosen.length ? t('{0} selected:', chosen.length) : t('Entire folder:')),
       entries.every(({ key, isFolder }) => store.mayRead(key, isFolder)) && action(t('Export'), () => exportKeys(store, entries)),
       mayChange && [action(t('Duplicate'), () => copy(store, entries, from, false)), action(t('Rename'), () => copy(store, entries, from, true)), action(t('Delete'), () => remove(store, entries))]);
     actions.hidden = actions.children.length === 1;
@@ -46,7 +46,7 @@ export async function folder(place, prefix) {
 
   await add();
   offer();
-  const all = h('input', { type: 'checkbox', 'aria-label': t('Select all that are shown') });
+  const all = h('input', { type: 'checkbox', 'aria-label': t('Select all shown') });
   all.addEventListener('change', () => {
     for (const box of boxes.keys()) box.checked = all.checked;
     offer();
@@ -59,6 +59,6 @@ export async function folder(place, prefix) {
   ];
   const content = boxes.size
     ? [actions, h('div', { class: 'entries' }, table(t('Entries'), [all, t('Name'), isV2 ? '' : t('Keys')], rows)), more]
-    : [isV2 && actions, mayRead ? empty(t('There are no keys here.'), mayWrite && t('Create one, or import a file.')) : empty(t('Your user may read no folder.'), t('The page Access lists your permissions.'))];
+    : [isV2 && actions, mayRead ? empty(t('There are no keys here.'), mayWrite && t('Create one, or import a file.')) : empty(t('You have no permission to read any folder.'), t('The Access page lists your permissions.'))];
   return card(title(prefix, true), head, content, mayRead && commands(...store.readCommands(prefix, true)));
 }

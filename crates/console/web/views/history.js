@@ -46,7 +46,7 @@ export async function history({ store, href, signal }, key, newest, restore) {
   const at = (revision) => new V3('/', revision).get(key).catch((error) => (error.message.includes('has been compacted') ? undefined : Promise.reject(error)));
   const entry = (/** @type {number} */ revision, /** @type {HTMLElement} */ kind, /** @type {import('../dom.js').Child[]} */ ...rest) =>
     list.append(h('li', {}, h('div', { class: 'head' }, h('span', {}, h('a', { href: href({ key, revision: String(revision) }) }, t('Revision {0}', String(revision))), ' ', kind), rest[0]), rest[1]));
-  const compacted = () => fill(end, note(t('A compaction has removed what came before.')));
+  const compacted = () => fill(end, note(t('Earlier revisions have been compacted.')));
 
   /** @param {Pair | null | undefined} pair @returns {Promise<void>} */
   const walk = async (pair) => {
@@ -56,9 +56,9 @@ export async function history({ store, href, signal }, key, newest, restore) {
       signal.throwIfAborted();
       const isFirst = now.version === 1;
       pair = isFirst ? null : await at(now.modified - 1);
-      const bringBack = restore && (now !== newest || store.revision > 0) && button(t('Bring back'), () => restore(now.value), 'quiet');
+      const bringBack = restore && (now !== newest || store.revision > 0) && button(t('Restore'), () => restore(now.value), 'quiet');
       entry(now.modified, isFirst ? badge(t('created'), 'good') : badge(t('changed')), bringBack, diff(pair?.value ?? null, now.value));
-      if (isFirst) return fill(end, button(t('Look for an earlier key of this name'), () => earlier(now.created - 1)));
+      if (isFirst) return fill(end, button(t('Find an earlier key with this name'), () => earlier(now.created - 1)));
     }
     compacted();
   };
@@ -67,7 +67,7 @@ export async function history({ store, href, signal }, key, newest, restore) {
   const earlier = async (until) => {
     fill(end, note(t('Searching…')));
     const deleted = await lastDeletion(key, until, signal);
-    if (!deleted) return fill(end, note(t('There is nothing earlier, back to the last compaction.')));
+    if (!deleted) return fill(end, note(t('No earlier versions since the last compaction.')));
     entry(deleted, badge(t('deleted'), 'bad'));
     await walk(await at(deleted - 1));
   };

@@ -45,8 +45,8 @@ export function save(store, key, before, value) {
     if ((await store.apply([change()]))[0]) return toast(t('Saved'));
     before = await store.get(key);
     describe();
-    if (!before) throw new Error(t('This key is gone, so nothing was saved. Save again to create it anew; it will then not expire.'));
-    throw new Error(t('Somebody has changed this key meanwhile, so nothing was saved. You now see the difference to their value. Save again to replace it.'));
+    if (!before) throw new Error(t('Not saved: this key no longer exists. Save again to recreate it without an expiry.'));
+    throw new Error(t('Not saved: another client has modified this key. The diff now compares with the current value. Save again to overwrite it.'));
   };
   describe();
   return ask({ title: t('Save this change?'), content: [preview], action: t('Save'), act });
@@ -59,7 +59,7 @@ export async function create({ store, href, refresh }, prefix) {
   value.addEventListener('input', () => drafts.set(id, { text: value.value, before: null }));
   const act = async () => {
     const [isMade] = await store.apply([{ key: typed(key.value), before: null, value: fromText(value.value) }]);
-    if (!isMade) throw new Error(t('This key exists already.'));
+    if (!isMade) throw new Error(t('This key already exists.'));
   };
   const closed = ask({ title: t('New key'), content: [field(t('Name'), key), field(t('Value'), value)], action: t('Create'), act });
   key.setSelectionRange(key.value.length, key.value.length);
@@ -80,7 +80,7 @@ function viewer(value) {
   choose(0);
   const tools = h('div', { class: 'head' }, h('div', { class: 'row tight' }, buttons), button(t('Download'), () => download('value', [toArray(value)]), 'quiet'));
   if (!value) return [empty(t('The value is empty.'))];
-  return [tools, text, value.length > SHOWN_BYTES && note(t('This is only the beginning of {0}. The download has all of it.', size(value.length)))];
+  return [tools, text, value.length > SHOWN_BYTES && note(t('Showing only the beginning of {0}. Download the value to see all of it.', size(value.length)))];
 }
 
 /** @param {Pair} pair @param {boolean} isV2 */
@@ -106,7 +106,7 @@ function editing({ store, href, refresh }, pair, key) {
   const end = () => (drafts.delete(id), refresh());
   const review = button(t('Review and save'), async () => (await save(store, key, before, toBytes(area.value))) && end(), 'primary');
   area.addEventListener('keydown', (event) => event.key === 'Enter' && (event.ctrlKey || event.metaKey) && review.click());
-  return [isEscaped && note(t('This value is not plain text. \\xNN stands for a byte, and \\\\ for a backslash.')), area, h('div', { class: 'row end' }, button(t('Discard'), end), review)];
+  return [isEscaped && note(t('This value is not plain text. \\xNN represents a byte, and \\\\ a backslash.')), area, h('div', { class: 'row end' }, button(t('Discard'), end), review)];
 }
 
 /** @param {Place} place @param {string} key @param {string} [tab] */
@@ -127,7 +127,7 @@ export async function key(place, key, tab) {
 
   if (tab === 'history' && !isV2) fill(body, await history(place, key, pair, mayRestore ? restore : null));
   else if (drafts.has(href({ key }))) fill(body, editing(place, pair, key));
-  else fill(body, pair ? [facts(pair, isV2), ...viewer(pair.value), commands(...store.readCommands(key, false))] : empty(t('There is no such key.'), !isV2 && t('If it was deleted, its history may still have it.')));
+  else fill(body, pair ? [facts(pair, isV2), ...viewer(pair.value), commands(...store.readCommands(key, false))] : empty(t('Key not found.'), !isV2 && t('If it was deleted, you may find it in the history.')));
   const changers = pair && store.mayWrite(key) && !drafts.has(href({ key })) ? [
     button(t('Duplicate'), async () => (await copy(store, entries, key, false)) && refresh()),
     button(t('Rename'), async () => (await copy(store, entries, key, true)) && leave()),
@@ -137,7 +137,7 @@ export async function key(place, key, tab) {
   const actions = [
     h('a', { class: 'button', href: link('live', { api: isV2 ? 'v2' : undefined, key }) }, t('Watch')),
     ...changers,
-    pair && store.revision > 0 && mayRestore && button(t('Bring back'), () => restore(pair.value), 'primary'),
+    pair && store.revision > 0 && mayRestore && button(t('Restore'), () => restore(pair.value), 'primary'),
   ];
   const tabTo = (/** @type {string | undefined} */ to, /** @type {string} */ text) => h('a', { href: href({ key, tab: to }), 'aria-current': to === tab && 'page' }, text);
   return card(title(key, false), actions, !isV2 && h('div', { class: 'tabs' }, tabTo(undefined, t('Value')), tabTo('history', t('History'))), body);

@@ -35,7 +35,7 @@ function toolbar(params, go) {
   const where = select([['names', t('names')], ['values', t('names and values')]], params.in);
   const api = select([['v3', 'v3'], ['v2', 'v2']], params.api);
   const separator = input({ value: shown(params.separator ?? '/'), class: 'short' });
-  const revision = input({ type: 'number', min: 1, value: params.revision, placeholder: t('newest'), class: 'medium' });
+  const revision = input({ type: 'number', min: 1, value: params.revision, placeholder: t('latest'), class: 'medium' });
   const apply = () => go({ ...params, separator: separator.value === '/' ? undefined : typed(separator.value), revision: revision.value || undefined });
   separator.addEventListener('change', apply);
   revision.addEventListener('change', apply);
@@ -76,7 +76,7 @@ export function show(element, first, signal) {
     /** @type {Place} */
     const place = { store, href, refresh, title: (key, isFolder) => title(place, key, isFolder), signal: AbortSignal.any([signal, running.signal]) };
     const go = (/** @type {Params} */ to) => { location.hash = link('keys', to); };
-    const past = store.revision > 0 && h('p', { class: 'problem warn' }, h('span', {}, t('You see the keys as they were at revision {0}.', String(store.revision))), button(t('Back to now'), () => go({ ...params, revision: undefined })));
+    const past = store.revision > 0 && h('p', { class: 'problem warn' }, h('span', {}, t('Showing the keys as of revision {0}.', String(store.revision))), button(t('Back to latest'), () => go({ ...params, revision: undefined })));
     const focused = [...bar.querySelectorAll('input, select, button')].findIndex((control) => control === document.activeElement);
     fill(bar, toolbar(params, go), past);
     /** @type {HTMLElement | undefined} */ (bar.querySelectorAll('input, select, button')[focused])?.focus();

@@ -27,7 +27,7 @@ async function read(id) {
 
 /** @param {Lease} lease */
 function revoke({ id, keys }) {
-  const content = [note(t('This deletes its {0} key at once. A lock that it holds goes to the next in line.|This deletes its {0} keys at once. A lock that it holds goes to the next in line.', keys?.length ?? 0)), commands(etcdctl(`lease revoke ${hex(id)}`), curl('lease/revoke', { ID: id }))];
+  const content = [note(t('This immediately deletes {0} attached key and releases any lock held by the lease.|This immediately deletes {0} attached keys and releases any lock held by the lease.', keys?.length ?? 0)), commands(etcdctl(`lease revoke ${hex(id)}`), curl('lease/revoke', { ID: id }))];
   return ask({ title: t('Revoke the lease {0}', hex(id)), content, action: t('Revoke'), isDangerous: true, act: () => v3('lease/revoke', { ID: id }) });
 }
 
@@ -41,7 +41,7 @@ async function locks(leases) {
     const waiting = [...clients.slice(1), count > kvs.length && t('… and {0} more', count - kvs.length)];
     return row(h('a', { href: link('keys', { path: prefix }) }, name(prefix.slice(0, -1))), clients[0], count > 1 ? waiting : '–');
   }));
-  return card(t('Locks and elections'), [], rows.length ? table(t('Locks and elections'), [t('Name'), t('Held by'), t('Waiting, in order')], rows) : note(t('None of the leases below holds a lock or waits for one.')));
+  return card(t('Locks and elections'), [], rows.length ? table(t('Locks and elections'), [t('Name'), t('Held by'), t('Waiters, in order')], rows) : note(t('None of the leases below holds a lock or waits for one.')));
 }
 
 /** @param {HTMLElement} element @param {import('../route.js').Params} params @param {AbortSignal} signal */
@@ -58,7 +58,7 @@ export function show(element, params, signal) {
     let [ticks, isGone] = [0, false];
     const count = () => {
       meter.value = lease.end - Date.now() / 1000;
-      fill(left, isGone ? badge(t('ended')) : duration(Math.max(1, Math.round(meter.value))));
+      fill(left, isGone ? badge(t('expired')) : duration(Math.max(1, Math.round(meter.value))));
       // Its owner may have renewed it.
       if (isGone || document.hidden || (++ticks % 10 && meter.value > 1)) return;
       v3('lease/timetolive', { ID: lease.id }, signal).then(({ TTL = 0 }) => { [isGone, lease.end] = [TTL < 0, Date.now() / 1000 + Number(TTL)]; }, () => {});
@@ -68,7 +68,7 @@ export function show(element, params, signal) {
     const { id, keys } = lease;
     const most = params.id ? 1000 : KEYS_SHOWN;
     const links = keys?.slice(0, most).map((key) => h('div', {}, h('a', { href: link('keys', { key }) }, name(key))));
-    const all = keys ? [...(links ?? []), keys.length > most && t('… and {0} more', keys.length - most), !keys.length && '–'] : t('not readable for you');
+    const all = keys ? [...(links ?? []), keys.length > most && t('… and {0} more', keys.length - most), !keys.length && '–'] : t('permission denied');
     return row(h('a', { href: link('leases', { id }), class: 'name' }, hex(id)), [meter, left], duration(lease.granted), all,
       keys?.every((key) => may('WRITE', key)) && button(t('Revoke'), async () => (await revoke(lease)) && refresh(), 'quiet'));
   };
@@ -82,8 +82,8 @@ export function show(element, params, signal) {
     const page = (/** @type {string} */ text, /** @type {number} */ at) => h('a', { class: 'button', href: link('leases', { from: String(at) }) }, text);
     const actions = [params.id && page(t('All leases'), 0), from > 0 && page(t('Previous'), Math.max(0, from - PAGE)), from + PAGE < ids.length && page(t('Next'), from + PAGE), button(t('Refresh'), refresh)];
     const title = params.id ? t('Lease') : t('{0} lease|{0} leases', ids.length);
-    if (!leases.length) return card(title, actions, params.id ? empty(t('This lease has ended.')) : empty(t('There are no leases.'), t('A lease deletes its keys unless its owner renews it. Services register with one, and locks are held by one.')));
-    return [await locks(leases), card(title, actions, table(t('Leases'), [t('Lease'), t('Time left'), t('Granted for'), t('Keys'), ''], leases.map(line)))];
+    if (!leases.length) return card(title, actions, params.id ? empty(t('This lease has expired or was revoked.')) : empty(t('There are no leases.'), t('Keys attached to a lease are deleted unless its owner renews it. Service registrations and locks use leases.')));
+    return [await locks(leases), card(title, actions, table(t('Leases'), [t('Lease'), t('Time left'), t('Granted TTL'), t('Keys'), ''], leases.map(line)))];
   });
   refresh();
 }

@@ -78,7 +78,7 @@ function item({ revision, key, before, after, isNew }, api) {
 
 /** @param {Feed} feed @param {string | undefined} api @param {import('../dom.js').Child} command @param {AbortSignal} signal */
 function follow(feed, api, command, signal) {
-  const [list, state, waiting] = [h('ol', { class: 'events' }), h('span', { role: 'status' }), empty(t('Nothing has changed yet.'), t('Changes appear here at once, the newest first.'))];
+  const [list, state, waiting] = [h('ol', { class: 'events' }), h('span', { role: 'status' }), empty(t('Nothing has changed yet.'), t('Changes appear here in real time, newest first.'))];
   /** @type {AbortController | null} */
   let running = null;
   const run = async () => {
@@ -88,21 +88,21 @@ function follow(feed, api, command, signal) {
       try {
         for await (const events of feed(ended)) {
           if (!ended.aborted) fill(state, badge(t('watching'), 'good'));
-          const lost = h('li', { class: 'problem warn' }, t('Changes are missing here: the cluster no longer has them.'));
+          const lost = h('li', { class: 'problem warn' }, t('Changes are missing here: they are no longer in the history.'));
           list.prepend(...(events?.slice(-SHOWN).map((event) => item(event, api)).reverse() ?? [lost]));
           while (list.children.length > SHOWN) list.lastElementChild?.remove();
           waiting.hidden = list.children.length > 0;
           if (ended.aborted) return;
         }
       } catch (error) {
-        if (!ended.aborted) fill(state, badge(t('connecting again'), 'warn'), ' ', explain(error));
+        if (!ended.aborted) fill(state, badge(t('reconnecting'), 'warn'), ' ', explain(error));
       }
       await sleep(500, ended);
     }
   };
   const pause = button(t('Pause'), () => {
     const isPaused = running?.signal.aborted;
-    fill(pause, isPaused ? t('Pause') : t('Go on'));
+    fill(pause, isPaused ? t('Pause') : t('Resume'));
     fill(state, !isPaused && badge(t('paused')));
     if (isPaused) run();
     else running?.abort();
@@ -115,16 +115,16 @@ function follow(feed, api, command, signal) {
 export function show(element, { api, key, prefix }, signal) {
   const [isPrefix, asked] = [key === undefined, key ?? prefix ?? ''];
   const text = input({ value: shown(asked), placeholder: t('All keys') });
-  const kind = select([['prefix', t('all with this prefix')], ['key', t('this key')]], isPrefix ? 'prefix' : 'key');
+  const kind = select([['prefix', t('keys with this prefix')], ['key', t('this key')]], isPrefix ? 'prefix' : 'key');
   const version = select([['v3', 'v3'], ['v2', 'v2']], api);
   const go = () => { location.hash = link('live', { api: version.value === 'v2' ? 'v2' : undefined, [text.value ? kind.value : 'prefix']: typed(text.value) }); };
-  const form = h('div', { class: 'toolbar' }, inline(go, field(t('Key'), text), field(t('Which'), kind), !session.hasUsers && field('API', version), h('button', {}, t('Watch'))));
+  const form = h('div', { class: 'toolbar' }, inline(go, field(t('Key'), text), field(t('Scope'), kind), !session.hasUsers && field('API', version), h('button', {}, t('Watch'))));
   if (api === 'v2') return fill(element, form, follow(feedV2(asked, isPrefix), api, commands(curlV2('GET', asked || '/', `wait=true&recursive=${isPrefix}`)), signal));
   if (may('READ', asked, isPrefix)) {
     const command = commands(etcdctl(isPrefix ? 'watch --prefix' : 'watch', asked), curl('watch', { create_request: keysOf(asked, isPrefix) }));
     return fill(element, form, follow(feedV3(asked, isPrefix), undefined, command, signal));
   }
   const choices = h('span', { class: 'row' });
-  fill(element, form, card(t('Changes'), [], empty(t('Your user may not read all of this.'), choices)));
+  fill(element, form, card(t('Changes'), [], empty(t('You have no permission to read this entire range.'), choices)));
   new V3().level('').then(({ entries }) => fill(choices, entries.map((entry) => h('a', { href: link('live', { [entry.isFolder ? 'prefix' : 'key']: entry.key }) }, name(entry.key)))), () => {});
 }

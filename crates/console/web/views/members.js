@@ -4,7 +4,7 @@ import { stream, v3 } from '../api.js';
 import { toArray } from '../bytes.js';
 import { commands, curl, etcdctl } from '../commands.js';
 import { ask, badge, button, card, download, field, fill, h, input, note, row, table, toast } from '../dom.js';
-import { nameOf, spare } from '../health.js';
+import { leaderOf, nameOf } from '../health.js';
 import { duration, number, size, t } from '../i18n.js';
 import { session } from '../session.js';
 
@@ -21,9 +21,10 @@ async function confirm(title, effect, command, method, request, isDangerous = fa
 
 /** @param {Member} member @param {Member[]} members */
 function remove(member, members) {
-  const left = spare(members.filter((other) => other !== member));
-  const margin = left > 0 ? t('Of the others, {0} may then fail.', left) : left === 0 ? t('None of the others may then fail.') : t('The others would have no quorum.');
-  const effect = `${t('{0} stops, and can never return with its present data.', nameOf(member))} ${margin}`;
+  const voters = members.filter((other) => other !== member && !other.isLearner);
+  const left = voters.filter((other) => other.report).length - (Math.floor(voters.length / 2) + 1);
+  const margin = left > 0 ? t('The cluster will then tolerate {0} failure.|The cluster will then tolerate {0} failures.', left) : left === 0 ? t('The cluster will then tolerate no failures.') : t('The remaining members would have no quorum.');
+  const effect = `${t('{0} will shut down and cannot rejoin with its current data.', nameOf(member))} ${margin}`;
   return confirm(t('Remove {0}', nameOf(member)), effect, `member remove ${member.id}`, 'cluster/member/remove', { ID: decimal(member.id) }, true);
 }
 
@@ -32,27 +33,27 @@ function lead(member, leader, { self }) {
   const title = t('Make {0} the leader', nameOf(member));
   if (!session.isStandalone && self !== leader.id) {
     const url = leader.clientURLs.find((url) => /^https?:\/\//.test(url));
-    return ask({ title, content: [note(t('Only the leader can hand over. Do this in the console of {0}.', nameOf(leader))), url && h('a', { href: `${url}/console/` }, `${url}/console/`)] });
+    return ask({ title, content: [note(t('Only the leader can transfer leadership. Use the console of {0}.', nameOf(leader))), url && h('a', { href: `${url}/console/` }, `${url}/console/`)] });
   }
-  return confirm(title, t('{0} hands over. Writes wait for a moment.', nameOf(leader)), `move-leader ${member.id}`, 'maintenance/transfer-leadership', { targetID: decimal(member.id) });
+  return confirm(title, t('{0} will transfer leadership. Writes will pause briefly.', nameOf(leader)), `move-leader ${member.id}`, 'maintenance/transfer-leadership', { targetID: decimal(member.id) });
 }
 
 /** @param {Member} member */
 function promote(member) {
-  return confirm(t('Promote {0}', nameOf(member)), t('It gets a vote, and counts for the quorum.'), `member promote ${member.id}`, 'cluster/member/promote', { ID: decimal(member.id) });
+  return confirm(t('Promote {0}', nameOf(member)), t('The learner will become a voting member and count toward the quorum.'), `member promote ${member.id}`, 'cluster/member/promote', { ID: decimal(member.id) });
 }
 
 /** @param {Member[]} members */
 async function add(members) {
   const name = input({ required: true, pattern: '[\\w.\\-]+' });
   const url = input({ required: true, type: 'url', placeholder: 'http://10.0.0.4:2380' });
-  const content = [note(t('It joins as a learner, which does not count for the quorum. Promote it when it has caught up.')), field(t('Name'), name), field(t('Peer URL'), url)];
+  const content = [note(t('The member joins as a learner and does not count toward the quorum. Promote it once it has caught up.')), field(t('Name'), name), field(t('Peer URL'), url)];
   const peerURL = () => url.value.trim().replace(/\/$/, '');
   if (!(await ask({ title: t('Add a member'), content, action: t('Add'), act: () => v3('cluster/member/add', { peerURLs: [peerURL()], isLearner: true }) }))) return;
   const cluster = [...members.flatMap((member) => member.peerURLs.map((url) => `${nameOf(member)}=${url}`)), `${name.value}=${peerURL()}`];
   const settings = { NAME: name.value, INITIAL_CLUSTER: cluster.join(','), INITIAL_ADVERTISE_PEER_URLS: peerURL(), INITIAL_CLUSTER_STATE: 'existing' };
   const lines = Object.entries(settings).map(([variable, value]) => `ETCD_${variable}="${value.replace(/["\\$`]/g, '\\$&')}"`);
-  await ask({ title: t('Start {0}', name.value), content: [note(t('Start it with an empty data directory, and these settings:')), h('pre', { tabindex: 0 }, lines.join('\n'))] });
+  await ask({ title: t('Start {0}', name.value), content: [note(t('Start the member with an empty data directory and these settings:')), h('pre', { tabindex: 0 }, lines.join('\n'))] });
 }
 
 /** @param {number | undefined} used @param {number | undefined} limit */
@@ -61,12 +62,14 @@ function share(used, limit) {
   return limit ? [size(used), h('small', {}, t('of {0}', size(limit)))] : size(used);
 }
 
-/** @param {Overview} overview @param {ReturnType<typeof import('../health.js').judge>} verdict */
-export function membersCard(overview, { members, leader, applied }) {
+/** @param {Overview} overview */
+export function membersCard(overview) {
+  const [{ members }, leader] = [overview, leaderOf(overview)];
+  const applied = Math.max(0, ...members.map((member) => member.report?.applied ?? 0));
   const time = (/** @type {number | null | undefined} */ seconds) => (seconds ? duration(seconds) : '–');
   const rows = members.map((member) => {
     const { report, isLearner } = member;
-    const role = !report ? badge(t('no answer'), 'bad') : member === leader ? badge(t('leader'), 'good') : badge(isLearner ? t('learner') : t('follower'));
+    const role = !report ? badge(t('unreachable'), 'bad') : member === leader ? badge(t('leader'), 'good') : badge(isLearner ? t('learner') : t('follower'));
     role.title = member.error ?? '';
     const actions = session.isRoot && leader && [
       report && isLearner && button(t('Promote'), () => promote(member), 'quiet'),
@@ -78,7 +81,7 @@ export function membersCard(overview, { members, leader, applied }) {
       report?.applied === undefined ? '–' : number(applied - report.applied), time(report?.syncSeconds), time(report?.roundTripSeconds),
       share(report?.size, report?.quota), share(report?.memory, report?.memoryLimit), actions && h('div', { class: 'row end tight' }, actions));
   });
-  const heads = [t('Member'), t('Role'), t('Version'), t('Behind'), t('Disk'), t('Network'), t('Size'), t('Memory'), ''];
+  const heads = [t('Member'), t('Role'), t('Version'), t('Lag'), t('Disk'), t('Network'), t('Size'), t('Memory'), ''];
   return card(t('Members'), [session.isRoot && leader && button(t('Add a member'), () => add(members))], table(t('Members'), heads, rows));
 }
 
@@ -88,14 +91,14 @@ async function compact(newest) {
   const describe = () => fill(command, commands(etcdctl(`compact ${Number(revision.value)}`), curl('kv/compaction', { revision: Number(revision.value) })));
   revision.addEventListener('input', describe);
   describe();
-  const content = [note(t('All history before this revision is lost for good, and watchers that are behind it end. The present keys stay.')), field(t('Revision'), revision), command];
+  const content = [note(t('This permanently discards all history before the revision and cancels watches that still need it. Current values are not affected.')), field(t('Revision'), revision), command];
   if (await ask({ title: t('Compact'), content, action: t('Compact'), isDangerous: true, act: () => v3('kv/compaction', { revision: revision.value }) })) toast(t('Done'));
 }
 
 /** @param {Overview['alarms']} alarms */
 async function disarm(alarms) {
   const act = () => Promise.all(alarms.map(({ member, kind }) => v3('maintenance/alarm', { action: 'DEACTIVATE', memberID: decimal(member), alarm: kind })));
-  const content = [note(t('The cluster takes writes again, and a member whose data differs serves again. If the cause is still there, the alarm returns.')), commands(etcdctl('alarm disarm'))];
+  const content = [note(t('The cluster will accept writes again, and quarantined members will serve their inconsistent data. If the cause persists, the alarm is raised again.')), commands(etcdctl('alarm disarm'))];
   if (await ask({ title: t('Disarm alarms'), content, action: t('Disarm alarms'), isDangerous: true, act })) toast(t('Done'));
 }
 
@@ -112,10 +115,10 @@ function snapshot() {
       fill(text, size(bytes));
     }
     // The last message is the file's SHA-256.
-    if (last !== 32) throw new Error(t('The snapshot was cut off. Try again.'));
+    if (last !== 32) throw new Error(t('The snapshot is incomplete. Try again.'));
     download(`snapshot-${new Date().toISOString().slice(0, 19).replaceAll(':', '')}.db`, parts);
   };
-  const content = [note(t('One file with all keys, leases and users. "etcdutl snapshot restore" makes a cluster of it. Keep it as safe as the cluster.')), commands(etcdctl('snapshot save snapshot.db')), progress, text];
+  const content = [note(t('A snapshot contains all keys, leases and users, so store it securely. Restore it with "etcdutl snapshot restore".')), commands(etcdctl('snapshot save snapshot.db')), progress, text];
   return ask({ title: t('Download a snapshot'), content, action: t('Download'), act });
 }
 

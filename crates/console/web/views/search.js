@@ -50,7 +50,7 @@ export function search({ store, href, signal }, prefix, text, inValues) {
         const next = await scan(folders[0], from, AbortSignal.any([signal, stopped.signal]));
         if (next) return fill(end, button(t('Show more'), () => run(folders, next)));
       }
-      fill(end, !count && empty(t('Nothing was found.'), !inValues && t('Only names were searched.')));
+      fill(end, !count && empty(t('No matches.'), !inValues && t('Only names were searched.')));
     } catch (error) {
       if (isAbort(error)) status.append(' · ', t('stopped'));
       else fill(end, failure(error));

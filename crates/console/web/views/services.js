@@ -34,7 +34,7 @@ function serviceCard({ name, instances }) {
   const kind = failing.length ? (failing.length < instances.length ? 'warn' : 'bad') : 'good';
   const checked = passing.length + failing.length;
   const summary = [
-    checked > 0 && badge(t('{0} of {1} pass', passing.length, checked), kind),
+    checked > 0 && badge(t('{0} of {1} passing', passing.length, checked), kind),
     unchecked.length > 0 && badge(t('{0} unchecked', unchecked.length)),
   ];
   return card(name, summary,
@@ -47,10 +47,10 @@ function cards({ services, left_out: leftOut }, part) {
   const isTroubled = (/** @type {Service} */ { instances }) => Number(instances.some(isFailing));
   const rows = leftOut.slice(0, ROWS_SHOWN).map(({ key, reason }) => row(h('span', { class: 'name' }, key), reason));
   return [
-    !wanted.length && empty(t('There are no such services.'), h('code', {}, 'quorate service register web 127.0.0.1:8080')),
+    !wanted.length && empty(t('No matching services.'), h('code', {}, 'quorate service register web 127.0.0.1:8080')),
     ...wanted.sort((a, b) => isTroubled(b) - isTroubled(a)).slice(0, SERVICES_SHOWN).map(serviceCard),
     more(wanted.length - SERVICES_SHOWN),
-    rows.length > 0 && card(t('Left out'), [], table(t('Left out'), [t('Key'), t('Reason')], rows), more(leftOut.length - ROWS_SHOWN)),
+    rows.length > 0 && card(t('Ignored keys'), [], table(t('Ignored keys'), [t('Key'), t('Reason')], rows), more(leftOut.length - ROWS_SHOWN)),
   ];
 }
 

@@ -38,7 +38,7 @@ export function tree(element, { store, href }) {
     };
     const open = () => (set(true), (loaded ??= page(children, [], key)));
     const onclick = () => (children.hidden ? open() : set(false));
-    const toggle = h('button', { class: 'toggle', tabindex: -1, 'aria-expanded': 'false', 'aria-label': t('Open or close'), onclick });
+    const toggle = h('button', { class: 'toggle', tabindex: -1, 'aria-expanded': 'false', 'aria-label': t('Expand or collapse'), onclick });
     anchor.addEventListener('keydown', (event) => {
       if (event.key === 'ArrowRight' && isFolder) open();
       else if (event.key === 'ArrowLeft' && !children.hidden) set(false);
@@ -57,7 +57,7 @@ export function tree(element, { store, href }) {
     event.preventDefault();
     stops[to]?.focus();
   };
-  fill(element, h('nav', { class: 'tree', 'aria-label': t('Tree of keys'), onkeydown }, top, root));
+  fill(element, h('nav', { class: 'tree', 'aria-label': t('Key tree'), onkeydown }, top, root));
   const first = page(root, [], '');
   let turn = 0;
   return async (key, isFolder) => {

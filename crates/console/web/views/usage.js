@@ -11,7 +11,7 @@ const SHOWN = 15;
 /** @param {AbortSignal} signal */
 export function usageCard(signal) {
   if (!may('READ', '', true)) return '';
-  const body = h('div', {}, note(t('Reads all keys once, without holding up clients.')));
+  const body = h('div', {}, note(t('Scans all keys once without blocking clients.')));
   let running = new AbortController();
 
   /** @param {string} prefix @param {Record<string, any>[]} folders @param {string} by */
@@ -25,10 +25,10 @@ export function usageCard(signal) {
     const rows = top.map((one) => {
       const folder = atob(one.folder);
       const title = folder === prefix ? t('all other keys') : h('a', { href: link('keys', { path: folder }) }, name(folder));
-      return row(title, h('meter', { value: one[by], max: top[0][by], 'aria-hidden': 'true' }), number(one.keys), size(one.bytes), number(one.writes), folder !== prefix && button(t('Look inside'), () => measure(folder), 'quiet'));
+      return row(title, h('meter', { value: one[by], max: top[0][by], 'aria-hidden': 'true' }), number(one.keys), size(one.bytes), number(one.writes), folder !== prefix && button(t('Show subfolders'), () => measure(folder), 'quiet'));
     });
     const heads = [t('Folder'), '', head('keys', t('Keys')), head('bytes', t('Size')), head('writes', t('Writes')), ''];
-    return rows.length ? [table(t('Largest folders'), heads, rows), note(t('Writes are those to the present keys, since each was created.'))] : note(t('There are no keys.'));
+    return rows.length ? [table(t('Largest folders'), heads, rows), note(t('Writes are counted for existing keys since their creation.'))] : note(t('There are no keys.'));
   };
 
   /** @param {string} prefix */

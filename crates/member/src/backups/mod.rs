@@ -13,7 +13,6 @@ use archive::{Archive, Location};
 use backup::{Note, Now, Options, Retention, Sizes, Uploader};
 use contain::Boundary;
 use proto::raftpb::Entry;
-use serde_json::{Value, json};
 use state::ReadView;
 
 use crate::memory::Memory;
@@ -38,6 +37,7 @@ pub struct Settings {
 pub struct Backups {
     pub(crate) archive: Archive,
     timeline_file: TimelineFile,
+    upload_interval: Duration,
     /// `None` after the end. Never locked during a request or a compression, and never poisoned: see
     /// [`Backups::with`].
     uploader: Mutex<Option<Uploader>>,
@@ -88,6 +88,7 @@ impl Backups {
         let backups = Backups {
             archive: settings.archive,
             timeline_file,
+            upload_interval: settings.upload_interval,
             uploader: Mutex::new(None),
             epoch: AtomicU64::new(0),
             is_resting: AtomicBool::new(false),
@@ -204,19 +205,20 @@ impl Backups {
         status.unwrap_or_default()
     }
 
-    /// For the console.
-    pub(crate) fn report(&self) -> Value {
+    /// For the console and `quorate status`.
+    pub(crate) fn report(&self) -> health::Backups {
         let status = self.status();
         let seconds = |ms: u64| ms as f64 / 1e3;
-        json!({
-            "url": self.archive.location().to_string(),
-            "isEncrypted": self.archive.encrypts(),
-            "isUploading": status.is_uploading,
-            "revision": status.restorable.map(|point| point.revision.to_string()),
-            "behindSeconds": seconds(status.behind_ms),
-            "provenSeconds": status.is_proven.then_some(seconds(status.unproven_ms)),
-            "trouble": status.trouble,
-            "damage": status.damage.map(|problem| problem.text(&lines::time)),
-        })
+        health::Backups {
+            url: self.archive.location().to_string(),
+            is_encrypted: self.archive.encrypts(),
+            is_uploading: status.is_uploading,
+            revision: status.restorable.map(|point| point.revision.to_string()),
+            behind_seconds: seconds(status.behind_ms),
+            upload_interval_seconds: Some(self.upload_interval.as_secs_f64()),
+            verified_seconds: status.is_proven.then_some(seconds(status.unproven_ms)),
+            error: status.trouble,
+            corruption: status.damage.map(|problem| problem.text(&lines::time)),
+        }
     }
 }

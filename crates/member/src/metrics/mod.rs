@@ -100,6 +100,8 @@ pub struct Metrics {
     pub compaction_pauses_ms: Histogram,
     /// 1 while a snapshot from another member replaces the state.
     pub is_installing: Gauge,
+    /// 1 while log writes wait for free disk space.
+    pub is_disk_full: Gauge,
 
     pub wal_fsync: Histogram,
     pub wal_write: Histogram,
@@ -154,6 +156,7 @@ impl Default for Metrics {
             compactions_ms: Histogram::new(100.0, 14),
             compaction_pauses_ms: Histogram::new(1.0, 13),
             is_installing: Gauge::default(),
+            is_disk_full: Gauge::default(),
             wal_fsync: milliseconds(),
             wal_write: milliseconds(),
             wal_write_bytes: Counter::default(),

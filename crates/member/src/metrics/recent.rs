@@ -4,44 +4,19 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use serde::Serialize;
+use health::{Sample, SlowRequest};
 
 /// Time between two samples.
 pub const SAMPLE_EVERY: Duration = Duration::from_secs(10);
 const SAMPLES_MAX: usize = 361;
 const SLOW_MAX: usize = 20;
 
-/// The counters and gauges of one moment. Rates are the differences between two of them.
-#[derive(Clone, Copy, Debug, Default, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Sample {
-    /// Seconds since 1970.
-    pub time: f64,
-    pub reads: u64,
-    pub writes: u64,
-    /// The number of syncs of the log, and their seconds.
-    pub syncs: (u64, f64),
-    /// The same for round trips to the other members.
-    pub round_trips: (u64, f64),
-    pub size: u64,
-    pub memory: u64,
-}
-
-/// A call that took too long.
-#[derive(Clone, Debug, Serialize)]
-pub struct Slow {
-    time: f64,
-    method: &'static str,
-    seconds: f64,
-    cause: Option<String>,
-}
-
 /// The oldest give way to the newest.
 #[derive(Debug, Default)]
-pub struct Recent(Mutex<(VecDeque<Sample>, VecDeque<Slow>)>);
+pub struct Recent(Mutex<(VecDeque<Sample>, VecDeque<SlowRequest>)>);
 
 impl Recent {
-    fn lock(&self) -> MutexGuard<'_, (VecDeque<Sample>, VecDeque<Slow>)> {
+    fn lock(&self) -> MutexGuard<'_, (VecDeque<Sample>, VecDeque<SlowRequest>)> {
         self.0
             .lock()
             .expect("no thread panics while it holds the samples")
@@ -52,9 +27,9 @@ impl Recent {
     }
 
     pub fn add_slow(&self, method: &'static str, took: Duration, cause: Option<String>) {
-        let slow = Slow {
+        let slow = SlowRequest {
             time: now(),
-            method,
+            method: method.to_owned(),
             seconds: took.as_secs_f64(),
             cause,
         };
@@ -73,7 +48,7 @@ impl Recent {
     }
 
     /// Newest first.
-    pub fn slow(&self) -> Vec<Slow> {
+    pub fn slow(&self) -> Vec<SlowRequest> {
         self.lock().1.iter().rev().cloned().collect()
     }
 }

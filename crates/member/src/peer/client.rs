@@ -203,7 +203,7 @@ impl PeerClient {
         (id, urls): (u64, &[String]),
         me: Identity,
         timeout: Duration,
-    ) -> Result<Value, RequestError> {
+    ) -> Result<health::Report, RequestError> {
         let head = Request::get(format!("/members/report/{}", id_to_hex(id)));
         let (request, _proof) = self.as_member(me, head);
         read_json(&self.first(urls, request, timeout).await?)

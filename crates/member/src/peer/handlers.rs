@@ -105,7 +105,8 @@ fn report(member: &Member, id: &str) -> Outcome {
             "another member has this address",
         ));
     }
-    Ok(json(crate::overview::report(member).to_string()))
+    let report = serde_json::json!(crate::overview::report(member));
+    Ok(json(report.to_string()))
 }
 
 /// Answers whether this member has reached the entry `<index>/<term>`.

@@ -1,0 +1,184 @@
+//! Findings and their texts. The names of kinds and remedies are part of the JSON output.
+
+use serde::Serialize;
+
+use crate::{Id, Member};
+
+/// The effect of a finding on the cluster's health. The most severe sorts first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    /// The cluster cannot write, or cannot be inspected.
+    Critical,
+    /// The cluster is degraded.
+    Warning,
+    /// No effect.
+    Advice,
+}
+
+macro_rules! templates {
+    ($(#[$doc:meta])* $name:ident: $($variant:ident => $text:literal,)*) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+        #[serde(rename_all = "kebab-case")]
+        pub enum $name {
+            $(#[doc = $text] $variant,)*
+        }
+
+        impl $name {
+            /// Each variant with its English text. `{0}` is the first of [`Finding::values`].
+            pub const TEMPLATES: &[($name, &str)] = &[$(($name::$variant, $text),)*];
+        }
+    };
+}
+
+templates! {
+    /// The problem that a finding describes.
+    Kind:
+    Unreachable => "Cannot reach {0}: {1}",
+    AccessDenied => "{0} denied access: {1}",
+    LoginUnavailable => "Logging in timed out, so the member list is unknown.",
+    MembersUnknown => "{0} did not return the member list.",
+    DifferentClusters => "{0} belongs to another cluster ({1}).",
+    LimitedReport => "Some backup, disk and certificate checks were skipped.",
+    NoQuorum => "No quorum: {0} of {1} voting members reachable, {2} required.",
+    NoLeader => "The cluster has no leader.",
+    NospaceAlarm => "The NOSPACE alarm is active, so new data is rejected.",
+    CorruptAlarm => "The CORRUPT alarm is active, so writes are rejected.",
+    MemberUnreachable => "{0} is unreachable.",
+    MemberUnstarted => "{0} was added but has not started.",
+    MemberIsolated => "{0} is running but has no leader.",
+    ClientUrlUnreachable => "{0} is connected to its peers but unreachable from here.",
+    ReadsFailing => "{0} did not serve a linearizable read in time.",
+    Lagging => "{0} is {1} log entries behind.",
+    Learner => "{0} is a learner and does not vote.",
+    EvenVoters => "{0} voting members tolerate no more failures than {1}.",
+    Quarantined => "{0} is quarantined because its data differs from the majority's.",
+    DataDisputed => "{0} and a peer have different data, and neither has a majority.",
+    FilesCorrupt => "{0} has found corrupt files.",
+    FilesRepaired => "{0} has repaired corrupt files from its peers.",
+    DiskFull => "The disk of {0} is full.",
+    QuotaNearlyFull => "{0} uses {1}% of its storage quota.",
+    MemoryExhausted => "{0} is low on memory and rejects puts.",
+    MemoryHigh => "{0} uses {1}% of its memory limit.",
+    SlowDisk => "Disk syncs on {0} take {1} ms on average.",
+    SlowNetwork => "Round trips from {0} to its peers take {1} ms on average.",
+    CertificateExpired => "A certificate of {0} has expired.",
+    CertificateExpiring => "A certificate of {0} expires within {1} day(s).",
+    BackupsDisabled => "Backups are disabled.",
+    BackupsInconsistent => "The members have different backup settings.",
+    BackupsFailing => "Backups are failing on {0}: {1}",
+    BackupsBehind => "Backups from {0} are {1} seconds behind.",
+    BackupsCorrupt => "{0} has found corruption in the backups: {1}",
+}
+
+templates! {
+    /// The recommended action.
+    Remedy:
+    CheckConnection => "Check that the member is running, and check --endpoints and the TLS \
+        flags. A member that was restarted without a quorum may not respond: see \
+        docs/disaster-recovery.md.",
+    CheckEndpoints => "Correct --endpoints, here and in your clients.",
+    CheckCredentials => "Pass valid credentials with --user, or --cert and --key. Some etcd \
+        releases require the root role.",
+    CheckQuorum => "Logging in requires a quorum. Start any stopped members and check the \
+        network. If a majority is permanently lost, follow docs/disaster-recovery.md.",
+    AskVoter => "Add a voting member to --endpoints.",
+    EnableConsole => "They need the console API. Run this command on a member's host against \
+        127.0.0.1, use TLS, or set --console=on.",
+    ForceNewCluster => "Bring the unreachable members back if you can. Only if they are \
+        permanently lost, follow docs/disaster-recovery.md: stop all members, then start {3}, \
+        which has the latest data, once as shown. Writes that it has not received are lost.",
+    RestoreBackup => "Bring the unreachable members back if you can. If they are permanently \
+        lost, restore a backup: see docs/disaster-recovery.md.",
+    RestoreQuorumFirst => "Restore the quorum first.",
+    CheckPeerNetwork => "An election takes a few seconds. If this persists, check the network and \
+        the certificates between the peer URLs.",
+    CheckClientUrl => "If clients connect from here, check the firewall and the member's \
+        --advertise-client-urls.",
+    Restart => "Check the network, or restart the member on its host.",
+    RestartOrRejoin => "Check the network, or restart the member on its host. If it has lost its \
+        data, run \"quorate rejoin\" there first.",
+    Start => "Start it with the settings that \"member add\" printed.",
+    StartOrRemove => "Start it with the settings that \"member add\" printed, or remove it.",
+    Promote => "Promote it if it should count toward the quorum.",
+    AddMember => "Add a member to get an odd number: see docs/clusters.md.",
+    Rejoin => "Replace its data by running these commands on its host.",
+    ResolveDispute => "Start all members so that a majority can decide: see docs/corruption.md.",
+    ReplaceAndDisarm => "Compare the hashes and replace the member that differs \
+        (docs/corruption.md). Only then disarm the alarm.",
+    ReclaimSpace => "Raise --quota-backend-bytes, or delete unused keys and reclaim the space. \
+        Compaction discards the key history.",
+    ReclaimMemory => "Give it more memory, or delete unused keys and compact. Compaction discards \
+        the key history.",
+    FreeDisk => "Free space on its data volume. The member resumes automatically.",
+    CheckLoad => "If this persists, check its disk, CPU load and network.",
+    CheckDisk => "Repair is automatic while a peer has an intact copy. Check the disk, and \
+        replace it if this recurs.",
+    UpgradeDisk => "Use a faster or dedicated disk.",
+    TuneTimeouts => "Check the network, or raise --heartbeat-interval and --election-timeout.",
+    RenewCertificate => "Replace the certificate files. The member reloads them without a \
+        restart.",
+    ConfigureBackups => "Set the same ETCD_BACKUP_URL on every member: see docs/backup.md.",
+    CheckRepository => "Check that the member can write to the backup repository. Uploads resume \
+        automatically.",
+    VerifyBackups => "The leader takes a new full backup. Check the repository's storage, then \
+        verify the backups.",
+}
+
+/// A problem and its remedy. The texts contain members' names and errors, unescaped.
+#[derive(Clone, Debug, Serialize)]
+pub struct Finding {
+    pub severity: Severity,
+    pub kind: Kind,
+    pub member: Option<Id>,
+    pub message: String,
+    pub remedy: Remedy,
+    pub advice: String,
+    /// Shell commands that apply the remedy. Those of `etcdctl` lack the connection flags.
+    pub commands: Vec<String>,
+    /// The values in `message` and `advice`, for translations.
+    pub values: Vec<String>,
+}
+
+impl Finding {
+    pub(crate) fn new(
+        (severity, kind, remedy): (Severity, Kind, Remedy),
+        member: Option<&Member>,
+        values: &[&dyn ToString],
+    ) -> Finding {
+        let values = values.iter().map(|value| value.to_string());
+        let values: Vec<_> = member
+            .map(Member::label)
+            .into_iter()
+            .chain(values)
+            .collect();
+        Finding {
+            severity,
+            kind,
+            member: member.map(|member| member.id),
+            message: expand(Kind::TEMPLATES[kind as usize].1, &values),
+            remedy,
+            advice: expand(Remedy::TEMPLATES[remedy as usize].1, &values),
+            commands: Vec::new(),
+            values,
+        }
+    }
+}
+
+/// Expands in one pass, so that a value may itself contain `{1}`.
+fn expand(template: &str, values: &[String]) -> String {
+    let parts = template.split(['{', '}']);
+    parts
+        .map(|part| part.parse().map_or(part, |index: usize| &values[index]))
+        .collect()
+}
+
+/// Quotes text as one word of a POSIX shell.
+pub fn shell_quote(text: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "_@%+=:,./-".contains(c);
+    if !text.is_empty() && text.chars().all(is_plain) {
+        return text.to_owned();
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
+}

@@ -1,0 +1,25 @@
+//! Decides whether a cluster is healthy, and what its operator should do.
+//!
+//! ```text
+//! members' reports ----------------> Overview --assess--> Assessment      the console
+//! probes of endpoints --diagnose---> Overview --assess--> Assessment      quorate status
+//! ```
+//!
+//! The crate is pure: callers collect the data and pass the time. To add a finding, add its rows
+//! to `finding.rs`, its rule to `rules.rs`, and its translation to the console's `zh.js`.
+
+#![forbid(unsafe_code)]
+
+mod finding;
+mod metrics;
+mod overview;
+mod probes;
+mod rules;
+#[cfg(test)]
+mod tests;
+
+pub use finding::{Finding, Kind, Remedy, Severity, shell_quote};
+pub use metrics::Metrics;
+pub use overview::{Alarm, Backups, Id, Member, Overview, Report, Sample, SlowRequest};
+pub use probes::{Diagnosis, Failure, Probe, Read, diagnose};
+pub use rules::{Assessed, Assessment, Health, assess};

@@ -1,0 +1,92 @@
+//! Reads `/metrics`, which needs neither a login nor a quorum, and which etcd serves too.
+
+use crate::{Backups, Id, Report};
+
+/// A page in the Prometheus text format. Empty if it could not be fetched.
+#[derive(Clone, Debug, Default)]
+pub struct Metrics(pub String);
+
+impl Metrics {
+    /// The labels and the value of each series of a metric.
+    fn series(&self, name: &'static str) -> impl Iterator<Item = (&str, f64)> {
+        self.0.lines().filter_map(move |line| {
+            let (labels, value) = line.strip_prefix(name)?.rsplit_once(' ')?;
+            (labels.is_empty() || labels.starts_with('{')).then_some((labels, value.parse().ok()?))
+        })
+    }
+
+    fn value(&self, name: &'static str) -> Option<u64> {
+        self.series(name).next().map(|(_, value)| value as u64)
+    }
+
+    fn is_set(&self, name: &'static str) -> bool {
+        self.value(name).is_some_and(|value| value > 0)
+    }
+
+    /// Whether the member has a leader.
+    pub fn has_leader(&self) -> Option<bool> {
+        self.value("etcd_server_has_leader").map(|value| value > 0)
+    }
+
+    pub(crate) fn member(&self) -> Option<Id> {
+        let (labels, _) = self.series("etcd_server_id").next()?;
+        Id::try_from(labels.split('"').nth(1)?.to_owned()).ok()
+    }
+
+    pub(crate) fn is_learner(&self) -> bool {
+        self.is_set("etcd_server_is_learner")
+    }
+
+    pub(crate) fn is_quorate(&self) -> bool {
+        self.value("quorate_memory_limit_bytes").is_some()
+    }
+
+    pub(crate) fn is_connected_to(&self, peer: Id) -> bool {
+        let label = format!("Remote=\"{peer}\"");
+        let mut peers = self.series("etcd_network_active_peers");
+        peers.any(|(labels, value)| labels.contains(&label) && value > 0.0)
+    }
+
+    /// Adds the values that the `Status` RPC lacks.
+    pub(crate) fn complete(&self, report: &mut Report) {
+        report.leader = (report.leader).or((self.has_leader() == Some(false)).then_some(Id(0)));
+        report.applied = (report.applied).or(self.value("etcd_server_proposals_applied_total"));
+        report.size = (report.size).or(self.value("etcd_mvcc_db_total_size_in_bytes"));
+        report.quota = self
+            .value("etcd_server_quota_backend_bytes")
+            .or(report.quota);
+        report.memory = self.value("process_resident_memory_bytes");
+        if self.is_quorate() {
+            report.program = "Quorate".to_owned();
+            report.memory = self.value("quorate_memory_used_bytes");
+            report.memory_limit = self.value("quorate_memory_limit_bytes");
+            report.is_memory_short = self.is_set("quorate_memory_short");
+            report.damaged_files = self.value("quorate_damaged_files_total").unwrap_or(0);
+            report.repaired_files = self.value("quorate_repaired_files_total").unwrap_or(0);
+            report.backups = Some(self.backups());
+        }
+    }
+
+    fn backups(&self) -> Option<Backups> {
+        let is_uploading = self.value("quorate_backup_uploading")? > 0;
+        let revision = self.value("quorate_backup_restorable_revision");
+        let revision = revision.filter(|revision| *revision > 0);
+        let behind = self
+            .value("quorate_backup_restorable_age_seconds")
+            .unwrap_or(0) as f64;
+        let has_failed = self.is_set("quorate_backup_failures_total");
+        let is_failing = is_uploading && has_failed && revision.is_none()
+            || self.is_set("quorate_backup_base_overdue_seconds")
+            || self.is_set("quorate_backup_conflicting_timelines")
+            || self.is_set("quorate_backup_follower_check_failed");
+        Some(Backups {
+            is_uploading,
+            revision: revision.map(|revision| revision.to_string()),
+            behind_seconds: behind,
+            // No metric has the interval. If nothing has ever failed, it explains the delay.
+            upload_interval_seconds: (!has_failed).then_some(behind),
+            error: is_failing.then(|| "see the member's log".to_owned()),
+            ..Backups::default()
+        })
+    }
+}

@@ -1,0 +1,243 @@
+//! The state of a cluster, as members report it to each other and to clients.
+//!
+//! The JSON is exchanged between releases. Never rename a field, and make new ones optional.
+
+use std::fmt;
+
+use proto::etcdserverpb as pb;
+use serde::{Deserialize, Deserializer, Serialize};
+
+/// A member or cluster ID. It is a hexadecimal string in JSON, whose numbers have only 53 bits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
+pub struct Id(pub u64);
+
+impl fmt::Display for Id {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:x}", self.0)
+    }
+}
+
+impl From<Id> for String {
+    fn from(id: Id) -> String {
+        id.to_string()
+    }
+}
+
+impl TryFrom<String> for Id {
+    type Error = std::num::ParseIntError;
+
+    fn try_from(text: String) -> Result<Id, Self::Error> {
+        u64::from_str_radix(&text, 16).map(Id)
+    }
+}
+
+/// All members and alarms of a cluster.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Overview {
+    /// The member that collected the overview. `hour` and `slow` describe this member.
+    #[serde(rename = "self", skip_serializing_if = "Option::is_none")]
+    pub collector: Option<Id>,
+    pub members: Vec<Member>,
+    pub alarms: Vec<Alarm>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hour: Option<Vec<Sample>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub slow: Option<Vec<SlowRequest>>,
+}
+
+/// An entry of the member list, with the member's state.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Member {
+    pub id: Id,
+    /// Empty until the member has started, like `client_urls`.
+    pub name: String,
+    #[serde(rename = "peerURLs")]
+    pub peer_urls: Vec<String>,
+    #[serde(rename = "clientURLs")]
+    pub client_urls: Vec<String>,
+    pub is_learner: bool,
+    /// `None` if the member is unreachable.
+    pub report: Option<Report>,
+    /// Why the request to the member failed. If there is a report too, it came through a peer.
+    pub error: Option<String>,
+    /// Whether the member served a linearizable read, if one was attempted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub serves_reads: Option<bool>,
+}
+
+impl Member {
+    /// The name, or the ID of a member that has no name yet.
+    pub fn label(&self) -> String {
+        match self.name.as_str() {
+            "" => self.id.to_string(),
+            name => name.to_owned(),
+        }
+    }
+
+    /// Whether the member has a report that satisfies `test`.
+    pub fn reports(&self, test: fn(&Report) -> bool) -> bool {
+        self.report.as_ref().is_some_and(test)
+    }
+
+    /// Index of the last applied log entry.
+    pub fn applied(&self) -> Option<u64> {
+        self.report.as_ref()?.applied
+    }
+}
+
+impl From<&pb::Member> for Member {
+    fn from(member: &pb::Member) -> Member {
+        Member {
+            id: Id(member.id),
+            name: member.name.clone(),
+            peer_urls: member.peer_ur_ls.clone(),
+            client_urls: member.client_ur_ls.clone(),
+            is_learner: member.is_learner,
+            ..Member::default()
+        }
+    }
+}
+
+/// The state of one member. Sizes are in bytes. etcd provides only some of the fields.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Report {
+    /// Name and version, such as `etcd 3.6.0`.
+    pub program: String,
+    /// Zero if the member has no leader.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub leader: Option<Id>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub applied: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub revision: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keys: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub size: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub quota: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub memory: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub memory_limit: Option<u64>,
+    pub is_memory_short: bool,
+    pub is_disk_full: bool,
+    #[serde(rename = "isOutOfService")]
+    pub is_quarantined: bool,
+    /// The member's data differs from a peer's, and no majority has decided which is correct.
+    pub is_disputed: bool,
+    /// Mean over the last minute, like `round_trip_seconds`.
+    pub sync_seconds: Option<f64>,
+    pub round_trip_seconds: Option<f64>,
+    /// Counted since the member started, like `repaired_files`.
+    pub damaged_files: u64,
+    pub repaired_files: u64,
+    /// `None` (absent in JSON): unknown. `Some(None)` (`null`): backups are disabled.
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "present")]
+    pub backups: Option<Option<Backups>>,
+    /// Unix time at which the first of the member's certificates expires.
+    pub certificates_end: Option<i64>,
+}
+
+fn present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Option<Backups>>, D::Error> {
+    Option::deserialize(from).map(Some)
+}
+
+impl Report {
+    /// Whether the member is known to have no leader.
+    pub fn is_leaderless(&self) -> bool {
+        self.leader == Some(Id(0))
+    }
+}
+
+impl From<&pb::StatusResponse> for Report {
+    fn from(status: &pb::StatusResponse) -> Report {
+        Report {
+            program: format!("etcd {}", status.version),
+            leader: Some(Id(status.leader)),
+            applied: Some(status.raft_applied_index),
+            revision: status.header.map(|header| header.revision.to_string()),
+            size: u64::try_from(status.db_size).ok(),
+            quota: u64::try_from(status.db_size_quota).ok(),
+            ..Report::default()
+        }
+    }
+}
+
+/// The state of a member's continuous backups.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Backups {
+    /// Empty if unknown.
+    pub url: String,
+    pub is_encrypted: bool,
+    pub is_uploading: bool,
+    /// The latest restorable revision.
+    pub revision: Option<String>,
+    pub behind_seconds: f64,
+    /// The delay that the configuration allows, if known.
+    pub upload_interval_seconds: Option<f64>,
+    /// Time since the last successful restore test.
+    #[serde(rename = "provenSeconds")]
+    pub verified_seconds: Option<f64>,
+    #[serde(rename = "trouble")]
+    pub error: Option<String>,
+    #[serde(rename = "damage")]
+    pub corruption: Option<String>,
+}
+
+/// An active alarm.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Alarm {
+    pub member: Id,
+    /// `NOSPACE` or `CORRUPT`.
+    pub kind: String,
+    /// The alarm is known to stop only its member, and not the cluster.
+    #[serde(rename = "isQuarantine", default)]
+    pub is_quarantine: bool,
+}
+
+impl Alarm {
+    /// Parses the errors of the form `memberID:1 alarm:NOSPACE`. Unlike the `Alarm` RPC, `Status`
+    /// needs no quorum and writes no log entry.
+    pub fn in_status(status: &pb::StatusResponse) -> Vec<Alarm> {
+        let parse = |text: &String| {
+            let field = |name| text.split(' ').find_map(|word| word.strip_prefix(name));
+            Some(Alarm {
+                member: Id(field("memberID:").map_or(Some(0), |id| id.parse().ok())?),
+                kind: field("alarm:")?.to_owned(),
+                is_quarantine: false,
+            })
+        };
+        status.errors.iter().filter_map(parse).collect()
+    }
+}
+
+/// Counters and gauges at one point in time. Rates are differences between two samples.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Sample {
+    /// Unix time.
+    pub time: f64,
+    pub reads: u64,
+    pub writes: u64,
+    /// Number of log syncs, and their total duration in seconds.
+    pub syncs: (u64, f64),
+    /// The same for round trips to peers.
+    pub round_trips: (u64, f64),
+    pub size: u64,
+    pub memory: u64,
+}
+
+/// A request that exceeded the warning threshold.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SlowRequest {
+    /// Unix time.
+    pub time: f64,
+    pub method: String,
+    pub seconds: f64,
+    pub cause: Option<String>,
+}

@@ -1,0 +1,381 @@
+//! The health rules.
+
+use serde::Serialize;
+
+use crate::Kind::*;
+use crate::Remedy::*;
+use crate::Severity::{Advice, Critical, Warning};
+use crate::{Finding, Id, Kind, Member, Overview, Remedy, Report, Severity, shell_quote};
+
+/// etcd rejects proposals at this gap between committed and applied entries.
+const LAG_MAX: u64 = 5000;
+const QUOTA_PERCENT_MAX: u64 = 80;
+const MEMORY_PERCENT_MAX: u64 = 75;
+/// The default heartbeat interval.
+const LATENCY_SECONDS_MAX: f64 = 0.1;
+/// In addition to the upload interval.
+const BACKUP_DELAY_SECONDS_MAX: f64 = 60.0;
+const CERTIFICATE_DAYS_MIN: u64 = 14;
+
+/// The overall result, determined by the most severe finding.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Health {
+    Healthy,
+    Degraded,
+    /// The cluster cannot accept writes.
+    Unavailable,
+    /// The cluster is unreachable or denies access.
+    Unknown,
+}
+
+/// The conclusions drawn from an [`Overview`].
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Assessment {
+    pub health: Health,
+    /// `None` without a quorum.
+    pub leader: Option<Id>,
+    /// How many more voting members can fail. `None` without a quorum.
+    pub failures_tolerated: Option<usize>,
+    /// The most severe first.
+    pub findings: Vec<Finding>,
+}
+
+impl Assessment {
+    pub(crate) fn add(&mut self, finding: Finding) {
+        self.health = match (self.health, finding.severity) {
+            (Health::Healthy | Health::Degraded, Critical) => Health::Unavailable,
+            (Health::Healthy, Warning) => Health::Degraded,
+            (health, _) => health,
+        };
+        let at = (self.findings).partition_point(|other| other.severity <= finding.severity);
+        self.findings.insert(at, finding);
+    }
+}
+
+/// An overview with its assessment: the response of `/console/api/overview`.
+#[derive(Clone, Debug, Serialize)]
+pub struct Assessed {
+    #[serde(flatten)]
+    pub assessment: Assessment,
+    #[serde(flatten)]
+    pub overview: Overview,
+}
+
+/// Applies all rules at the Unix time `now`, and sorts the members by name.
+pub fn assess(mut overview: Overview, now: i64) -> Assessed {
+    overview.members.sort_by_key(Member::label);
+    let members = overview.members.iter();
+    let mut rules = Rules {
+        overview: &overview,
+        voters: members.filter(|member| !member.is_learner).collect(),
+        result: Assessment {
+            health: Health::Healthy,
+            leader: None,
+            failures_tolerated: None,
+            findings: Vec::new(),
+        },
+    };
+    rules.quorum();
+    rules.alarms();
+    for member in &overview.members {
+        let Some(report) = &member.report else {
+            rules.unreachable(member);
+            continue;
+        };
+        rules.replication(member, report);
+        rules.integrity(member, report);
+        rules.resources(member, report);
+        rules.certificates(member, report, now);
+        rules.backups(member, report);
+    }
+    rules.configuration();
+    Assessed {
+        assessment: rules.result,
+        overview,
+    }
+}
+
+struct Rules<'a> {
+    overview: &'a Overview,
+    voters: Vec<&'a Member>,
+    result: Assessment,
+}
+
+impl<'a> Rules<'a> {
+    fn reports(&self) -> impl Iterator<Item = &'a Report> + use<'a> {
+        let members = self.overview.members.iter();
+        members.filter_map(|member| member.report.as_ref())
+    }
+
+    fn count_voters(&self, test: fn(&Report) -> bool) -> usize {
+        self.voters
+            .iter()
+            .filter(|voter| voter.reports(test))
+            .count()
+    }
+
+    fn has_quorum(&self) -> bool {
+        self.result.failures_tolerated.is_some()
+    }
+
+    fn has_alarm(&self, kind: &str) -> bool {
+        self.overview.alarms.iter().any(|alarm| alarm.kind == kind)
+    }
+
+    /// Adds a finding. Without a quorum, a remedy that needs one is replaced.
+    fn add(
+        &mut self,
+        (severity, kind, remedy): (Severity, Kind, Remedy),
+        member: Option<&Member>,
+        values: &[&dyn ToString],
+    ) {
+        let remedy = match remedy {
+            _ if self.has_quorum() => remedy,
+            RestartOrRejoin => Restart,
+            StartOrRemove => Start,
+            Rejoin | ReplaceAndDisarm | ReclaimSpace | ReclaimMemory => RestoreQuorumFirst,
+            Promote | AddMember => return,
+            _ => remedy,
+        };
+        self.result.add(Finding {
+            commands: self.commands(kind, remedy, member),
+            ..Finding::new((severity, kind, remedy), member, values)
+        });
+    }
+
+    fn commands(&self, kind: Kind, remedy: Remedy, member: Option<&Member>) -> Vec<String> {
+        let id = member.map(|member| member.id).unwrap_or_default();
+        let intact = self.reports().filter(|report| !report.is_quarantined);
+        let revisions = intact.filter_map(|report| report.revision.as_ref()?.parse::<i64>().ok());
+        let revision = revisions.max().unwrap_or(1);
+        let compact = &format!("etcdctl compact {revision} --physical");
+        let (defrag, disarm) = ("etcdctl defrag --cluster", "etcdctl alarm disarm");
+        let backups = member.and_then(|member| member.report.as_ref()?.backups.as_ref()?.as_ref());
+        let url = shell_quote(backups.map_or("", |backups| &backups.url));
+        let commands: &[&str] = match remedy {
+            // Deliberately not valid shell: without its options a member starts an empty cluster.
+            ForceNewCluster => &["quorate --force-new-cluster <its usual options>"],
+            Restart | RestartOrRejoin => &["systemctl restart etcd"],
+            StartOrRemove => &[&format!("etcdctl member remove {id}")],
+            Promote => &[&format!("etcdctl member promote {id}")],
+            Rejoin => &[
+                "systemctl stop etcd",
+                "quorate rejoin --set-aside",
+                "systemctl start etcd",
+            ],
+            ReplaceAndDisarm => &["etcdctl endpoint hashkv --cluster", disarm],
+            ReclaimSpace if kind == NospaceAlarm => &[compact, defrag, disarm],
+            ReclaimSpace => &[compact, defrag],
+            ReclaimMemory => &[compact],
+            VerifyBackups => &[&format!("quorate backup verify --from={url}")],
+            _ => &[],
+        };
+        commands.iter().map(ToString::to_string).collect()
+    }
+
+    /// Followers name a failed leader until the next election, and a deposed leader names itself.
+    fn leader(&self) -> Option<Id> {
+        let followers = |id| {
+            self.reports()
+                .filter(|report| report.leader == Some(id))
+                .count()
+        };
+        let candidates = self.voters.iter().filter_map(|voter| {
+            let claimed = voter.report.as_ref()?.leader.unwrap_or(voter.id);
+            (claimed == voter.id && followers(voter.id) > 0).then_some(voter.id)
+        });
+        candidates.max_by_key(|id| followers(*id))
+    }
+
+    fn quorum(&mut self) {
+        let (total, reachable) = (self.voters.len(), self.count_voters(|_| true));
+        let required = total / 2 + 1;
+        let connected = self.count_voters(|report| !report.is_leaderless());
+        // A linearizable read proves a quorum, even if most members are hidden from the client.
+        let reader = (self.voters.iter()).find(|voter| voter.serves_reads == Some(true));
+        let leader = self.leader().filter(|_| connected >= required);
+        if let Some(leader) = leader.or_else(|| reader?.report.as_ref()?.leader) {
+            let writing = self.count_voters(can_append);
+            self.result.leader = Some(leader);
+            self.result.failures_tolerated = Some(writing.saturating_sub(required));
+        } else if reachable >= required {
+            self.add((Critical, NoLeader, CheckPeerNetwork), None, &[]);
+        } else {
+            let intact = (self.voters.iter()).filter(|voter| voter.reports(|r| !r.is_quarantined));
+            let (remedy, survivor) = match intact.max_by_key(|voter| voter.applied()) {
+                Some(survivor) => (ForceNewCluster, survivor.label()),
+                None => (RestoreBackup, String::new()),
+            };
+            let values: [&dyn ToString; _] = [&reachable, &total, &required, &survivor];
+            self.add((Critical, NoQuorum, remedy), None, &values);
+        }
+    }
+
+    fn alarms(&mut self) {
+        if self.has_alarm("NOSPACE") {
+            self.add((Critical, NospaceAlarm, ReclaimSpace), None, &[]);
+        }
+        // The alarm of a quarantined member does not stop the others.
+        let Overview {
+            members, alarms, ..
+        } = self.overview;
+        let stops_writes = alarms.iter().any(|alarm| {
+            let member = members.iter().find(|member| member.id == alarm.member);
+            let is_quarantined = member.is_some_and(|member| member.reports(|r| r.is_quarantined));
+            alarm.kind == "CORRUPT" && !alarm.is_quarantine && !is_quarantined
+        });
+        if stops_writes {
+            self.add((Critical, CorruptAlarm, ReplaceAndDisarm), None, &[]);
+        }
+    }
+
+    fn unreachable(&mut self, member: &Member) {
+        let mut alarms = self.overview.alarms.iter();
+        let rule = if alarms.any(|alarm| alarm.member == member.id && alarm.is_quarantine) {
+            (Warning, Quarantined, Rejoin)
+        } else if member.client_urls.is_empty() {
+            (Warning, MemberUnstarted, StartOrRemove)
+        } else {
+            (Warning, MemberUnreachable, RestartOrRejoin)
+        };
+        self.add(rule, Some(member), &[]);
+    }
+
+    fn replication(&mut self, member: &Member, report: &Report) {
+        let about = Some(member);
+        if member.error.is_some() {
+            // An open peer connection alone does not show that the member is healthy.
+            let severity = report.applied.map_or(Warning, |_| Advice);
+            self.add((severity, ClientUrlUnreachable, CheckClientUrl), about, &[]);
+        }
+        if !self.has_quorum() {
+            return;
+        }
+        let latest = self.reports().filter_map(|report| report.applied).max();
+        let lag = latest
+            .zip(report.applied)
+            .map_or(0, |(latest, own)| latest - own);
+        if report.is_leaderless() {
+            self.add((Warning, MemberIsolated, CheckPeerNetwork), about, &[]);
+        } else if member.serves_reads == Some(true) {
+            // It has caught up. Under load, reports taken milliseconds apart would suggest a lag.
+        } else if lag > LAG_MAX {
+            self.add((Warning, Lagging, CheckLoad), about, &[&lag]);
+        } else if member.serves_reads == Some(false) {
+            let is_total = (self.voters.iter()).all(|voter| voter.serves_reads != Some(true));
+            self.add((critical_if(is_total), ReadsFailing, CheckLoad), about, &[]);
+        } else if member.is_learner && !report.is_quarantined {
+            self.add((Advice, Learner, Promote), about, &[]);
+        }
+    }
+
+    fn integrity(&mut self, member: &Member, report: &Report) {
+        let about = Some(member);
+        if report.is_quarantined {
+            self.add((Warning, Quarantined, Rejoin), about, &[]);
+        } else if report.is_disputed {
+            self.add((Warning, DataDisputed, ResolveDispute), about, &[]);
+        }
+        if report.damaged_files > report.repaired_files {
+            self.add((Warning, FilesCorrupt, CheckDisk), about, &[]);
+        } else if report.damaged_files > 0 {
+            self.add((Advice, FilesRepaired, CheckDisk), about, &[]);
+        }
+    }
+
+    fn resources(&mut self, member: &Member, report: &Report) {
+        let about = Some(member);
+        if report.is_disk_full {
+            let severity = critical_if(self.count_voters(can_append) <= self.voters.len() / 2);
+            self.add((severity, DiskFull, FreeDisk), about, &[]);
+        }
+        let used = percent(report.size, report.quota);
+        if used >= QUOTA_PERCENT_MAX && !self.has_alarm("NOSPACE") {
+            self.add((Warning, QuotaNearlyFull, ReclaimSpace), about, &[&used]);
+        }
+        let used = percent(report.memory, report.memory_limit);
+        if report.is_memory_short {
+            let severity = critical_if(self.count_voters(|report| !report.is_memory_short) == 0);
+            self.add((severity, MemoryExhausted, ReclaimMemory), about, &[]);
+        } else if used >= MEMORY_PERCENT_MAX {
+            self.add((Warning, MemoryHigh, ReclaimMemory), about, &[&used]);
+        }
+        // Only advice: with suitable timeouts, a cluster that spans continents is healthy.
+        for (seconds, kind, remedy) in [
+            (report.sync_seconds, SlowDisk, UpgradeDisk),
+            (report.round_trip_seconds, SlowNetwork, TuneTimeouts),
+        ] {
+            if let Some(seconds) = seconds.filter(|seconds| *seconds > LATENCY_SECONDS_MAX) {
+                self.add((Advice, kind, remedy), about, &[&(seconds * 1e3).round()]);
+            }
+        }
+    }
+
+    fn certificates(&mut self, member: &Member, report: &Report, now: i64) {
+        let Some(end) = report.certificates_end else {
+            return;
+        };
+        let days = end.abs_diff(now).div_ceil(86_400);
+        let kind = match days {
+            _ if end <= now => CertificateExpired,
+            ..=CERTIFICATE_DAYS_MIN => CertificateExpiring,
+            _ => return,
+        };
+        self.add((Warning, kind, RenewCertificate), Some(member), &[&days]);
+    }
+
+    fn backups(&mut self, member: &Member, report: &Report) {
+        let Some(Some(backups)) = &report.backups else {
+            return;
+        };
+        let (about, behind) = (Some(member), backups.behind_seconds.round());
+        let interval = backups.upload_interval_seconds.unwrap_or_default();
+        if let Some(details) = &backups.corruption {
+            self.add((Warning, BackupsCorrupt, VerifyBackups), about, &[details]);
+        }
+        if let Some(error) = &backups.error {
+            self.add((Warning, BackupsFailing, CheckRepository), about, &[error]);
+        } else if behind > interval + BACKUP_DELAY_SECONDS_MAX {
+            self.add((Warning, BackupsBehind, CheckRepository), about, &[&behind]);
+        }
+    }
+
+    fn configuration(&mut self) {
+        let voters = self.voters.len();
+        let is_complete = self.count_voters(|_| true) == self.overview.members.len();
+        if voters > 0 && voters.is_multiple_of(2) && is_complete {
+            self.add(
+                (Advice, EvenVoters, AddMember),
+                None,
+                &[&voters, &(voters - 1)],
+            );
+        }
+        let settings = || self.reports().filter_map(|report| report.backups.as_ref());
+        let mut urls: Vec<_> = settings().flatten().map(|backups| &backups.url).collect();
+        let (some_enabled, some_disabled) = (!urls.is_empty(), settings().any(Option::is_none));
+        urls.retain(|url| !url.is_empty());
+        urls.dedup();
+        if urls.len() > 1 || some_enabled && some_disabled {
+            self.add((Warning, BackupsInconsistent, ConfigureBackups), None, &[]);
+        } else if some_disabled && self.has_quorum() {
+            self.add((Advice, BackupsDisabled, ConfigureBackups), None, &[]);
+        }
+    }
+}
+
+/// Whether a voter can acknowledge log entries. A quarantined one can: its log is intact.
+fn can_append(report: &Report) -> bool {
+    !report.is_leaderless() && !report.is_disk_full
+}
+
+fn critical_if(stops_writes: bool) -> Severity {
+    if stops_writes { Critical } else { Warning }
+}
+
+/// Zero if either value is unknown.
+fn percent(used: Option<u64>, limit: Option<u64>) -> u64 {
+    let percent = || used?.saturating_mul(100).checked_div(limit?);
+    percent().unwrap_or_default()
+}

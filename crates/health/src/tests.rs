@@ -1,0 +1,300 @@
+//! Tables of cluster states with the expected findings.
+
+use proto::etcdserverpb as pb;
+use serde_json::{Value, json};
+
+use crate::*;
+
+const NOW: i64 = 1_800_000_000;
+
+/// Members `m1`, `m2`, … led by `m1`. Each element overrides fields of a member or of its report;
+/// `null` or `"report": null` makes the member unreachable.
+fn cluster(members: &str) -> Overview {
+    let members: Vec<Value> = serde_json::from_str(&format!("[{members}]")).expect(members);
+    let members = members.iter().zip(1..).map(|(changes, id)| {
+        let report = json!({ "leader": "1", "applied": 9000, "revision": "7" });
+        let mut member = json!({
+            "id": id.to_string(), "name": format!("m{id}"), "isLearner": false,
+            "peerURLs": [], "clientURLs": [format!("http://m{id}")],
+            "error": null, "servesReads": null, "report": changes.is_object().then_some(report),
+        });
+        for (name, value) in changes.as_object().into_iter().flatten() {
+            match member.get_mut(name) {
+                Some(field) => *field = value.clone(),
+                None => member["report"][name] = value.clone(),
+            }
+        }
+        serde_json::from_value(member).unwrap()
+    });
+    Overview {
+        members: members.collect(),
+        ..Overview::default()
+    }
+}
+
+fn alarm(kind: &str, is_quarantine: bool) -> Alarm {
+    Alarm {
+        member: Id(3),
+        kind: kind.to_owned(),
+        is_quarantine,
+    }
+}
+
+/// Health, tolerated failures, and each finding's kind.
+fn summary(Assessed { assessment, .. }: &Assessed) -> String {
+    let tolerated = assessment
+        .failures_tolerated
+        .map_or("-".into(), |count| count.to_string());
+    let mut words = vec![format!("{:?}", assessment.health), tolerated];
+    words.extend(
+        assessment
+            .findings
+            .iter()
+            .map(|finding| format!("{:?}", finding.kind)),
+    );
+    words.join(" ")
+}
+
+#[test]
+fn each_member_problem_has_its_finding() {
+    #[rustfmt::skip]
+    let table = [
+        (r#""size":79,"quota":100,"memory":74,"memoryLimit":100,"applied":4000"#, "Healthy 1"),
+        (r#""size":80,"quota":0"#, "Healthy 1"),
+        (r#""size":80,"quota":100"#, "Degraded 1 QuotaNearlyFull"),
+        (r#""memory":75,"memoryLimit":100"#, "Degraded 1 MemoryHigh"),
+        (r#""isMemoryShort":true"#, "Degraded 1 MemoryExhausted"),
+        (r#""isDiskFull":true"#, "Degraded 0 DiskFull"),
+        (r#""applied":3999"#, "Degraded 1 Lagging"),
+        (r#""applied":3999,"servesReads":true"#, "Healthy 1"),
+        (r#""leader":"0""#, "Degraded 0 MemberIsolated"),
+        (r#""report":null"#, "Degraded 0 MemberUnreachable"),
+        (r#""report":null,"clientURLs":[]"#, "Degraded 0 MemberUnstarted"),
+        (r#""error":"refused""#, "Healthy 1 ClientUrlUnreachable"),
+        (r#""isLearner":true"#, "Healthy 0 Learner"),
+        (r#""isLearner":true,"applied":1"#, "Degraded 0 Lagging"),
+        (r#""isOutOfService":true"#, "Degraded 1 Quarantined"),
+        (r#""isDisputed":true"#, "Degraded 1 DataDisputed"),
+        (r#""damagedFiles":2,"repairedFiles":1"#, "Degraded 1 FilesCorrupt"),
+        (r#""damagedFiles":2,"repairedFiles":2"#, "Healthy 1 FilesRepaired"),
+        (r#""syncSeconds":0.2,"roundTripSeconds":0.2"#, "Healthy 1 SlowDisk SlowNetwork"),
+        (r#""certificatesEnd":1800000000"#, "Degraded 1 CertificateExpired"),
+        (r#""certificatesEnd":1801209600"#, "Degraded 1 CertificateExpiring"),
+        (r#""certificatesEnd":1801209601"#, "Healthy 1"),
+        (r#""backups":null"#, "Healthy 1 BackupsDisabled"),
+        (r#""backups":{"trouble":"denied"}"#, "Degraded 1 BackupsFailing"),
+        (r#""backups":{"damage":"a gap"}"#, "Degraded 1 BackupsCorrupt"),
+        (r#""backups":{"behindSeconds":61}"#, "Degraded 1 BackupsBehind"),
+        (r#""backups":{"behindSeconds":300,"uploadIntervalSeconds":300}"#, "Healthy 1"),
+    ];
+    for (third, expected) in table {
+        let overview = cluster(&format!("{{}},{{}},{{{third}}}"));
+        assert_eq!(summary(&assess(overview, NOW)), expected, "{third}");
+    }
+}
+
+#[test]
+fn each_cluster_problem_has_its_finding() {
+    #[rustfmt::skip]
+    let table = [
+        ("", "Unavailable - NoQuorum"),
+        ("{}", "Healthy 0"),
+        ("{},{}", "Healthy 0 EvenVoters"),
+        ("{},{},{},{},{}", "Healthy 2"),
+        ("{},null", "Unavailable - NoQuorum MemberUnreachable"),
+        (r#"{},null,{"isLearner":true}"#, "Unavailable - NoQuorum MemberUnreachable"),
+        (r#"{"servesReads":true},null"#, "Degraded 0 MemberUnreachable"),
+        ("null,{},{}", "Unavailable - NoLeader MemberUnreachable"),
+        (r#"{},{"leader":"0"},{"leader":"0"}"#, "Unavailable - NoLeader"),
+        (r#"{"report":{"program":"etcd 3.4.0"}},{},{}"#, "Healthy 1"),
+        (r#"{"servesReads":false}"#, "Unavailable 0 ReadsFailing"),
+        (r#"{"servesReads":true},{},{"servesReads":false}"#, "Degraded 1 ReadsFailing"),
+        (r#"{"isMemoryShort":true}"#, "Unavailable 0 MemoryExhausted"),
+        (r#"{},{"isDiskFull":true},null"#, "Unavailable 0 DiskFull MemberUnreachable"),
+        (r#"{},{"backups":null},{"backups":{}}"#, "Degraded 1 BackupsInconsistent"),
+        (r#"{},{"backups":{"url":"a"}},{"backups":{"url":"b"}}"#, "Degraded 1 BackupsInconsistent"),
+    ];
+    for (members, expected) in table {
+        assert_eq!(
+            summary(&assess(cluster(members), NOW)),
+            expected,
+            "{members}"
+        );
+    }
+}
+
+#[test]
+fn alarms_stop_writes_unless_they_quarantine_one_member() {
+    #[rustfmt::skip]
+    let table = [
+        (r#"{"size":9,"quota":9}"#, alarm("NOSPACE", false), "Unavailable 1 NospaceAlarm"),
+        ("{}", alarm("CORRUPT", false), "Unavailable 1 CorruptAlarm"),
+        (r#"{"isOutOfService":true}"#, alarm("CORRUPT", false), "Degraded 1 Quarantined"),
+        ("null", alarm("CORRUPT", true), "Degraded 0 Quarantined"),
+    ];
+    for (third, alarm, expected) in table {
+        let mut overview = cluster(&format!("{{}},{{}},{third}"));
+        overview.alarms.push(alarm);
+        assert_eq!(summary(&assess(overview, NOW)), expected);
+    }
+}
+
+#[test]
+fn without_a_quorum_no_remedy_needs_one() {
+    let mut overview = cluster(
+        r#"{"isMemoryShort":true}, {"applied":9001}, null, null, {"report":null,"clientURLs":[]},
+        {"applied":9002,"isOutOfService":true}, {"applied":9003,"isLearner":true}"#,
+    );
+    overview.alarms = vec![alarm("NOSPACE", false), alarm("CORRUPT", false)];
+    let findings = assess(overview, NOW).assessment.findings;
+    assert!(
+        findings[0].advice.contains("then start m2,"),
+        "{findings:?}"
+    );
+    assert_eq!(findings.len(), 8);
+    for finding in findings {
+        let text = finding.advice + &finding.commands.concat();
+        for word in ["etcdctl", "rejoin", "remove", "compact", "disarm"] {
+            assert!(!text.contains(word), "{text}");
+        }
+    }
+}
+
+#[test]
+fn names_and_urls_stay_data() {
+    let overview = cluster(r#"{"name":"{1}","backups":{"url":"/a'; $(b)","damage":"{0}"}}"#);
+    let finding = &assess(overview, NOW).assessment.findings[0];
+    assert_eq!(
+        finding.message,
+        "{1} has found corruption in the backups: {0}"
+    );
+    assert_eq!(
+        finding.commands,
+        [r"quorate backup verify --from='/a'\''; $(b)'"]
+    );
+}
+
+/// The console's tests render the same file.
+#[test]
+fn the_sample_is_reproduced() {
+    let text = include_str!("../testdata/overview.json");
+    let assessed = assess(serde_json::from_str(text).unwrap(), NOW);
+    assert_eq!(
+        json!(assessed),
+        serde_json::from_str::<Value>(text).unwrap()
+    );
+}
+
+#[test]
+fn every_field_of_a_released_member_is_preserved() {
+    fn contains(new: &Value, old: &Value) -> bool {
+        let has = |new: Option<&Value>, old| new.is_some_and(|new| contains(new, old));
+        match old {
+            Value::Object(fields) => fields.iter().all(|(name, old)| has(new.get(name), old)),
+            Value::Array(items) => items
+                .iter()
+                .enumerate()
+                .all(|(at, old)| has(new.get(at), old)),
+            _ => new == old,
+        }
+    }
+    let text = include_str!("../testdata/released.json");
+    let new = json!(serde_json::from_str::<Overview>(text).unwrap());
+    assert!(
+        contains(&new, &serde_json::from_str(text).unwrap()),
+        "{new}"
+    );
+}
+
+/// A probe that member `id` of three has answered as etcd would.
+fn answered(cluster_id: u64, id: u64) -> Probe {
+    let header = pb::ResponseHeader {
+        cluster_id,
+        member_id: id,
+        ..Default::default()
+    };
+    Probe {
+        endpoint: format!("m{id}"),
+        status: Some(pb::StatusResponse {
+            header: Some(header),
+            leader: 1,
+            db_size: 900,
+            ..Default::default()
+        }),
+        members: cluster("null,null,null").members,
+        read: Some(Read::Served),
+        ..Probe::default()
+    }
+}
+
+#[test]
+fn probes_are_combined_by_member_id() {
+    fn hide_third(probes: &mut [Probe]) {
+        probes[2] = Probe {
+            advertiser: Some(Id(3)),
+            ..answered(1, 1)
+        };
+    }
+    fn metrics(lines: &str) -> Metrics {
+        Metrics(format!("etcd_server_id{{server_id=\"1\"}} 1\n{lines}"))
+    }
+    fn failed(failure: Failure) -> Probe {
+        Probe {
+            endpoint: "elsewhere".into(),
+            failure,
+            ..Probe::default()
+        }
+    }
+    const QUOTA: &str = "etcd_server_quota_backend_bytes 1e+03";
+    type Change = fn(&mut Vec<Probe>);
+    let table: [(&str, Change); _] = [
+        ("Healthy 1", |_| {}),
+        ("Healthy 1 Unreachable", |probes| {
+            probes.insert(0, failed(Failure::Timeout))
+        }),
+        ("Degraded 1 DifferentClusters", |probes| {
+            probes.push(answered(2, 1))
+        }),
+        ("Degraded 0 MemberUnreachable", |probes| hide_third(probes)),
+        ("Healthy 1 ClientUrlUnreachable", |probes| {
+            hide_third(probes);
+            probes[0].overview = Some(cluster("{},{},{}"));
+        }),
+        ("Degraded 1 ClientUrlUnreachable", |probes| {
+            hide_third(probes);
+            probes[0].metrics = metrics(r#"etcd_network_active_peers{Local="1",Remote="3"} 1"#);
+        }),
+        ("Degraded 0 MemberIsolated", |probes| {
+            probes.swap(0, 2);
+            probes[0].members.pop();
+            probes[0].status.as_mut().unwrap().leader = 0;
+        }),
+        ("Degraded 1 QuotaNearlyFull", |probes| {
+            probes[0].metrics = metrics(QUOTA)
+        }),
+        ("Healthy 1", |probes| probes[1].metrics = metrics(QUOTA)),
+        ("Degraded 1 Quarantined", |probes| {
+            probes[0].status.as_mut().unwrap().errors = vec!["memberID:3 alarm:CORRUPT ".into()];
+            probes[2].read = Some(Read::Quarantined);
+        }),
+        ("Unknown - MembersUnknown", |probes| {
+            probes.truncate(1);
+            probes[0].members.clear();
+        }),
+        ("Unknown - AccessDenied", |probes| {
+            *probes = vec![failed(Failure::Denied("no".into()))]
+        }),
+        ("Unknown - LoginUnavailable", |probes| {
+            *probes = vec![failed(Failure::LoginTimeout)]
+        }),
+        ("Unavailable - NoLeader", |probes| {
+            *probes = vec![failed(Failure::LoginTimeout)];
+            probes[0].metrics = metrics("etcd_server_has_leader 0");
+        }),
+    ];
+    for (expected, change) in table {
+        let mut probes = vec![answered(1, 1), answered(1, 2), answered(1, 3)];
+        change(&mut probes);
+        assert_eq!(summary(&diagnose(&probes, NOW).state), expected);
+    }
+}
