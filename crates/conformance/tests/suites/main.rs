@@ -26,6 +26,7 @@ mod peers_mixed;
 mod process;
 mod proxy;
 mod quota;
+mod reference;
 mod rejoin;
 mod repair;
 mod root_password;
