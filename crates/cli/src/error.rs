@@ -66,6 +66,14 @@ impl CommandError {
         CommandError::bare("", 1)
     }
 
+    /// Ends a command that has printed its result with this exit status.
+    pub fn exit_with(code: u8) -> Result<(), CommandError> {
+        match code {
+            0 => Ok(()),
+            code => Err(CommandError::bare("", code)),
+        }
+    }
+
     pub fn bad_args(text: impl Into<String>) -> CommandError {
         CommandError::from(text.into()).with_code(EXIT_BAD_ARGS)
     }
@@ -109,13 +117,12 @@ impl From<storage::fault::Fault> for CommandError {
 
 /// An error of the operating system in the form of etcd's tools:
 /// `open a.db: no such file or directory`.
-pub fn os_error(doing: &str, path: &Path, error: &std::io::Error) -> String {
-    let text = error.to_string();
-    let text = text.split(" (os error").next().unwrap_or_default();
-    let mut letters = text.chars();
-    let first = letters.next().map(|letter| letter.to_ascii_lowercase());
-    let text: String = first.into_iter().chain(letters).collect();
-    format!("{doing} {}: {text}", path.display())
+pub fn path_error(doing: &str, path: &Path, error: &std::io::Error) -> String {
+    format!(
+        "{doing} {}: {}",
+        path.display(),
+        transport::go_errors::of_io(error)
+    )
 }
 
 impl From<Error> for CommandError {

@@ -31,6 +31,7 @@ pub enum Kind {
     Bool,
     Int,
     Uint,
+    Uint32,
     Duration,
     /// Values with commas between them.
     List,
@@ -44,6 +45,7 @@ impl Kind {
             Some("bool") => Kind::Bool,
             Some("int") => Kind::Int,
             Some("uint") => Kind::Uint,
+            Some("uint32") => Kind::Uint32,
             Some("duration") => Kind::Duration,
             Some("strings") => Kind::List,
             _ => Kind::Text,
@@ -56,6 +58,9 @@ impl Kind {
             Kind::Bool => go::parse_bool(text).map(drop),
             Kind::Int => parse_int(text).map(drop),
             Kind::Uint => parse_uint(text).map(drop),
+            Kind::Uint32 => u32::try_from(parse_uint(text)?)
+                .map(drop)
+                .map_err(|_| go::NumberError::Range.strconv_text("ParseUint", text)),
             Kind::Duration => parse_duration(text).map(drop),
             Kind::List => read_csv(text).map(drop),
             Kind::Text => Ok(()),

@@ -15,7 +15,7 @@ pub mod usage;
 
 pub use error::{
     CommandError, EXIT_BAD_ARGS, EXIT_BAD_CONNECTION, EXIT_BAD_FEATURE, EXIT_INTERRUPTED, end,
-    os_error, warn_unreachable,
+    path_error, warn_unreachable,
 };
 pub use output::harmless;
 pub use progress::Progress;

@@ -1,6 +1,7 @@
 //! Writes to standard output, whose reader may exit early.
 
 use std::io::Write as _;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The status that a shell reports for a program that the signal SIGPIPE ends, as it ends etcd's.
 const EXIT_BROKEN_PIPE: i32 = 141;
@@ -32,10 +33,18 @@ pub fn write_bytes(bytes: &[u8]) {
     written(out.write_all(bytes).and_then(|()| out.flush()));
 }
 
-/// Ends the program when standard output takes no more.
+static IGNORES_ERRORS: AtomicBool = AtomicBool::new(false);
+
+/// From now on, output that cannot be written is dropped. For commands that must not stop halfway.
+pub fn ignore_errors() {
+    IGNORES_ERRORS.store(true, Ordering::Relaxed);
+}
+
+/// Exits if standard output cannot be written.
 fn written(outcome: std::io::Result<()>) {
     match outcome {
         Ok(()) => {}
+        Err(_) if IGNORES_ERRORS.load(Ordering::Relaxed) => {}
         Err(why) if why.kind() == std::io::ErrorKind::BrokenPipe => {
             std::process::exit(EXIT_BROKEN_PIPE);
         }

@@ -41,12 +41,13 @@ pub fn complain(line: &Line, groups: Groups, why: &str) -> CommandError {
     }
 }
 
-fn with_pointer_to_help(line: &Line, why: &str) -> CommandError {
+/// An error text, followed by the command that shows the usage.
+pub fn with_pointer_to_help(line: &Line, why: &str) -> CommandError {
     format!("{why}\nRun '{} --help' for usage.", line.name()).into()
 }
 
 /// The usage of the line's command.
-fn of(line: &Line, groups: Groups) -> String {
+pub fn of(line: &Line, groups: Groups) -> String {
     let (root, path, command) = (line.root(), line.name(), line.command());
     let is_root = line.path().is_empty();
     let mut out = String::new();
@@ -182,7 +183,7 @@ fn default_of(arg: &Arg) -> String {
         .and_then(<[_]>::first)
         .map(ToString::to_string);
     match (value, kind.as_deref()) {
-        (None | Some("" | "0" | "false"), _) => String::new(),
+        (None | Some("" | "0" | "0s" | "false"), _) => String::new(),
         (Some(value), Some("string")) => format!(" (default {value:?})"),
         (Some(value), Some("strings")) => format!(" (default [{value}])"),
         (Some(value), _) => format!(" (default {value})"),

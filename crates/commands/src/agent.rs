@@ -1,11 +1,10 @@
-//! The arguments of `quorate agent`, and its life: DNS, the catalog, the checks and the TCP gateway.
+//! `quorate agent`: DNS, the service catalog, health checks and the TCP gateway.
 
-use std::ffi::OsString;
 use std::path::PathBuf;
 
-use clap::{ArgMatches, Command};
+use clap::{Arg, ArgMatches};
 use cli::CommandError;
-use cli::flags::{self, Given as _};
+use cli::flags::{Given as _, duration, list, switch, text};
 use ctl::Signals;
 use ctl::session::Session;
 use proxy::gateway::Gateway;
@@ -13,68 +12,89 @@ use services::Settings;
 use services::agent::{Agent, Options};
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{own, service};
+use crate::table::{Action, Connection, Invocation, Row};
+use crate::{runtime, service};
 
-const HELP: &str = "\
-The one process on each host. It answers from its own copy of the services, also after a restart while the
-cluster is away. An empty address, as in --listen-gateway='', turns a port off.
+pub(crate) const ROW: Row = Row {
+    name: "agent",
+    summary: "Serve DNS and run health checks on each host",
+    description: "\
+Serves DNS, the service catalog and the TCP gateway, and registers and checks the services of
+this host. It responds from a local copy of the services, even after a restart during a cluster
+outage. An empty address, as in `--listen-gateway=`, disables a listener.
 
-Each file in --services-dir has the flags of `quorate service register` as keys:
+Each file in `--services-dir` is either a Consul JSON service definition, or YAML with the flags
+of `quorate service register` as keys:
 
   name: web
   address: 10.0.0.7:8080
-  check: http://10.0.0.7:8080/health
+  check: http://10.0.0.7:8080/health",
+    flags,
+    connection: Connection::Used(&[]),
+    examples: &[(
+        "Serve DNS and register this host's services",
+        "quorate agent --endpoints 10.0.0.1:2379,10.0.0.2:2379 --services-dir services.d",
+    )],
+    exit_statuses: &[
+        (0, "Stopped by SIGINT or SIGTERM"),
+        (1, "The agent failed, or a flag is invalid"),
+        (2, "No endpoints"),
+        (128, "Invalid or conflicting arguments"),
+    ],
+    action: Action::Run(run),
+    ..Row::DEFAULT
+};
 
-Consul's JSON service definitions are read too.";
-
-/// The command, for completion and the manual page too.
-pub(crate) fn command() -> Command {
-    use flags::{duration, list, switch, text};
-    Command::new("agent")
-        .about("Serves DNS, the catalog and the TCP gateway, and checks the services of this host")
-        .after_help(HELP)
-        .args([
-            text("data-dir", "the folder for the last copy of the services")
-                .default_value("agent.quorate"),
-            text(
-                "services-dir",
-                "a folder with files of services to register and check",
-            ),
-text("advertise-address", "address for Consul service definitions without one (default: that of the default route)"),
-            list("listen-dns", "addresses for DNS over UDP and TCP")
-                .default_value("127.0.0.1:8600"),
-            text("listen-catalog", "the address for the catalog over HTTP")
-                .default_value("127.0.0.1:8500"),
-            text(
-                "listen-gateway",
-                "the address for the TCP gateway to the cluster",
-            )
-            .default_value("127.0.0.1:23790"),
-            text("dns-domain", "the domain of the services").default_value("quorate"),
-            duration("dns-ttl", "the longest TTL of their records").default_value("5s"),
-list("dns-recursor", "resolvers, as IP[:PORT], for host names in other zones"),
-            list(
-                "dns-skydns-zone",
-                "zones whose records are below /skydns, as for CoreDNS",
-            ),
-            switch(
-                "enable-consul-catalog",
-                "serve the read-only paths of Consul's catalog, too",
-            ),
-            text(
-                "services-datacenter",
-                "the datacenter in Consul's names and answers",
-            )
-            .default_value("dc1"),
-            service::prefix_flag(),
-        ])
+fn flags() -> Vec<Arg> {
+    vec![
+        text("data-dir", "directory for the local copy of the services")
+            .default_value("agent.quorate"),
+        text(
+            "services-dir",
+            "directory of service definitions to register and check",
+        ),
+        text(
+            "advertise-address",
+            "address for Consul service definitions without one (default: that of the default \
+             route)",
+        ),
+        list("listen-dns", "addresses for DNS over UDP and TCP").default_value("127.0.0.1:8600"),
+        text("listen-catalog", "address for the HTTP catalog")
+            .default_value("127.0.0.1:8500")
+            .value_name("ADDR"),
+        text(
+            "listen-gateway",
+            "address for the TCP gateway to the cluster",
+        )
+        .default_value("127.0.0.1:23790")
+        .value_name("ADDR"),
+        text("dns-domain", "DNS domain of the services").default_value("quorate"),
+        duration("dns-ttl", "maximum TTL of DNS records").default_value("5s"),
+        list(
+            "dns-recursor",
+            "resolvers, as IP[:PORT], for host names in other zones",
+        ),
+        list(
+            "dns-skydns-zone",
+            "zones whose records are stored under /skydns, as for CoreDNS",
+        ),
+        switch(
+            "enable-consul-catalog",
+            "also serve the read-only routes of Consul's catalog API",
+        ),
+        text(
+            "services-datacenter",
+            "datacenter in Consul names and responses",
+        )
+        .default_value("dc1")
+        .value_name("NAME"),
+        service::prefix_flag(),
+    ]
 }
 
-pub(crate) fn run(args: &[OsString]) -> Result<(), CommandError> {
-    match own::read(command(), args)? {
-        Some(given) => own::with_log(serve(&given)),
-        None => Ok(()),
-    }
+fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
+    (call.allocator.use_small_pages)();
+    runtime::with_log(serve(call.given))
 }
 
 async fn serve(given: &ArgMatches) -> Result<(), CommandError> {

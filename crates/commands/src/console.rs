@@ -1,35 +1,43 @@
-//! The arguments of `quorate console`. They are those of `etcdctl`, with its variables and defaults.
+//! `quorate console`: serves the web console on this machine.
 
-use std::ffi::OsString;
-
-use clap::Command;
 use cli::flags::{self, Given as _};
 use cli::{CommandError, say};
 use ctl::session::Session;
 
-use super::own;
+use crate::table::{Action, Connection, Invocation, Row};
 
-const HELP: &str = "\
-Serves the console on 127.0.0.1, in front of a cluster of Quorate or etcd, and prints a link to it. The
-program keeps the certificate and the password; the browser needs neither. A link works once.
-
-Variables and defaults of etcdctl count, as for its commands.";
-
-/// The command, for completion and the manual page too.
-pub(crate) fn command() -> Command {
-    Command::new("console")
-        .about("Shows a cluster in the browser")
-        .after_help(HELP)
-        .arg(flags::number(
+pub(crate) const ROW: Row = Row {
+    name: "console",
+    summary: "Open a cluster in the web console",
+    description: "\
+Serves the web console for a Quorate or etcd cluster on 127.0.0.1 and prints a single-use link.
+This process holds the client certificate and the password, so the browser needs neither. It runs
+until it is interrupted.",
+    flags: || {
+        vec![flags::number(
             "port",
-            "the port on 127.0.0.1 (default: any free one)",
-        ))
-}
+            "port on 127.0.0.1 (default: any free port)",
+        )]
+    },
+    connection: Connection::Used(&[]),
+    examples: &[
+        ("Open the local cluster", "quorate console"),
+        (
+            "Open a cluster that requires TLS and a password",
+            "quorate console --endpoints https://10.0.0.1:2379 --cacert ca.pem --user root",
+        ),
+    ],
+    exit_statuses: &[
+        (1, "The console cannot start, or a flag is invalid"),
+        (2, "No endpoints"),
+        (128, "Invalid or conflicting arguments"),
+    ],
+    action: Action::Run(run),
+    ..Row::DEFAULT
+};
 
-pub(crate) fn run(args: &[OsString]) -> Result<(), CommandError> {
-    let Some(given) = &own::read(command(), args)? else {
-        return Ok(());
-    };
+fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
+    let given = call.given;
     let port = u16::try_from(given.number("port"));
     let port = port.map_err(|_| "--port is a number from 0 to 65535".to_owned())?;
     let announce = |link: &str| say!("Open this link, which works once: {link}");

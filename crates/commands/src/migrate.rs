@@ -1,10 +1,13 @@
 //! `quorate migrate`: checks the data directory of etcd before a takeover, and leads back.
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::{Args, Parser};
-use cli::{CommandError, os_error, say};
+use clap::{Arg, ArgMatches, value_parser};
+use cli::flags::text;
+use cli::memory::watched;
+use cli::{CommandError, path_error, say};
 use ctl::rollback::back;
 use migrate::{Size, Source};
 use state::membership::id_to_hex;
@@ -14,7 +17,7 @@ use storage::datadir::{Layout, need_log};
 use storage::disk::{Disk, OsDisk};
 use storage::{etcd, human};
 
-use super::own_command;
+use crate::table::{Action, Row, Syntax};
 
 /// What a takeover needs for a row and for a byte, on a small machine with a slow disk.
 const ROW_TIME: Duration = Duration::from_micros(3);
@@ -22,53 +25,100 @@ const BYTES_PER_S: u64 = 100 << 20;
 /// A running etcd changes the pages that are being read.
 const ATTEMPTS_IN_USE: usize = 5;
 
-#[derive(Parser)]
-#[command(
-    name = "quorate migrate",
-    about = "The switch from etcd, and back. The takeover itself needs no command: start Quorate with etcd's options",
-    after_help = "Exit codes: 0 done or possible, 1 refused, 2 wrong arguments."
-)]
-enum Migrate {
-    /// Says whether etcd's directory can be taken over, in what time and space. Changes nothing
-    Check(Dirs),
-    /// Writes the directory of a release of etcd for a stopped member
-    Back {
-        #[command(flatten)]
-        dirs: Dirs,
-        /// The release of etcd, from 3.2 to 3.7
-        #[arg(long, value_name = "X.Y", value_parser = release)]
-        to: Version,
+pub(crate) const ROW: Row = Row {
+    name: "migrate",
+    summary: "Check an in-place migration from etcd, or roll back",
+    usage: "COMMAND --data-dir DIR [flags]",
+    description: "\
+The in-place migration itself needs no command: stop etcd and start Quorate with the same
+options. These commands check a data directory beforehand, roll back, and clean up.",
+    usage_status: 2,
+    syntax: Syntax::Strict,
+    exit_statuses: EXIT_STATUSES,
+    action: Action::Subcommands(&[CHECK, BACK, CLEAN]),
+    ..Row::DEFAULT
+};
+
+const EXIT_STATUSES: &[(u8, &str)] = &[
+    (0, "Success"),
+    (1, "The operation failed or is not possible"),
+    (2, "Invalid command line"),
+];
+
+const CHECK: Row = Row {
+    name: "check",
+    summary: "Check whether etcd's data directory can be migrated",
+    usage: "--data-dir DIR [flags]",
+    description: "\
+Estimates the time and disk space that the migration needs. It changes nothing and is safe to run
+while etcd is running.",
+    flags: dir_flags,
+    examples: &[(
+        "Check before migrating",
+        "quorate migrate check --data-dir /var/lib/etcd",
+    )],
+    exit_statuses: EXIT_STATUSES,
+    action: Action::Run(|call| watched(|| check(&layout(call.given)?))),
+    ..Row::DEFAULT
+};
+
+const BACK: Row = Row {
+    name: "back",
+    summary: "Roll a stopped member back to etcd",
+    usage: "--data-dir DIR --to X.Y [flags]",
+    description: "\
+Converts the data directory to the format of an etcd release, including all writes since the
+migration. Quorate's files are kept until you run `quorate migrate clean`.",
+    flags: || {
+        let to = text("to", "etcd release, from 3.2 to 3.7").value_name("X.Y");
+        [dir_flags(), vec![to.required(true).value_parser(release)]].concat()
     },
-    /// Removes the files that a takeover or the way back has kept aside
-    Clean(Dirs),
+    examples: &[(
+        "Roll back to etcd 3.5",
+        "quorate migrate back --data-dir /var/lib/etcd --to 3.5",
+    )],
+    exit_statuses: EXIT_STATUSES,
+    action: Action::Run(|call| {
+        let target = call.given.get_one("to").expect("the flag is required");
+        watched(|| back(&layout(call.given)?, *target))
+    }),
+    ..Row::DEFAULT
+};
+
+const CLEAN: Row = Row {
+    name: "clean",
+    summary: "Delete the files kept by a migration or a rollback",
+    usage: "--data-dir DIR [flags]",
+    description: "\
+Frees the space of the old files, which the member no longer uses. A rollback remains possible.",
+    flags: dir_flags,
+    examples: &[(
+        "Delete etcd's old files",
+        "quorate migrate clean --data-dir /var/lib/etcd",
+    )],
+    exit_statuses: EXIT_STATUSES,
+    action: Action::Run(|call| clean(&layout(call.given)?)),
+    ..Row::DEFAULT
+};
+
+fn dir_flags() -> Vec<Arg> {
+    let dir = |name, help| text(name, help).value_name("DIR");
+    vec![
+        dir("data-dir", "data directory")
+            .required(true)
+            .value_parser(value_parser!(PathBuf)),
+        dir("wal-dir", "WAL directory, if separate").value_parser(value_parser!(OsString)),
+    ]
 }
 
-#[derive(Args)]
-struct Dirs {
-    /// The data directory
-    #[arg(long, value_name = "DIR")]
-    data_dir: PathBuf,
-    /// The WAL directory, if it lies elsewhere
-    #[arg(long, value_name = "DIR")]
-    wal_dir: Option<std::ffi::OsString>,
-}
-
-impl Dirs {
-    fn layout(self) -> Result<Layout, String> {
-        let wal_dir = self.wal_dir.filter(|dir| !dir.is_empty());
-        let layout = Layout::new(self.data_dir, wal_dir.map(PathBuf::from));
-        need_member(&layout)?;
-        Ok(layout)
-    }
-}
-
-pub(crate) fn run(args: &[String]) -> Result<(), CommandError> {
-    match own_command("quorate migrate", args)? {
-        None => Ok(()),
-        Some(Migrate::Check(dirs)) => check(&dirs.layout()?),
-        Some(Migrate::Back { dirs, to }) => back(&dirs.layout()?, to),
-        Some(Migrate::Clean(dirs)) => clean(&dirs.layout()?),
-    }
+fn layout(given: &ArgMatches) -> Result<Layout, String> {
+    let data_dir: &PathBuf = given.get_one("data-dir").expect("the flag is required");
+    let wal_dir = given
+        .get_one::<OsString>("wal-dir")
+        .filter(|dir| !dir.is_empty());
+    let layout = Layout::new(data_dir, wal_dir.map(PathBuf::from));
+    need_member(&layout)?;
+    Ok(layout)
 }
 
 /// Reads `3.5`, `v3.5` or `3.5.21`.
@@ -87,9 +137,9 @@ fn need_member(layout: &Layout) -> Result<(), String> {
     let dir = layout.data_dir();
     let names = OsDisk
         .list(dir)
-        .map_err(|why| os_error("open", dir, &why))?;
+        .map_err(|why| path_error("open", dir, &why))?;
     let has_member = |dir: &Path| Layout::new(dir, None).has_member(&OsDisk);
-    if has_member(dir).map_err(|why| os_error("open", &layout.member_dir(), &why))? {
+    if has_member(dir).map_err(|why| path_error("open", &layout.member_dir(), &why))? {
         return Ok(());
     }
     if names.iter().any(|name| name == "proxy") {

@@ -17,16 +17,16 @@ mod plan;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use cli::{CommandError, say};
 use client::{TlsOptions, Url};
-use config::{Config, Env};
+use config::Config;
 use ctl::quorum::Listing;
 use lifecycle::rejoin::{self as steps, Found, Peers, Reserved};
 use proto::etcdserverpb::Member;
 
-use crate::unit::Unit;
+use crate::table::{Action, Invocation, Row, Syntax};
 use cluster::{Arguments, Cluster, NoListing};
 use local::Place;
 use plan::Step;
@@ -41,37 +41,54 @@ const WITHOUT_QUORUM: &str = "Start the members that are down, and run this agai
     lost for good, as with one of two members: stop the rest, start the one with the newest data once \
     with --force-new-cluster, and run this again";
 
-/// As `println!`, but a reader that has left does not end the work.
-macro_rules! say {
-    ($($text:tt)*) => {{
-        use std::io::Write as _;
-        let _ = writeln!(std::io::stdout(), $($text)*);
-    }};
+pub(crate) const ROW: Row = Row {
+    name: "rejoin",
+    summary: "Replace a member that has lost its data",
+    usage: "[flags] [FILE | SERVER-FLAGS]",
+    description: "\
+Removes this member from its cluster, adds it again as a learner, runs it until it has caught up,
+promotes it and stops it. The other members must have a quorum. If the command is interrupted,
+run it again.
+
+The member's options come from server flags and `ETCD_*` variables. If there are none, they are
+read from FILE or from the configuration file of `etcd.service`.",
+    flags: cluster::flags,
+    usage_status: 2,
+    syntax: Syntax::WithServerOptions,
+    examples: &[
+        (
+            "Rejoin the member of etcd.service after replacing its disk",
+            "quorate rejoin",
+        ),
+        (
+            "Replace corrupt data, and keep a copy of it",
+            "quorate rejoin --set-aside --endpoints http://10.0.0.2:2379 /etc/etcd/etcd.conf",
+        ),
+    ],
+    exit_statuses: &[
+        (0, "The member is a voter again"),
+        (1, "The rejoin failed or was refused"),
+        (2, "Invalid command line"),
+        (
+            3,
+            "The member is still a learner: start it, then run this command again",
+        ),
+    ],
+    action: Action::Run(run),
+    ..Row::DEFAULT
+};
+
+fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
+    (call.allocator.use_small_pages)();
+    (call.allocator.return_memory_at_rest)(None);
+    cli::output::ignore_errors();
+    let arguments = Arguments::new(call.given).map_err(|why| why.with_code(ROW.usage_status))?;
+    let place = Place::find(call.server_args)?;
+    CommandError::exit_with(rejoin(&arguments, &place)?)
 }
 
-/// Runs the command with the arguments after its name.
-pub(crate) fn run(args: &[String]) -> ExitCode {
-    let arguments = match Arguments::read(args) {
-        Ok(arguments) => arguments,
-        Err(code) => return code,
-    };
-    let unit = Unit::find();
-    let service = unit.as_ref().map(Unit::options).unwrap_or_default();
-    let read = config::read_for_tool(&arguments.member, &Env::of_this_process(), &service);
-    let (config, file) = match read {
-        Ok(read) => read,
-        Err(exit) => return exit.act(),
-    };
-    let unit = unit.filter(|unit| file.as_ref().is_some_and(|file| unit.reads(file)));
-    file.inspect(|file| say!("The member's options are those in {file}."));
-    let rejoined = Place::enter(config, unit).and_then(|place| rejoin(&arguments, &place));
-    rejoined.unwrap_or_else(|why| {
-        eprintln!("Error: {why}");
-        ExitCode::FAILURE
-    })
-}
-
-fn rejoin(arguments: &Arguments, place: &Place) -> Result<ExitCode, String> {
+/// Returns the exit status.
+fn rejoin(arguments: &Arguments, place: &Place) -> Result<u8, String> {
     let config = &place.config;
     if config.force_new_cluster || lifecycle::is_proxy(config)? {
         let why = "these options start a proxy or have --force-new-cluster; correct them first";
@@ -93,7 +110,7 @@ fn rejoin(arguments: &Arguments, place: &Place) -> Result<ExitCode, String> {
             say!("Member {id:x} runs as a learner.");
             work.cluster.promote(id, None, &|_| true)?;
             say!("Promoted member {id:x}.");
-            return Ok(ExitCode::SUCCESS);
+            return Ok(0);
         }
         _ if place.is_service_active() => {
             let why = "etcd.service runs or is about to start again";
@@ -109,7 +126,7 @@ fn rejoin(arguments: &Arguments, place: &Place) -> Result<ExitCode, String> {
 }
 
 /// Finds the other members, and checks that they have a quorum.
-fn connect(
+pub(crate) fn connect(
     arguments: &Arguments,
     config: &Config,
     peers: &Peers,
@@ -204,15 +221,15 @@ fn own_tls(config: &Config) -> TlsOptions {
     }
 }
 
-struct Work<'a> {
-    place: &'a Place,
-    peers: Peers,
-    cluster: Cluster,
+pub(crate) struct Work<'a> {
+    pub(crate) place: &'a Place,
+    pub(crate) peers: Peers,
+    pub(crate) cluster: Cluster,
 }
 
 impl Work<'_> {
     /// Puts a new learner in the place of the member `old`. Returns its id, and all members.
-    fn replace(
+    pub(crate) fn replace(
         &mut self,
         old: Option<u64>,
         found: &Found,
@@ -308,7 +325,7 @@ impl Work<'_> {
     }
 
     /// Runs the learner until it has caught up, promotes it, and stops it.
-    fn catch_up(mut self, id: u64, listing: &Listing) -> Result<ExitCode, String> {
+    pub(crate) fn catch_up(mut self, id: u64, listing: &Listing) -> Result<u8, String> {
         let place = self.place;
         let learner = place.start(joining(&place.config, Some(id), listing)?, id)?;
         say!("Started it; waiting until it has caught up.");
@@ -331,10 +348,10 @@ impl Work<'_> {
                 "Member {id:x} has caught up, and is stopped. It is still a learner: as a voter it \
                  would be needed for the quorum.\n{start} Then run this command again to promote it."
             );
-            return Ok(ExitCode::from(EXIT_LEARNER));
+            return Ok(EXIT_LEARNER);
         }
         say!("Promoted member {id:x}, and stopped it.\n{start}");
-        Ok(ExitCode::SUCCESS)
+        Ok(0)
     }
 }
 

@@ -3,30 +3,60 @@
 mod child;
 mod register;
 
-use std::ffi::OsString;
-
-use clap::{Arg, ArgMatches, Command};
+use clap::{Arg, ArgMatches};
 use cli::flags::{self, Given as _};
 use cli::{CommandError, harmless, say};
 use ctl::Format;
 use ctl::session::Session;
 use services::{Listing, Prefixes, Source};
 
-use super::own::{read, with_log};
+use crate::runtime::with_log;
+use crate::table::{Action, Connection, Row};
 
-/// The commands, for completion and the manual page too.
-pub(crate) fn command() -> Command {
-    let list = Command::new("list")
-        .about("Lists the instances, their health, and the keys that were left out")
-        .override_usage("quorate service list [NAME] [flags]")
-        .arg(flags::rest())
-        .arg(prefix_flag())
-        .arg(flags::switch("watch", "list them again after each change"))
-        .after_help("-w json prints each list as one line of JSON.");
-    Command::new("service")
-        .about("Registers and lists services")
-        .subcommands([list, register::command()])
-}
+pub(crate) const ROW: Row = Row {
+    name: "service",
+    summary: "Register and list services for service discovery",
+    usage: "COMMAND [flags]",
+    description: "\
+Manages the service instances that members and agents publish through DNS and the catalog.",
+    connection: Connection::Used(&[]),
+    exit_statuses: LIST.exit_statuses,
+    action: Action::Subcommands(&[LIST, register::ROW]),
+    ..Row::DEFAULT
+};
+
+const LIST: Row = Row {
+    name: "list",
+    summary: "List service instances and their health",
+    usage: "[NAME] [flags]",
+    description: "\
+Lists the instances of all services, or of the service NAME, and the keys that are not valid
+registrations. With `-w json`, each listing is one line of JSON.",
+    flags: || {
+        vec![
+            flags::rest(),
+            prefix_flag(),
+            flags::switch("watch", "print the list again after each change"),
+        ]
+    },
+    connection: Connection::Used(&["write-out"]),
+    examples: &[
+        ("List all instances", "quorate service list"),
+        (
+            "Follow one service from a script",
+            "quorate service list web --watch -w json",
+        ),
+    ],
+    exit_statuses: &[
+        (0, "Success"),
+        (1, "The command failed, or a flag is invalid"),
+        (2, "No endpoints"),
+        (4, "Unsupported output format"),
+        (128, "Invalid or conflicting arguments"),
+    ],
+    action: Action::Run(|call| with_log(list(call.given))),
+    ..Row::DEFAULT
+};
 
 pub(super) fn prefix_flag() -> Arg {
     flags::list(
@@ -39,16 +69,6 @@ pub(super) fn prefix_flag() -> Arg {
 fn prefix(given: &ArgMatches) -> Result<Prefixes, CommandError> {
     let prefixes = Prefixes::parse(&given.list("services-prefix").join(","));
     prefixes.map_err(|why| CommandError::bad_args(format!("--services-prefix: {why}")))
-}
-
-pub(crate) fn run(args: &[OsString]) -> Result<(), CommandError> {
-    let Some(given) = read(command(), args)? else {
-        return Ok(());
-    };
-    match super::chosen(&given) {
-        ("list", given) => with_log(list(given)),
-        (_, given) => with_log(register::run(given, args)),
-    }
 }
 
 async fn list(given: &ArgMatches) -> Result<(), CommandError> {

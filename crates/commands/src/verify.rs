@@ -7,8 +7,8 @@
 use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
 
-use clap::Parser;
-use cli::{CommandError, Progress, os_error, say};
+use clap::{Arg, ArgMatches, value_parser};
+use cli::{CommandError, Progress, path_error, say};
 use storage::catalog::{Catalog, Recovered};
 use storage::datadir::{DirLock, Layout};
 use storage::disk::{Disk, OsDisk};
@@ -16,25 +16,43 @@ use storage::fault::FaultKind;
 use storage::segments;
 use storage::wal::{Tail, Verified as Log, Wal};
 
-#[derive(Parser)]
-#[command(
-    name = "quorate verify",
-    about = "Checks every byte of a data directory that no member uses, and changes none",
-    after_help = "Exit codes: 0 sound, 1 damaged or not to be read, 2 wrong arguments."
-)]
-struct Verify {
-    /// The data directory
-    data_dir: PathBuf,
-    /// The WAL directory, if it lies elsewhere
-    #[arg(long)]
-    wal_dir: Option<PathBuf>,
+use crate::table::{Action, Row, Syntax};
+
+pub(crate) const ROW: Row = Row {
+    name: "verify",
+    summary: "Check a stopped member's data for corruption",
+    usage: "DATA-DIR [flags]",
+    description: "\
+Reads the whole data directory, verifies its checksums, and reports corruption by file and
+offset. It changes no data. Stop the member first, or verify a copy.",
+    flags,
+    usage_status: 2,
+    syntax: Syntax::Strict,
+    examples: &[(
+        "Check a data directory",
+        "quorate verify /var/lib/etcd/default.etcd",
+    )],
+    exit_statuses: &[
+        (0, "The data is intact"),
+        (1, "The data is corrupt, unreadable or in use"),
+        (2, "Invalid command line"),
+    ],
+    action: Action::Run(|call| cli::memory::watched(|| run(call.given))),
+    ..Row::DEFAULT
+};
+
+fn flags() -> Vec<Arg> {
+    let dirs = [
+        Arg::new("DATA-DIR").required(true),
+        cli::flags::text("wal-dir", "WAL directory, if separate").value_name("DIR"),
+    ];
+    dirs.map(|dir| dir.value_parser(value_parser!(PathBuf)))
+        .into()
 }
 
-pub(crate) fn run(args: &[String]) -> Result<(), CommandError> {
-    let Some::<Verify>(given) = super::own_command("quorate verify", args)? else {
-        return Ok(());
-    };
-    let layout = Layout::new(&given.data_dir, given.wal_dir);
+fn run(given: &ArgMatches) -> Result<(), CommandError> {
+    let dir = |name| given.get_one::<PathBuf>(name).cloned();
+    let layout = Layout::new(dir("DATA-DIR").expect("it is required"), dir("wal-dir"));
     let _held = reserve(&layout)?;
     let mut damage = Vec::new();
     let log = note(&mut damage, Wal::verify(&OsDisk, &layout.wal_dir()));
@@ -74,17 +92,17 @@ pub(crate) fn run(args: &[String]) -> Result<(), CommandError> {
 /// Checks that the directory has a member of ours, and locks it against other processes.
 fn reserve(layout: &Layout) -> Result<Option<DirLock>, String> {
     let data_dir = layout.data_dir();
-    let kind = std::fs::metadata(data_dir).map_err(|error| os_error("stat", data_dir, &error))?;
+    let kind = std::fs::metadata(data_dir).map_err(|error| path_error("stat", data_dir, &error))?;
     if !kind.is_dir() {
         return Err(format!("{}: is not a directory", data_dir.display()));
     }
     let exists = |path: &Path| {
         OsDisk
             .exists(path)
-            .map_err(|error| os_error("stat", path, &error))
+            .map_err(|error| path_error("stat", path, &error))
     };
     let is_etcds = layout.is_etcds(&OsDisk);
-    if is_etcds.map_err(|error| os_error("stat", data_dir, &error))? {
+    if is_etcds.map_err(|error| path_error("stat", data_dir, &error))? {
         return Err(format!(
             "{}: holds the data of an etcd member; etcdutl snapshot status looks into its member/snap/db",
             data_dir.display()

@@ -25,56 +25,50 @@ pub(super) const USAGE: &str = "Usage:
   quorate --version
     Show the version.
 
-  quorate -h | --help
-    Show this help.
-
-  quorate check-config [FILE]
-    Check a file of variables, such as /etc/etcd/etcd.conf, or a YAML file, without starting a member.
-
-  quorate console [flags]
-    Show a cluster of Quorate or etcd in the browser. See quorate console --help.
-
-  quorate service register | list [flags]
-    Register an instance of a service and check its health, or list all. See quorate service --help.
-
-  quorate agent [flags]
-    Serve DNS, the catalog of services and the TCP gateway on each host. See quorate agent --help.
-
-  quorate backup list | verify | restore | undo --from URL [flags]
-    Show and check the backups of --backup-url, restore a point, or put one prefix back. See quorate backup --help.
-
-  quorate rejoin [flags]
-    Bring back a member whose data is lost. See quorate rejoin --help.
+  quorate help server
+    Show all flags.
 
   quorate --config-file FILE
     Start a member with the options of a YAML file. With it, every other flag and variable is ignored.
 
-  quorate etcdctl | etcdutl | gateway | grpc-proxy | verify --help
-    The tools for clients and for data directories, the TCP gateway and the gRPC proxy.
-
-  quorate migrate check | back | clean --data-dir DIR
-    Check the data directory of etcd, which a start takes over; write one for etcd again; remove what was kept aside.
-
-  quorate completion SHELL | man DIR
-    Write a completion script, or the manual pages.
+  quorate help
+    List the other commands.
 
 Every flag can be given as a variable instead: --data-dir is ETCD_DATA_DIR.
 ";
 
-/// Text of `--help`.
+/// The options by section, for `quorate help server`: each flag with its description.
+pub fn option_sections() -> impl Iterator<Item = (&'static str, Vec<(String, String)>)> {
+    let describe = |row: &table::Row| {
+        let mut text = vec![row.help.to_owned()];
+        text.extend(notes(row));
+        if !["", "false"].contains(&row.default) {
+            text.push(format!("(default: {})", row.default));
+        }
+        let value = if row.kind.is_switch() { "" } else { " VALUE" };
+        (format!("--{}{value}", row.name), text.join(" "))
+    };
+    let sections = SECTIONS.iter().filter(|section| listed(section));
+    sections.map(move |section| (section.title, section.rows.iter().map(describe).collect()))
+}
+
+/// The lines that follow an option's help.
+fn notes(row: &table::Row) -> impl Iterator<Item = String> {
+    let gates = GATES.iter().filter(|_| row.name == "feature-gates");
+    remark(row.status)
+        .into_iter()
+        .chain(gates.map(|gate| gate_line(gate.name, gate.stage)))
+}
+
+/// Text of `etcd --help`.
 pub(super) fn help() -> String {
     let mut out = format!("{USAGE}\n");
     for section in SECTIONS.iter().filter(|section| listed(section)) {
         let _ = writeln!(out, "{}:", section.title);
         for row in section.rows {
             let _ = writeln!(out, "  --{} '{}'\n    {}", row.name, row.default, row.help);
-            if let Some(remark) = remark(row.status) {
-                let _ = writeln!(out, "    {remark}");
-            }
-            if row.name == "feature-gates" {
-                for gate in GATES {
-                    let _ = writeln!(out, "    {}", gate_line(gate.name, gate.stage));
-                }
+            for note in notes(row) {
+                let _ = writeln!(out, "    {note}");
             }
         }
         out.push('\n');
@@ -86,7 +80,7 @@ pub(super) fn help() -> String {
 }
 
 /// Text of `--version`: the four lines of etcd, then our own.
-pub(super) fn version() -> String {
+pub fn version() -> String {
     format!(
         "etcd Version: {VERSION_ETCD}\nGit SHA: {}\nGo Version: none (written in Rust)\nGo OS/Arch: {}/{}\nQuorate Version: {}\n",
         option_env!("QUORATE_GIT_SHA").unwrap_or("Not provided"),

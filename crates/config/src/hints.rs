@@ -68,7 +68,7 @@ pub(super) fn variable_with_right_prefix(name: &str) -> Option<String> {
 
 /// Names the right program for a client's command such as `member list`. Does not repeat the
 /// command's arguments, because they may be passwords.
-pub(super) fn command_of_a_client(args: &[String]) -> Option<String> {
+pub fn command_of_a_client(args: &[String]) -> Option<String> {
     let at = args
         .iter()
         .position(|arg| GROUPS.contains(&arg.as_str()) || COMMANDS.contains(&arg.as_str()))?;

@@ -48,7 +48,8 @@ pub use effective::{
 pub use embedded::read_embedded;
 pub use finding::{Finding, Report};
 pub use gates::FeatureGates;
-pub use help::{VERSION_ETCD, current_options};
+pub use help::{VERSION_ETCD, current_options, option_sections, version};
+pub use hints::command_of_a_client;
 pub use logging::{Level, Note};
 pub use shell_file::{Assignment, assignments};
 pub use yaml::read_documents;

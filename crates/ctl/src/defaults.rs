@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use cli::flags::Kind;
 use cli::line::Line;
-use cli::os_error;
+use cli::path_error;
 
 use crate::online::{self, variables::name_of};
 
@@ -70,7 +70,7 @@ impl Defaults {
         let mut defaults = Defaults::default();
         if let Some(path) = std::env::var_os(ONLY_FILE).map(PathBuf::from) {
             if !path.as_os_str().is_empty() {
-                let bytes = bytes_of(&path).map_err(|why| os_error("open", &path, &why))?;
+                let bytes = bytes_of(&path).map_err(|why| path_error("open", &path, &why))?;
                 defaults.add(&path, &bytes, home.as_deref())?;
             }
             return Ok(defaults);
@@ -87,10 +87,10 @@ impl Defaults {
                 Ok(bytes) => defaults.add(&path, &bytes, home.as_deref())?,
                 // A file with a password is not for every user of the machine.
                 Err(why) if why.kind() == ErrorKind::PermissionDenied => {
-                    let why = os_error("open", &path, &why);
+                    let why = path_error("open", &path, &why);
                     eprintln!("warning: {why}; its defaults are not used");
                 }
-                Err(why) => return Err(os_error("open", &path, &why)),
+                Err(why) => return Err(path_error("open", &path, &why)),
             }
         }
         Ok(defaults)

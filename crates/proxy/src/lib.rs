@@ -8,7 +8,6 @@
 
 #![forbid(unsafe_code)]
 
-mod flags;
 pub mod gateway;
 pub mod grpc;
 mod srv;

@@ -1,7 +1,7 @@
 //! `backup list`: shows what can be restored, from the names of the objects.
 
 use backup::{History, Line, Point};
-use clap::{ArgMatches, Command};
+use clap::ArgMatches;
 use cli::flags::Given as _;
 use cli::{CommandError, say};
 use serde_json::{Value, json};
@@ -9,15 +9,41 @@ use storage::human::size;
 
 use super::source::{self, Source};
 use super::times::show;
+use crate::table::{Action, Connection, Row};
 
-pub(super) fn command() -> Command {
-    Command::new("list")
-        .about("Shows what can be restored, from when to when")
-        .override_usage("quorate backup list --from URL [flags]")
-        .after_help("-w json prints it for programs. No key is needed. The exit status is 1 if the names show damage.")
-}
+pub(super) const ROW: Row = Row {
+    name: "list",
+    summary: "Show the restorable time ranges",
+    usage: "--from URL [flags]",
+    description: "\
+Shows each timeline with its restorable ranges, last full backup and last restore test. It reads
+only object names, so encrypted backups need no key.",
+    flags: super::source_flags,
+    connection: Connection::Unused(&["write-out"]),
+    examples: &[
+        (
+            "Show what can be restored",
+            "quorate backup list --from s3://backups/prod",
+        ),
+        (
+            "Check a repository from a script",
+            "quorate backup list --from /mnt/backups -w json",
+        ),
+    ],
+    exit_statuses: &[
+        (0, "Success"),
+        (
+            1,
+            "The repository is empty, unreadable or corrupt, or a flag is invalid",
+        ),
+        (4, "Unsupported output format"),
+        (128, "Invalid or conflicting arguments"),
+    ],
+    action: Action::Run(|call| super::checked(call, run)),
+    ..Row::DEFAULT
+};
 
-pub(super) fn run(given: &ArgMatches) -> Result<(), CommandError> {
+fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let is_json = match given.text("write-out") {
         "json" => true,
         "simple" | "table" => false,

@@ -13,14 +13,12 @@ mod times;
 mod undo;
 mod verify;
 
-use std::ffi::OsString;
-
-use clap::{Arg, ArgAction, Command};
+use clap::{Arg, ArgAction, ArgMatches};
 use cli::CommandError;
 use cli::flags::{repeated, switch, text, unsigned};
-use cli::line::{Line, Syntax};
+use cli::line::Line;
 
-use crate::{chosen, own};
+use crate::table::{Action, Connection, Invocation, Row};
 
 /// Dropping a value of these flags would select other data or other members than the user meant.
 const NEVER_OVERRIDDEN: [&str; 6] = [
@@ -32,66 +30,74 @@ const NEVER_OVERRIDDEN: [&str; 6] = [
     "kubernetes-prefix",
 ];
 
-fn source_flags() -> [Arg; 5] {
-    [
+pub(crate) const ROW: Row = Row {
+    name: "backup",
+    summary: "List, verify and restore backups; undo changes",
+    usage: "COMMAND [flags]",
+    description: "\
+Works with the continuous backups that members write to the repository in `--backup-url`. They
+allow point-in-time recovery of a whole cluster or of selected keys.",
+    connection: Connection::Unused(&[]),
+    exit_statuses: &[
+        (0, "Success"),
+        (1, "The command failed, or a flag is invalid"),
+        (128, "Invalid or conflicting arguments"),
+    ],
+    action: Action::Subcommands(&[list::ROW, verify::ROW, restore::ROW, undo::ROW]),
+    ..Row::DEFAULT
+};
+
+fn source_flags() -> Vec<Arg> {
+    vec![
         repeated(
             "from",
-            "the members' --backup-url (default $ETCD_BACKUP_URL); repeat it for copies of one repository",
-        ),
+            "backup repository (default: $ETCD_BACKUP_URL); repeat for copies of one \
+             repository",
+        )
+        .value_name("URL"),
         repeated(
             "identity",
-            "file with the secret key of age, for encrypted backups",
+            "age secret key for encrypted backups; repeatable",
         )
+        .value_name("FILE")
         .short('i'),
         text(
             "credentials-file",
-            "file with the bucket's credentials, instead of variables",
+            "bucket credentials, instead of environment variables",
         ),
         switch(
             "use-metadata",
-            "without credentials, ask the cloud's metadata address",
+            "get missing credentials from the cloud's metadata service",
         ),
-        unsigned("line", "number of a line of history, as `list` shows it"),
+        unsigned("line", "timeline number, as shown by `quorate backup list`"),
+        cli::flags::rest(),
     ]
 }
 
-fn point_flags() -> [Arg; 5] {
-    [
+fn point_flags() -> Vec<Arg> {
+    vec![
         text(
             "at",
-            "a time, such as \"2026-12-26 14:03:07\" or \"10 minutes ago\"; local unless it has a zone",
-        ),
-        unsigned("revision", "a revision of the v3 keys"),
-        unsigned("index", "an index of the log, as messages name it"),
+            "point in time, such as \"2026-12-26 14:03:07\" or \"10 minutes ago\"; local time \
+             unless it has a zone",
+        )
+        .value_name("TIME"),
+        unsigned("revision", "revision of the v3 keys, instead of --at"),
+        unsigned("index", "Raft log index, instead of --at"),
         text(
             "occurrence",
-            "earlier or later, for a time that a member's clock has shown twice",
-        ),
+            "earlier or later, if a member's clock showed the time twice",
+        )
+        .value_name("WHICH"),
         switch(
             "allow-unverified",
-            "if no base can be trusted after a corruption alarm, take the newest anyway",
+            "after a corruption alarm, use the newest full backup even if none can be trusted",
         ),
     ]
-}
-
-/// The commands, for completion and the manual page too.
-pub(crate) fn command() -> Command {
-    let with_point = |command: Command| command.args(point_flags());
-    let commands = [
-        list::command(),
-        verify::command(),
-        with_point(restore::command()),
-        with_point(undo::command()),
-    ];
-    Command::new("backup")
-        .about("Shows, checks and restores the backups of --backup-url")
-        .after_help("A member makes backups if it has --backup-url.")
-        .subcommands(commands.map(|command| command.args(source_flags()).arg(cli::flags::rest())))
 }
 
 /// Reports each single-valued flag that has several different values.
-fn check_repeated_flags(args: &[OsString]) -> Result<(), CommandError> {
-    let line = Line::read(own::with_cluster_flags(command()), Syntax::Cobra, args);
+fn check_repeated_flags(line: &Line) -> Result<(), CommandError> {
     let flags = line.command().get_arguments();
     for flag in flags.filter(|flag| !matches!(flag.get_action(), ArgAction::Append)) {
         let name = flag.get_id().as_str();
@@ -107,25 +113,17 @@ fn check_repeated_flags(args: &[OsString]) -> Result<(), CommandError> {
     Ok(())
 }
 
-pub(crate) fn run(args: &[OsString]) -> Result<(), CommandError> {
-    let read = match args.iter().any(|arg| arg == "undo") {
-        true => own::read,
-        false => own::read_offline,
-    };
-    let Some(given) = read(command(), args)? else {
-        return Ok(());
-    };
-    let (name, given) = chosen(&given);
-    if !cli::flags::Given::args(given).is_empty() {
+/// Runs a subcommand after the checks that all of them share.
+fn checked(
+    call: &Invocation<'_>,
+    run: fn(&ArgMatches) -> Result<(), CommandError>,
+) -> Result<(), CommandError> {
+    if !call.args().is_empty() {
         return Err(CommandError::bad_args(format!(
-            "backup {name} takes only flags; write --from before the URL, and put a time into quotes"
+            "{} takes only flags; write --from before the URL, and put a time in quotes",
+            call.line.name()
         )));
     }
-    check_repeated_flags(args)?;
-    match name {
-        "list" => list::run(given),
-        "verify" => verify::run(given),
-        "restore" => restore::run(given),
-        _ => undo::run(given),
-    }
+    check_repeated_flags(call.line)?;
+    cli::memory::watched(|| run(call.given))
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use backup::{Plan, Target};
-use clap::{ArgMatches, Command};
+use clap::{Arg, ArgMatches};
 use cli::flags::{Given as _, switch, text, unsigned};
 use cli::{CommandError, say};
 use ctl::initial_cluster;
@@ -19,27 +19,85 @@ use super::bump::Bump;
 use super::founding::{Founding, flags};
 use super::snapshot;
 use super::source::{self, Source, is_given, local};
+use crate::table::{Action, Connection, Row};
 
 const PEER_URL: &str = "http://localhost:2380";
 /// Leaves room for more restores, and for all writes.
 const BUMP_MAX: u64 = 1 << 50;
 
-pub(super) fn command() -> Command {
-    Command::new("restore")
-        .about("Makes a data directory or a snapshot file of a point; without --at or --revision, of the newest")
-        .override_usage("quorate backup restore --from URL [--at TIME | --revision N] --data-dir DIR [flags]")
-        .args([
-            text("data-dir", "the new member's data directory; it must be empty, or not exist"),
-            text("wal-dir", "its log directory, if that is elsewhere"),
-            text("snapshot", "write this file for `etcdutl snapshot restore`, instead of a data directory"),
-            text("name", "the new member's name").default_value("default"),
-            text("initial-cluster", "all members of the new cluster, as NAME=PEER-URL,… (default: this one alone)"),
-            text("initial-advertise-peer-urls", "this member's peer URLs (default: those in --initial-cluster, or http://localhost:2380)"),
-            text("initial-cluster-token", "token of the new cluster").default_value("etcd-cluster"),
-            unsigned("bump-revision", "add this to the revision and compact, so that clients with a cache notice; 0 keeps the history. Without the flag it is added as often as it takes to pass all lines")
-                .default_value("1000000000"),
-            switch("dry-run", "show what would be read, try the key, and write nothing"),
-        ])
+pub(super) const ROW: Row = Row {
+    name: "restore",
+    summary: "Restore a point in time as a new cluster",
+    usage: "--from URL [--at TIME] {--data-dir DIR | --snapshot FILE} [flags]",
+    description: "\
+Creates the data directory for one member of a new cluster, or a snapshot file. Without `--at`,
+`--revision` or `--index` it restores the newest point. Restore every member from the same point;
+the first restore prints the flags for the others.
+
+The restored cluster starts a new timeline in the same repository. Use `--line` to restore from
+an older one.",
+    flags: || [super::source_flags(), super::point_flags(), own_flags()].concat(),
+    connection: Connection::Unused(&[]),
+    examples: &[
+        (
+            "Restore the newest point as a single member",
+            "quorate backup restore --from s3://backups/prod --data-dir restored.etcd",
+        ),
+        (
+            "Restore one of three members to a point in time",
+            "quorate backup restore --from s3://backups/prod --at \"2026-12-26 14:03\" \\\n    \
+             --name a --data-dir a.etcd \\\n    \
+             --initial-cluster a=http://a:2380,b=http://b:2380,c=http://c:2380",
+        ),
+        (
+            "Write a snapshot file",
+            "quorate backup restore --from s3://backups/prod --revision 4200 --snapshot old.db",
+        ),
+    ],
+    exit_statuses: &[
+        (0, "Success"),
+        (1, "Nothing was restored, or a flag is invalid"),
+        (128, "Invalid or conflicting arguments"),
+    ],
+    action: Action::Run(|call| super::checked(call, run)),
+    ..Row::DEFAULT
+};
+
+fn own_flags() -> Vec<Arg> {
+    vec![
+        text(
+            "data-dir",
+            "new member's data directory; must be empty or absent",
+        ),
+        text("wal-dir", "new member's WAL directory, if separate"),
+        text(
+            "snapshot",
+            "write a file for `etcdutl snapshot restore` instead of a data directory",
+        )
+        .value_name("FILE"),
+        text("name", "new member's name").default_value("default"),
+        text(
+            "initial-cluster",
+            "all members of the new cluster, as NAME=PEER-URL,... (default: only this one)",
+        )
+        .value_name("LIST"),
+        text(
+            "initial-advertise-peer-urls",
+            "this member's peer URLs (default: those in --initial-cluster, or \
+             http://localhost:2380)",
+        ),
+        text("initial-cluster-token", "token of the new cluster").default_value("etcd-cluster"),
+        unsigned(
+            "bump-revision",
+            "add N to the revision and compact, so that caching clients reload; 0 keeps the \
+             history. The default is added as often as needed to pass all timelines",
+        )
+        .default_value("1000000000"),
+        switch(
+            "dry-run",
+            "show the plan and test the key, but write nothing",
+        ),
+    ]
 }
 
 fn members(given: &ArgMatches) -> Result<(Vec<Member>, u64), String> {
@@ -75,7 +133,7 @@ fn target(given: &ArgMatches, flag: &str) -> Result<Option<PathBuf>, CommandErro
     Err(CommandError::bad_args(format!("--{flag}: {why}")))
 }
 
-pub(super) fn run(given: &ArgMatches) -> Result<(), CommandError> {
+fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let path = |flag| target(given, flag);
     let (wish, bump) = (source::wish(given)?, given.unsigned("bump-revision"));
     if bump > BUMP_MAX {

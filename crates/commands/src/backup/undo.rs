@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use backup::{Inventory, Point, Restored, Store as _, Target, Wish};
-use clap::{ArgMatches, Command};
+use clap::{Arg, ArgMatches};
 use cli::flags::{Given as _, switch};
 use cli::{CommandError, Progress, harmless, say};
 use ctl::session::Session;
@@ -28,6 +28,7 @@ use self::selection::{Selection, Span};
 use super::changes::{Change, Cluster, Moment, Pages, Spool};
 use super::scratch::Scratch;
 use super::source::{self, Source};
+use crate::table::{Action, Connection, Row};
 
 /// Changes of each kind that are shown before the question.
 const SHOWN_MAX: u64 = 20;
@@ -38,23 +39,63 @@ const LEASES_MAX: usize = 100_000;
 /// Time for which the newest changes are waited for.
 const UPLOAD_MAX: Duration = Duration::from_secs(3);
 
-pub(super) fn command() -> Command {
-    Command::new("undo")
-        .about("Puts the selected keys back as they were, in the running cluster")
-        .override_usage(
-            "quorate backup undo {--prefix PREFIX | --exact-key KEY | --kubernetes-namespace NAME}... {--from URL --at TIME | --revision N} [flags]",
-        )
-.args(selection::flags()).args(kubernetes::flags()).args([
-switch("only-deleted", "restore deleted keys, and change no existing key"),
-            switch("keep-new", "keep the keys that did not exist then"),
-            switch("dry-run", "show all that would change, and change nothing"),
-            switch("yes", "do not ask").short('y'),
-            switch("other-cluster", "allow backups of another cluster"),
-        ])
-        .after_help("--revision needs no backups as long as the cluster has not compacted it.")
+pub(super) const ROW: Row = Row {
+    name: "undo",
+    summary: "Revert selected keys in a running cluster",
+    usage: "SELECTION {--from URL --at TIME | --revision N} [flags]",
+    description: "\
+Reverts v3 keys to an earlier point with ordinary transactions. Select the keys with `--prefix`,
+`--exact-key`, `--kubernetes-namespace` or `--all-keys`. The command shows the changes and asks
+for confirmation. It skips any key that changes in the meantime.
+
+`--revision` needs no backups as long as the cluster has not compacted that revision.",
+    flags,
+    connection: Connection::Used(&["command-timeout"]),
+    examples: &[
+        (
+            "Revert a prefix",
+            "quorate backup undo --prefix /app/ --from s3://backups/prod --at \"10 minutes ago\"",
+        ),
+        (
+            "Preview the recovery of deleted keys",
+            "quorate backup undo --prefix /app/ --revision 4200 --only-deleted --dry-run",
+        ),
+    ],
+    exit_statuses: &[
+        (0, "Success, or nothing to change"),
+        (
+            1,
+            "The undo failed, is incomplete or was declined, or a flag is invalid",
+        ),
+        (2, "Cannot log in"),
+        (128, "Invalid or conflicting arguments"),
+    ],
+    action: Action::Run(|call| super::checked(call, run)),
+    ..Row::DEFAULT
+};
+
+fn flags() -> Vec<Arg> {
+    let own = [
+        switch(
+            "only-deleted",
+            "restore deleted keys, and change no existing key",
+        ),
+        switch("keep-new", "keep keys that were created after that point"),
+        switch("dry-run", "list all changes without applying them"),
+        switch("yes", "do not ask for confirmation").short('y'),
+        switch("other-cluster", "allow backups of another cluster"),
+    ];
+    [
+        &selection::flags()[..],
+        &kubernetes::flags(),
+        &super::point_flags(),
+        &super::source_flags(),
+        &own,
+    ]
+    .concat()
 }
 
-pub(super) fn run(given: &ArgMatches) -> Result<(), CommandError> {
+fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let wish = source::wish(given)?;
     if wish.target == Target::Newest {
         return Err(CommandError::bad_args(

@@ -3,22 +3,41 @@
 use std::sync::Arc;
 
 use backup::{Failure, Refusal, Site};
-use clap::{ArgMatches, Command};
+use clap::ArgMatches;
 use cli::{CommandError, say};
 use storage::disk::OsDiskUnsynced;
 
 use super::scratch::Scratch;
 use super::source::{self, Source, progress};
 use super::times::show;
+use crate::table::{Action, Connection, Row};
 
-pub(super) fn command() -> Command {
-    Command::new("verify")
-        .about("Restores all backups in a temporary directory, and compares them with the live data's hashes")
-        .override_usage("quorate backup verify --from URL [flags]")
-        .after_help("It needs room for the data in $TMPDIR or /var/tmp. The exit status is 0 only if all is proven, of each copy.")
-}
+pub(super) const ROW: Row = Row {
+    name: "verify",
+    summary: "Test that the backups restore correctly",
+    usage: "--from URL [flags]",
+    description: "\
+Restores every backup to a temporary directory and compares the result with the hashes that were
+recorded from the live data. It needs free space for the data in `$TMPDIR` or `/var/tmp`.",
+    flags: super::source_flags,
+    connection: Connection::Unused(&[]),
+    examples: &[(
+        "Run a restore test of encrypted backups",
+        "quorate backup verify --from s3://backups/prod --identity key.txt",
+    )],
+    exit_statuses: &[
+        (0, "Every backup in every copy was verified"),
+        (
+            1,
+            "A backup is corrupt or cannot be verified, or a flag is invalid",
+        ),
+        (128, "Invalid or conflicting arguments"),
+    ],
+    action: Action::Run(|call| super::checked(call, run)),
+    ..Row::DEFAULT
+};
 
-pub(super) fn run(given: &ArgMatches) -> Result<(), CommandError> {
+fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let (all, urls) = (Source::open(given)?, source::urls(given));
     let (scratch, wanted) = (Scratch::temporary()?, source::line(given));
     if let [_] = urls[..] {

@@ -1,16 +1,14 @@
 //! The client's side of `quorate rejoin`: its arguments, and its calls to the cluster.
 //!
-//! The binary decides the steps, because it also runs the member. Each call here blocks, and may be
-//! repeated after an interruption.
+//! Each call blocks, and may be repeated after an interruption.
 
 use std::ffi::OsString;
-use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use clap::{Arg, ArgMatches, Command};
+use clap::{Arg, ArgMatches};
+use cli::CommandError;
 use cli::flags::{self, Given as _};
 use cli::line::{Line, Syntax};
-use cli::{CommandError, usage};
 use client::{Endpoint, Error, TlsOptions};
 use ctl::promotion::{Probe, Promotion};
 use ctl::quorum::Listing;
@@ -37,105 +35,41 @@ const OF_ETCDCTL: [&str; 8] = [
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_millis(200);
 
-const HELP: &str = "\
-Brings back a member whose data is lost: removes it from its cluster, adds it as a learner, runs it
-until it has caught up, promotes it and stops it. After an interruption, run the command again.
-
-The member's options are flags and ETCD_* variables, as for a start. Without any they are read from
-FILE, or from the file of etcd.service, as by `quorate check-config`.
-
-Exit codes: 0 the member votes again, 1 refused or failed, 2 wrong arguments, 3 the member is a
-learner: start it, and run the command again.";
-
-/// The command with its own flags, for completion and the manual page.
-pub(crate) fn command() -> Command {
-    let flags = session::flags().into_iter().filter(is_taken);
-    own_command().args(flags.map(|flag| flag.global(false)))
+pub(crate) fn flags() -> Vec<Arg> {
+    let mut flags = vec![
+        flags::list(
+            "cluster-endpoints",
+            "client URLs of other members (default: ask the members in --initial-cluster)",
+        )
+        .long("endpoints"),
+        flags::switch(
+            "set-aside",
+            "move existing data to aside.N in the data directory, instead of refusing to run",
+        ),
+    ];
+    let shared = session::flags().into_iter().map(|flag| flag.global(false));
+    flags.extend(shared.filter(|flag| OF_ETCDCTL.contains(&flag.get_id().as_str())));
+    flags
 }
 
-fn own_command() -> Command {
-    Command::new("rejoin")
-        .about("Brings back a member whose data is lost")
-        .override_usage("quorate rejoin [flags] [FILE | options of the member]")
-        .after_help(HELP)
-        .args([
-            flags::list(
-                "cluster-endpoints",
-                "client URLs of other members (default: as the members in --initial-cluster list them)",
-            )
-            .long("endpoints"),
-            flags::switch(
-                "set-aside",
-                "move the member's data to aside.N in its directory, instead of refusing it",
-            ),
-        ])
-}
-
-fn is_taken(flag: &Arg) -> bool {
-    OF_ETCDCTL.contains(&flag.get_id().as_str())
-}
-
-/// The arguments of the command.
+/// The values of [`flags()`].
 pub(crate) struct Arguments {
-    /// The words that belong to the member's configuration.
-    pub(crate) member: Vec<String>,
     pub(crate) endpoints: Vec<String>,
     pub(crate) sets_aside: bool,
     session: Session,
 }
 
 impl Arguments {
-    /// Reads the words after `rejoin`. Certificates and the user also come from the variables and
-    /// the defaults of `etcdctl`. The endpoints never do: they may name another cluster.
-    ///
-    /// # Errors
-    /// The help or a mistake is printed, and the process should end so.
-    pub(crate) fn read(args: &[String]) -> Result<Arguments, ExitCode> {
-        match Arguments::parse(args) {
-            Ok(Some(arguments)) => Ok(arguments),
-            Ok(None) => Err(ExitCode::SUCCESS),
-            Err(mistake) => Err(cli::end(Err(mistake.with_code(2)))),
-        }
-    }
-
-    fn parse(args: &[String]) -> Result<Option<Arguments>, CommandError> {
-        let (own, member) = split(args);
-        let table = || Command::new("quorate").subcommand(command());
-        let Some(given) = usage::parse(&mut Line::read(table(), Syntax::Cobra, &own), &[])? else {
-            return Ok(None);
-        };
-        let (_, given) = crate::chosen(&given);
+    /// Certificates and the user also come from the variables and defaults of `etcdctl`. The
+    /// endpoints never do: they may name another cluster.
+    pub(crate) fn new(given: &ArgMatches) -> Result<Arguments, CommandError> {
         let endpoints = given.list("cluster-endpoints").into_iter();
-        Ok(Some(Arguments {
-            member,
+        Ok(Arguments {
             endpoints: endpoints.map(str::to_owned).collect(),
             sets_aside: given.is_on("set-aside"),
             session: session_of(given)?,
-        }))
+        })
     }
-}
-
-/// Sorts the words into those of this command, after its name, and those of the member.
-fn split(args: &[String]) -> (Vec<OsString>, Vec<String>) {
-    let command = command().arg(flags::help());
-    let (mut own, mut member) = (vec![OsString::from("rejoin")], Vec::new());
-    let mut words = args.iter();
-    while let Some(word) = words.next() {
-        let body = word.trim_start_matches('-');
-        let name = body.split('=').next().filter(|_| word.starts_with('-'));
-        let mut flags = command.get_arguments();
-        match flags.find(|flag| name.is_some() && flag.get_long() == name) {
-            Some(flag) => {
-                own.push(format!("--{body}").into());
-                if !word.contains('=') && !flags::is_switch(flag) {
-                    own.extend(words.next().map(OsString::from));
-                }
-            }
-            None if word == "-h" => own.push(word.into()),
-            None => member.push(word.clone()),
-        }
-    }
-    (own, member)
 }
 
 /// The session that `etcdctl` would have with the flags of [`OF_ETCDCTL`].
@@ -152,7 +86,7 @@ fn session_of(given: &ArgMatches) -> Result<Session, CommandError> {
     session::apply_environment(&mut line, known)?;
     // The last value counts, and no default may look for another cluster.
     line.set("discovery-srv".to_owned(), OsString::new());
-    let mut session = Session::new(crate::chosen(&line.matches()?).1)?;
+    let mut session = Session::new(&line.matches()?)?;
     // The process moves to the working directory of the member's service.
     if let Some(tls) = &mut session.options.tls {
         let pair = tls.certificate.iter_mut().flat_map(|(a, b)| [a, b]);
@@ -304,32 +238,6 @@ impl Cluster {
                 }
                 Err(why) => return Err(cause(&why)),
             }
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_words_of_the_member_stay_as_they_are() {
-        let line = "--name user --user root:x -key=k --set-aside --key-file f -endpoints a,b";
-        let words: Vec<_> = line.split(' ').map(str::to_owned).collect();
-        let (own, member) = split(&words);
-        let own = own.join(" ".as_ref());
-        assert_eq!(
-            own,
-            "rejoin --user root:x --key=k --set-aside --endpoints a,b"
-        );
-        assert_eq!(member.join(" "), "--name user --key-file f");
-    }
-
-    #[test]
-    fn no_flag_hides_an_option_of_a_member() {
-        for flag in command().get_arguments() {
-            let mut options = config::current_options();
-            assert!(!options.any(|(name, ..)| Some(name) == flag.get_long()));
         }
     }
 }

@@ -7,7 +7,8 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 
-use config::Config;
+use cli::{CommandError, say};
+use config::{Config, Env};
 use ctl::promotion::Progress;
 use lifecycle::{End, StartError, rejoin as steps};
 use logging::{Level, LogConfig, Logger};
@@ -36,6 +37,20 @@ pub(crate) struct Learner<'a> {
 }
 
 impl Place {
+    /// Reads the member's options from `args` and variables, or else from its service's file.
+    pub(crate) fn find(args: &[String]) -> Result<Place, CommandError> {
+        let unit = Unit::find();
+        let service = unit.as_ref().map(Unit::options).unwrap_or_default();
+        let read = config::read_for_tool(args, &Env::of_this_process(), &service);
+        let (config, file) = read.map_err(|exit| {
+            exit.act();
+            CommandError::bare("", exit.code)
+        })?;
+        let unit = unit.filter(|unit| file.as_ref().is_some_and(|file| unit.reads(file)));
+        file.inspect(|file| say!("The member's options are those in {file}."));
+        Ok(Place::enter(config, unit)?)
+    }
+
     /// Moves to the service's working directory. Root takes the user of the service, or without one
     /// the owner of the data directory.
     pub(crate) fn enter(config: Config, unit: Option<Unit>) -> Result<Place, String> {

@@ -69,7 +69,8 @@ impl Child {
             } else {
                 126
             };
-            CommandError::from(cli::os_error("cannot run", program.as_ref(), &why)).with_code(code)
+            CommandError::from(cli::path_error("cannot run", program.as_ref(), &why))
+                .with_code(code)
         });
         self.process = Some(started?);
         Ok(())

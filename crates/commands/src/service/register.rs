@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 
-use clap::{ArgMatches, Command};
+use clap::{Arg, ArgMatches};
 use cli::CommandError;
 use cli::flags::{self, Given as _};
 use ctl::session::Session;
@@ -10,17 +10,44 @@ use services::Source;
 use services::register::{FIELDS, Registrar, Registration};
 
 use super::child::Child;
+use crate::runtime::with_log;
+use crate::table::{Action, Connection, Row};
 
-const USAGE: &str = "quorate service register NAME HOST:PORT [flags] [-- COMMAND ARGUMENT...]";
+pub(super) const ROW: Row = Row {
+    name: "register",
+    summary: "Register a service instance and check its health",
+    usage: "NAME HOST:PORT [flags] [-- COMMAND ARGUMENT...]",
+    description: "\
+Keeps an instance registered until this process is interrupted, and registers it again after a
+cluster outage. With a COMMAND, the registration lasts as long as that command: signals are
+forwarded to it, and its exit status is returned.",
+    flags,
+    connection: Connection::Used(&[]),
+    examples: &[
+        (
+            "Register a server while it runs and passes its health check",
+            "quorate service register web 10.0.0.7:8080 \\\n    \
+             --check http://10.0.0.7:8080/health -- ./my-server",
+        ),
+        (
+            "Register a database that is already running",
+            "quorate service register db 10.0.0.8:5432 --check tcp://10.0.0.8:5432",
+        ),
+    ],
+    exit_statuses: &[
+        (0, "Stopped by a signal, or COMMAND succeeded"),
+        (1, "The cluster rejected the user, or a flag is invalid"),
+        (2, "No endpoints"),
+        (126, "COMMAND cannot be executed"),
+        (127, "COMMAND was not found"),
+        (128, "Invalid or conflicting arguments"),
+    ],
+    action: Action::Run(|call| with_log(run(call.given, call.words))),
+    ..Row::DEFAULT
+};
 
-const HELP: &str = "\
-It registers again after an outage. With a command it lasts as long as the command, passes signals on to
-it, and ends with its exit code. Without one it lasts until it is interrupted.
-
-  quorate service register web 10.0.0.7:8080 --check http://10.0.0.7:8080/health -- ./my-server";
-
-pub(super) fn command() -> Command {
-    let flags = FIELDS
+fn flags() -> Vec<Arg> {
+    let fields = FIELDS
         .iter()
         .map(|field| match (field.kind, field.default) {
             ("bool", _) => flags::switch(field.name, field.help),
@@ -30,22 +57,21 @@ pub(super) fn command() -> Command {
                 .value_name(kind)
                 .default_value(default),
         });
-    Command::new("register")
-        .about("Registers an instance of a service, and checks its health")
-        .override_usage(USAGE)
-        .after_help(HELP)
-        .arg(flags::rest())
-        .arg(super::prefix_flag())
-        .args(flags)
+    fields
+        .chain([flags::rest(), super::prefix_flag()])
+        .collect()
 }
 
 /// `words` are all arguments: only they show where `--` stands.
-pub(super) async fn run(given: &ArgMatches, words: &[OsString]) -> Result<(), CommandError> {
+async fn run(given: &ArgMatches, words: &[OsString]) -> Result<(), CommandError> {
     let dashes = words.iter().position(|word| word == "--");
     let program = dashes.map_or(&[][..], |at| &words[at + 1..]);
     let args = given.args();
     let [name, address] = &args[..args.len().saturating_sub(program.len())] else {
-        return Err(CommandError::bad_args(format!("usage: {USAGE}")));
+        return Err(CommandError::bad_args(format!(
+            "usage: quorate service register {}",
+            ROW.usage
+        )));
     };
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let mut pairs = vec![

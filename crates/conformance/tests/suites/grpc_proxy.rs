@@ -5,6 +5,7 @@ mod streams;
 mod watches;
 
 use std::net::SocketAddr;
+use std::os::unix::process::CommandExt as _;
 use std::time::Duration;
 
 use conformance::certs::Ask;
@@ -268,9 +269,15 @@ fn every_flag_of_etcd_is_there_with_its_type_and_default() {
         need!(SUITE, programs::quorate()),
         need!(SUITE, programs::etcd_reference()),
     );
-    let flags = |program| -> Vec<String> {
-        let (status, help) = launch(program, "--help");
-        assert_eq!(status, 0);
+    let flags = |program: &Program| -> Vec<String> {
+        let mut command = std::process::Command::new(&program.path);
+        let done = command
+            .arg0("etcd")
+            .args(["grpc-proxy", "start", "--help"])
+            .output()
+            .expect("it runs");
+        assert!(done.status.success());
+        let help = String::from_utf8_lossy(&done.stdout);
         let flag = |line: &str| {
             let name = line.trim().strip_prefix("--")?.split("  ").next()?;
             let default = line

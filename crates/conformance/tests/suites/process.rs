@@ -43,8 +43,11 @@ fn version_is_four_lines_on_standard_output_and_exit_0() {
 fn help_lists_the_flags_and_exits_0() {
     let suite = "process: --help";
     let program = need!(suite, programs::quorate());
-    for flag in ["--help", "-h"] {
-        let ended = Launch::new(&program).bare().flags([flag]).run_to_end();
+    for flag in ["help server", "server --help", "server -h"] {
+        let ended = Launch::new(&program)
+            .bare()
+            .flags(flag.split(' '))
+            .run_to_end();
         assert_eq!(ended.shell_status(), 0, "{ended:?}");
         for name in [
             "--data-dir",
@@ -65,7 +68,7 @@ const REFUSED: &[(&[&str], i32, &str)] = &[
     (&["member", "list"], 1, "Run: quorate etcdctl member list"),
     (&["user", "list"], 1, "Run: quorate etcdctl user list"),
     (&["--max-txn-ops=many"], 2, "max-txn-ops"),
-    (&["stray"], 1, "is not a valid flag"),
+    (&["--name=a", "stray"], 1, "is not a valid flag"),
     (
         &["--heartbeat-interval=0"],
         1,

@@ -3,6 +3,7 @@
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::os::unix::process::CommandExt as _;
 use std::time::Duration;
 
 use conformance::certs::Ask;
@@ -154,6 +155,7 @@ fn mistakes_of_the_gateway_end_as_etcds() {
     ] {
         let run = |program: &programs::Program| {
             let output = std::process::Command::new(&program.path)
+                .arg0("etcd")
                 .args(flags)
                 .output();
             let output = output.expect("it runs");

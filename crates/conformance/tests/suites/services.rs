@@ -352,7 +352,7 @@ fn an_agent_catches_up_after_a_compaction_of_what_it_has_missed() {
 
 #[test]
 fn the_help_names_the_options() {
-    let help = output(&need!("services", programs::quorate()), "--help");
+    let help = output(&need!("services", programs::quorate()), "help server");
     assert!(
         help.contains("--listen-dns") && help.contains("--services-user"),
         "{help}"

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cli::{CommandError, os_error};
+use cli::{CommandError, path_error};
 use state::{Params, State};
 use storage::catalog::Catalog;
 use storage::datadir::{self, DataDir, Layout, Permissions};
@@ -34,10 +34,10 @@ fn defragment(data_dir: &Path, timeout: Duration) -> Result<(), String> {
     let layout = Layout::new(data_dir, None);
     let store = layout.store_dir();
     let is_etcds = layout.is_etcds(&OsDisk);
-    if is_etcds.map_err(|error| os_error("stat", data_dir, &error))? {
+    if is_etcds.map_err(|error| path_error("stat", data_dir, &error))? {
         return Err("it is the data of an etcd member; use etcd's own tool".to_owned());
     }
-    std::fs::metadata(&store).map_err(|error| os_error("stat", &store, &error))?;
+    std::fs::metadata(&store).map_err(|error| path_error("stat", &store, &error))?;
     let text = |fault: Fault| fault.to_string();
     let held = acquire(&layout, timeout).map_err(text)?;
     assert_eq!(

@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 
-use cli::{CommandError, Progress, os_error, say};
+use cli::{CommandError, Progress, path_error, say};
 use migrate::Source;
 use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
@@ -17,7 +17,7 @@ use storage::human;
 /// Goes on as the owner of the member, if this is root. The service must be able to use the new files.
 pub(super) fn become_owner(layout: &Layout) -> Result<(), String> {
     let dir = layout.member_dir();
-    let owner = std::fs::metadata(&dir).map_err(|why| os_error("stat", &dir, &why))?;
+    let owner = std::fs::metadata(&dir).map_err(|why| path_error("stat", &dir, &why))?;
     if !geteuid().is_root() || owner.uid() == 0 {
         return Ok(());
     }

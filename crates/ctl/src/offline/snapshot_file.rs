@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cli::os_error;
+use cli::path_error;
 use sha2::{Digest, Sha256};
 use storage::bolt::{Entry, Reader};
 use storage::datadir::Layout;
@@ -32,7 +32,7 @@ const CONTAINERS: [(usize, &[u8], &str, &str); 8] = [
 /// The error for a missing snapshot. If `path` is etcd's backend file in a data directory of Quorate,
 /// it says how to recover from that directory.
 pub(crate) fn not_found(operation: &str, path: &Path, error: &std::io::Error) -> String {
-    let text = os_error(operation, path, error);
+    let text = path_error(operation, path, error);
     let path = std::path::absolute(path).unwrap_or_default();
     let dir = path.ancestors().nth(3).filter(|dir| {
         path.ends_with("member/snap/db") && Layout::new(dir, None).store_dir().exists()
@@ -58,7 +58,7 @@ pub(crate) struct SnapshotFile {
 impl SnapshotFile {
     /// Opens a backend file, with or without a hash at its end.
     pub(crate) fn open(path: &Path) -> Result<SnapshotFile, String> {
-        let wrong = |error: &std::io::Error| os_error("open", path, error);
+        let wrong = |error: &std::io::Error| path_error("open", path, error);
         // `Disk` follows no symbolic links, but an operator's path may well be one ("latest.db").
         let real = path
             .canonicalize()
@@ -103,7 +103,7 @@ impl SnapshotFile {
         }
         let read = |at: u64, buffer: &mut [u8]| {
             read_exact_at(&*self.file, at, buffer)
-                .map_err(|error| os_error("read", &self.path, &error))
+                .map_err(|error| path_error("read", &self.path, &error))
         };
         let mut expected = [0; HASH_BYTES as usize];
         read(self.len, &mut expected)?;

@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 
-use cli::{CommandError, os_error};
+use cli::{CommandError, path_error};
 use migrate::Source;
 use state::version::Version;
 use storage::bolt::{Entry, Planner, Reader};
@@ -35,7 +35,7 @@ pub(crate) fn run(data_dir: &Path, target: &str, force: bool) -> Result<(), Comm
         return super::rollback::back(&layout, target);
     }
     let path = etcd::backend_path(&layout.etcds_dir());
-    std::fs::metadata(&path).map_err(|why| os_error("stat", &path, &why))?;
+    std::fs::metadata(&path).map_err(|why| path_error("stat", &path, &why))?;
     super::rollback::become_owner(&layout)?;
     let _locked = Switch::lock(Arc::new(OsDisk), layout.clone())?;
     let source = Source::read(&OsDisk, &layout)?;

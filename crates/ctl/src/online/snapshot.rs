@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{ArgMatches, Command};
 use cli::flags::{Given as _, rest};
-use cli::{CommandError, EXIT_INTERRUPTED, os_error, say};
+use cli::{CommandError, EXIT_INTERRUPTED, path_error, say};
 use proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use proto::methods::Method;
 
@@ -85,7 +85,7 @@ async fn save(session: &Session, path: &Path) -> Result<String, CommandError> {
         interrupted(format!(
             "could not {doing} {} ({})",
             at.display(),
-            os_error(doing, at, why)
+            path_error(doing, at, why)
         ))
     };
     let mut file = File::options()

@@ -1,7 +1,6 @@
 //! Results of the offline tools: one row of columns. Source: upstream `etcdutl/etcdutl/printer*.go`.
 
-use cli::CommandError;
-use cli::say;
+use cli::{CommandError, say};
 
 /// One printed value, with its name for people, its names for programs, and its forms.
 pub(crate) struct Column {

@@ -4,12 +4,10 @@
 //! goes to one server, chosen by [`servers::Servers`]. Source: upstream
 //! `server/etcdmain/gateway.go`, `server/proxy/tcpproxy/userspace.go`.
 
-mod options;
 mod servers;
 
 use std::convert::Infallible;
-use std::io::{Write as _, stdout};
-use std::process::ExitCode;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,7 +20,6 @@ use transport::go_errors;
 use transport::listen::{self, Listener, SocketOptions};
 use transport::url::Url;
 
-use options::{Options, Parsed};
 use servers::{Server, Servers};
 
 /// Time limit for connecting to a server. etcd waits for the kernel, which takes minutes when a
@@ -32,40 +29,31 @@ pub(crate) const CONNECT_MAX: Duration = Duration::from_secs(5);
 /// Rest of a server that has failed, where no option says it.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 
-/// Runs the gateway until a signal ends the process. `args` are those after the word `gateway`.
-pub fn run(args: &[String]) -> ExitCode {
-    let options = match options::parse(args) {
-        Parsed::Start(options) => options,
-        Parsed::Help(text) => {
-            // The reader may have gone, as `head` does.
-            let _ = write!(stdout(), "{text}");
-            return ExitCode::SUCCESS;
-        }
-        Parsed::Wrong(text) => {
-            eprint!("{text}");
-            return ExitCode::FAILURE;
-        }
-    };
-    match Logger::open(&LogConfig::default()) {
-        Ok(log) => log.install(),
-        Err(why) => {
-            eprintln!("cannot open the log: {why}");
-            return ExitCode::FAILURE;
-        }
-    };
+/// Flags of `gateway start`.
+#[derive(Clone, Debug)]
+pub struct Options {
+    pub listen_addr: String,
+    pub discovery_srv: String,
+    pub discovery_srv_name: String,
+    pub insecure_discovery: bool,
+    pub trusted_ca_file: Option<PathBuf>,
+    pub endpoints: Vec<String>,
+    pub retry_delay: Duration,
+}
+
+/// Runs the gateway until a signal ends the process.
+pub fn run(options: Options) -> Result<Infallible, String> {
+    let log = Logger::open(&LogConfig::default());
+    log.map_err(|why| format!("cannot open the log: {why}"))?
+        .install();
     let command_line: Vec<String> = std::env::args().collect();
     logging::note(&Note::new(Level::Info, "Running: ").with("args", command_line));
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build();
-    let ended = match runtime {
-        Ok(runtime) => runtime.block_on(serve(options)),
-        Err(why) => Err(format!("no event loop: {why}")),
-    };
-    let Err(why) = ended;
-    // As in etcd, where scripts read it from standard output.
-    let _ = writeln!(stdout(), "{why}");
-    ExitCode::FAILURE
+    runtime
+        .map_err(|why| format!("cannot start the event loop: {why}"))?
+        .block_on(serve(options))
 }
 
 /// Serves for ever.

@@ -20,9 +20,7 @@ mod shared;
 mod watch;
 
 use std::convert::Infallible;
-use std::io::{Write as _, stdout};
 use std::pin::Pin;
-use std::process::ExitCode;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,7 +39,7 @@ use transport::tls::{Acceptor, Address, Setup, TlsIdentities, not_offered};
 use transport::url::Url;
 use transport::{Protocols, Transport};
 
-use options::{Options, Parsed};
+pub use options::Options;
 
 /// Time that a call waits for a connection to a member.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -66,25 +64,8 @@ struct Proxy {
     metrics: monitoring::Metrics,
 }
 
-/// Runs the proxy until a signal ends the process. `args` are those after the word `grpc-proxy`.
-pub fn run(args: &[String]) -> ExitCode {
-    let why = match options::parse(args) {
-        Parsed::Start(options) => {
-            let Err(why) = start(*options);
-            why
-        }
-        Parsed::Help(text) => {
-            // The reader may have gone, as `head` does.
-            let _ = write!(stdout(), "{text}");
-            return ExitCode::SUCCESS;
-        }
-        Parsed::Wrong(why) => why,
-    };
-    eprintln!("{why}");
-    ExitCode::FAILURE
-}
-
-fn start(options: Options) -> Result<Infallible, String> {
+/// Runs the proxy until a signal ends the process.
+pub fn run(options: Options) -> Result<Infallible, String> {
     let log = Logger::open(&LogConfig {
         level: if options.debug {
             Level::Debug

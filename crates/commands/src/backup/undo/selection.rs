@@ -78,7 +78,8 @@ pub(super) fn flags() -> [Arg; 3] {
         repeated(
             "exact-key",
             "select this key; repeatable (--key is the TLS key)",
-        ),
+        )
+        .value_name("KEY"),
         switch("all-keys", "select all v3 keys"),
     ]
 }

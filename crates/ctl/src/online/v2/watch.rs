@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use clap::{Arg, ArgMatches, Command, value_parser};
 use cli::flags::{Given as _, number, rest, switch};
-use cli::{CommandError, os_error, say};
+use cli::{CommandError, path_error, say};
 use http::Method;
 
 use super::keys::path;
@@ -98,7 +98,7 @@ async fn exec_watch(session: &Session, given: &ArgMatches) -> Result<(), Command
             .env("ETCD_WATCH_VALUE", value)
             .spawn();
         let failed =
-            |why| CommandError::bare(os_error("fork/exec", program.as_ref(), &why), BAD_ARGS);
+            |why| CommandError::bare(path_error("fork/exec", program.as_ref(), &why), BAD_ARGS);
         let mut child = child.map_err(failed)?;
         // The next change does not wait for the command.
         std::thread::spawn(move || child.wait());

@@ -1,0 +1,113 @@
+//! Selects a row by the program's name and its arguments, and runs it.
+
+use std::ffi::{OsStr, OsString};
+use std::path::Path;
+use std::process::ExitCode;
+
+use cli::{CommandError, show};
+
+use crate::parse::{Parsed, Parser};
+use crate::table::{self, Action, Invocation, Row};
+use crate::{Allocator, help, server};
+
+/// A link with one of these names runs that command. Under any other name, such as `gateway`, the
+/// program is `quorate`: a new command must not change what a renamed server does.
+const PROGRAM_NAMES: [&str; 8] = [
+    "etcdctl", "etcdutl", "agent", "backup", "console", "migrate", "service", "verify",
+];
+
+/// Under the name `etcd` these words are invalid flags, as they are for etcd.
+const NOT_IN_ETCD: [&str; 3] = ["help", "server", "version"];
+
+/// Runs the command that the program's name or the first argument selects, or else the server.
+pub fn run(program: &OsStr, args: &[OsString], allocator: Allocator) -> ExitCode {
+    let program = Path::new(program)
+        .file_name()
+        .unwrap_or_default()
+        .to_string_lossy();
+    if let Some(row) = table::find(&program).filter(|row| PROGRAM_NAMES.contains(&row.name)) {
+        return run_row(row, args, false, allocator);
+    }
+    let is_etcd = program.starts_with("etcd");
+    let Some(first) = args.first().map(|word| word.to_string_lossy()) else {
+        return server::run(&[], allocator);
+    };
+    match table::find(&first).filter(|row| !(is_etcd && NOT_IN_ETCD.contains(&row.name))) {
+        Some(row) => run_row(row, &args[1..], is_etcd, allocator),
+        None if !is_etcd && asks_for_help(args) => run_row(&help::ROW, &[], false, allocator),
+        None if is_etcd || first.starts_with('-') => server::run(&texts(args), allocator),
+        None => cli::end(Err(unknown_command(&texts(args)))),
+    }
+}
+
+fn run_row(row: &'static Row, words: &[OsString], is_etcd: bool, allocator: Allocator) -> ExitCode {
+    cli::end(match row.action {
+        Action::Tool(_, run) => run(words),
+        Action::Server if !asks_for_help(words) => return server::run(&texts(words), allocator),
+        Action::Server => help::print(&[row.name.to_owned()]),
+        _ => parse_and_run(row, words, is_etcd, allocator),
+    })
+}
+
+fn parse_and_run(
+    row: &'static Row,
+    words: &[OsString],
+    is_etcd: bool,
+    allocator: Allocator,
+) -> Result<(), CommandError> {
+    let mut parser = Parser::new(row, words, is_etcd);
+    let parsed = parser.apply_environment().and_then(|()| parser.parse());
+    match (
+        parsed.map_err(|why| why.with_code(row.usage_status))?,
+        &parser.selected().action,
+    ) {
+        (Parsed::Help(text), _) => {
+            show!("{text}");
+            Ok(())
+        }
+        (Parsed::Run(given), Action::Run(run)) => run(&Invocation {
+            given: &given,
+            line: &parser.line,
+            words,
+            server_args: &parser.server_args,
+            allocator,
+        }),
+        (Parsed::Run(_), _) => unreachable!("a group without a subcommand does not parse"),
+    }
+}
+
+fn asks_for_help(args: &[OsString]) -> bool {
+    args.first()
+        .is_some_and(|word| word == "--help" || word == "-help" || word == "-h")
+}
+
+fn texts(args: &[OsString]) -> Vec<String> {
+    args.iter()
+        .map(|arg| arg.to_string_lossy().into_owned())
+        .collect()
+}
+
+/// The error for a first word that names no row.
+pub(crate) fn unknown_command(args: &[String]) -> CommandError {
+    let hint = config::command_of_a_client;
+    if let Some(hint) = hint(&args[..1]).and(hint(args)) {
+        return CommandError::bare(hint, 1);
+    }
+    let word = args[0].to_lowercase();
+    let distance = |name: &str| match word.len() >= 3 && name.starts_with(&word) {
+        true => usize::from(name != word),
+        false => strsim::osa_distance(&word, name),
+    };
+    let mut near = table::all();
+    near.retain(|(_, row)| distance(row.name) <= (row.name.len() / 3).min(2));
+    let nearest = near.iter().map(|(_, row)| distance(row.name)).min();
+    near.retain(|(_, row)| Some(distance(row.name)) == nearest);
+    let names: Vec<_> = near.iter().map(|(name, _)| format!("'{name}'")).collect();
+    let mut text = format!("unknown command {:?} for \"quorate\"\n", args[0]);
+    if matches!(&*word, "start" | "run") {
+        text += "To start a member, run 'quorate server'.\n";
+    } else if !names.is_empty() {
+        text += &format!("Did you mean {}?\n", names.join(" or "));
+    }
+    (text + "Run 'quorate help' for a list of commands.").into()
+}

@@ -1,0 +1,18 @@
+//! Runs the asynchronous part of a command.
+
+use cli::CommandError;
+
+/// Runs `work` on this thread, with a log on standard error.
+pub(crate) fn with_log(
+    work: impl Future<Output = Result<(), CommandError>>,
+) -> Result<(), CommandError> {
+    let log = logging::Logger::open(&logging::LogConfig::default());
+    log.map_err(|why| format!("cannot open the log: {why}"))?
+        .install();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    runtime
+        .map_err(|why| format!("cannot start the event loop: {why}"))?
+        .block_on(work)
+}
