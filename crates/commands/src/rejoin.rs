@@ -14,6 +14,7 @@
 pub(crate) mod cluster;
 pub(crate) mod local;
 mod plan;
+pub(crate) mod steps;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -23,13 +24,13 @@ use cli::{CommandError, say};
 use client::{TlsOptions, Url};
 use config::Config;
 use ctl::quorum::Listing;
-use lifecycle::rejoin::{self as steps, Found, Peers, Reserved};
 use proto::etcdserverpb::Member;
 
 use crate::table::{Action, Invocation, Row, Syntax};
 use cluster::{Arguments, Cluster, NoListing};
 use local::Place;
 use plan::Step;
+use steps::{Found, Peers, Reserved};
 
 /// The member has caught up, and is still a learner.
 const EXIT_LEARNER: u8 = 3;

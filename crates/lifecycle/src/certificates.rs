@@ -9,7 +9,7 @@ use transport::tls::{Options, Role, Setup, TlsIdentities};
 use transport::url::Url;
 
 /// [`TlsIdentities::load`], with the line of the option in its error.
-pub(super) fn load(
+pub fn load(
     config: &Config,
     clients: &Setup,
     members: &Setup,

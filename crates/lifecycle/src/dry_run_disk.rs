@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 use storage::disk::{Disk, File, Lock, Open, OsDisk, parent_of};
 
-pub(super) struct DryRunDisk {
+pub struct DryRunDisk {
     /// Directories that the service manager would have made before the start.
     prepared: Vec<PathBuf>,
     /// These, and those that a start would have made.
@@ -34,7 +34,7 @@ fn may_write(path: &Path) -> io::Result<()> {
 
 impl DryRunDisk {
     /// A disk on which `directories` appear to exist.
-    pub(crate) fn new(directories: &[PathBuf]) -> Self {
+    pub fn new(directories: &[PathBuf]) -> Self {
         let missing = directories.iter().filter(|path| !path.exists());
         let prepared: Vec<_> = missing.cloned().collect();
         DryRunDisk {
@@ -45,7 +45,7 @@ impl DryRunDisk {
     }
 
     /// Whether another process holds a lock that was asked for.
-    pub(crate) fn is_in_use(&self) -> bool {
+    pub fn is_in_use(&self) -> bool {
         self.is_in_use.load(Ordering::Relaxed)
     }
 

@@ -23,7 +23,6 @@ mod listeners;
 mod neighbours;
 mod preflight;
 mod presence;
-pub mod rejoin;
 mod repair;
 mod running;
 mod settings;
@@ -31,7 +30,9 @@ mod start;
 mod startup;
 mod takeover;
 
+pub use certificates::load as load_certificates;
 pub use control::Control;
+pub use dry_run_disk::DryRunDisk;
 pub use preflight::rehearse;
 pub use running::{End, Remains, Running};
 pub use start::{StartError, start};

@@ -10,10 +10,11 @@ use std::thread::JoinHandle;
 use cli::{CommandError, say};
 use config::{Config, Env};
 use ctl::promotion::Progress;
-use lifecycle::{End, StartError, rejoin as steps};
+use lifecycle::{End, StartError};
 use logging::{Level, LogConfig, Logger};
 use machine::user::User;
 
+use super::steps;
 use crate::signals::Signals;
 use crate::unit::Unit;
 

@@ -3,8 +3,9 @@
 use client::Url;
 use config::Config;
 use ctl::quorum::Listing;
-use lifecycle::rejoin::Found;
 use proto::etcdserverpb::Member;
+
+use super::steps::Found;
 
 /// Where a run begins.
 #[derive(Debug, PartialEq, Eq)]
@@ -159,7 +160,7 @@ fn urls_of(member: &Member) -> impl Iterator<Item = Url> {
 
 #[cfg(test)]
 mod tests {
-    use lifecycle::rejoin::Identity;
+    use storage::wal::Identity;
 
     use super::*;
 

@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use config::{Config, Report};
 use futures_util::future::join_all;
+use lifecycle::DryRunDisk;
 use member::cluster::bootstrap::old_etcd_among;
-pub use member::peer::client::RemoteCluster;
+use member::peer::client::RemoteCluster;
 use member::peer::client::{PeerClient, RequestError};
 use member::peer::dial;
 use state::membership::Member;
@@ -18,12 +19,9 @@ use storage::datadir::{DataDir, Layout, Permissions, State};
 use storage::disk::{self, Disk as _, Lock, OsDisk};
 use storage::etcd;
 use storage::fault::FaultKind;
-pub use storage::wal::Identity;
+use storage::wal::Identity;
 use storage::wal::Wal;
 use transport::tls::{Role, Setup};
-
-use super::certificates;
-use super::dry_run_disk::DryRunDisk;
 
 /// Time limit for the answer of one member.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -33,13 +31,13 @@ const LOCK: &str = "lock";
 
 /// The content of a member's directories.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Found {
+pub(crate) struct Found {
     /// Whether a process holds them.
-    pub is_in_use: bool,
+    pub(crate) is_in_use: bool,
     /// Whether there is anything that keeps a new member from being created.
-    pub has_data: bool,
+    pub(crate) has_data: bool,
     /// The owner of the log, if that can be read.
-    pub identity: Option<Identity>,
+    pub(crate) identity: Option<Identity>,
 }
 
 fn layout(config: &Config) -> Layout {
@@ -50,7 +48,7 @@ fn layout(config: &Config) -> Layout {
 ///
 /// # Errors
 /// This user can't make or write them.
-pub fn inspect(config: &Config) -> Result<Found, String> {
+pub(crate) fn inspect(config: &Config) -> Result<Found, String> {
     let (layout, disk) = (layout(config), Arc::new(DryRunDisk::new(&[])));
     let has_data = match DataDir::acquire(disk.clone(), layout.clone(), Permissions::Warn) {
         Ok(dir) => dir.state() == State::Member,
@@ -75,19 +73,19 @@ pub fn inspect(config: &Config) -> Result<Found, String> {
 }
 
 /// The reasons why a member with `config` would not start once its directories are empty.
-pub fn obstacles(config: &Config) -> Vec<String> {
+pub(crate) fn obstacles(config: &Config) -> Vec<String> {
     // The preflight only pretends to make these.
     let empty = |dir: &Path| dir.join(format!("{ASIDE}0"));
     let mut config = config.clone();
     config.data_dir = empty(&config.data_dir);
     config.wal_dir = config.wal_dir.as_deref().map(empty);
     let mut report = Report::default();
-    super::rehearse(&config, &[], &mut report);
+    lifecycle::rehearse(&config, &[], &mut report);
     report.into_mistakes()
 }
 
 /// Size of the store's files. Those of a snapshot count while they arrive.
-pub fn store_bytes(config: &Config) -> u64 {
+pub(crate) fn store_bytes(config: &Config) -> u64 {
     let files = std::fs::read_dir(layout(config).store_dir());
     let files = files.into_iter().flatten().flatten();
     files
@@ -96,7 +94,7 @@ pub fn store_bytes(config: &Config) -> u64 {
 }
 
 /// The directories, locked against a start and against a second `rejoin`.
-pub struct Reserved {
+pub(crate) struct Reserved {
     layout: Layout,
     _lock: Box<dyn Lock>,
 }
@@ -106,7 +104,7 @@ impl Reserved {
     ///
     /// # Errors
     /// Another process holds it, or the disk refuses.
-    pub fn new(config: &Config) -> Result<Reserved, String> {
+    pub(crate) fn new(config: &Config) -> Result<Reserved, String> {
         let dir = &config.data_dir;
         let made = match dir.exists() {
             true => Ok(()),
@@ -126,7 +124,7 @@ impl Reserved {
     ///
     /// # Errors
     /// The disk refuses. A second call moves the rest.
-    pub fn set_aside(&self) -> Result<Vec<PathBuf>, String> {
+    pub(crate) fn set_aside(&self) -> Result<Vec<PathBuf>, String> {
         let (data_dir, wal_dir) = (self.layout.data_dir(), self.layout.wal_dir());
         let is_free = |name: &String| !data_dir.join(name).exists() && !wal_dir.join(name).exists();
         let name = (1..).map(|number| format!("{ASIDE}{number}")).find(is_free);
@@ -170,19 +168,19 @@ fn move_into(
 
 /// Asks members at their peer URLs, as this member would. Each call blocks, and has connections of
 /// its own.
-pub struct Peers(dial::Dialer);
+pub(crate) struct Peers(dial::Dialer);
 
 impl Peers {
     /// # Errors
     /// The certificates for other members can't be loaded.
-    pub fn new(config: &Config) -> Result<Peers, String> {
+    pub(crate) fn new(config: &Config) -> Result<Peers, String> {
         let members = config.tls(Role::Members);
-        let (tls, _) = certificates::load(config, &Setup::default(), &members)?;
+        let (tls, _) = lifecycle::load_certificates(config, &Setup::default(), &members)?;
         Ok(Peers(dial::to_members(config, tls.members.clone())))
     }
 
     /// The cluster as the member at each URL lists it, or why that member does not answer.
-    pub fn ask(&self, urls: &[String]) -> Vec<Result<RemoteCluster, String>> {
+    pub(crate) fn ask(&self, urls: &[String]) -> Vec<Result<RemoteCluster, String>> {
         let answers = self.run(async |client| {
             join_all(urls.iter().map(|url| client.members(url, TIMEOUT))).await
         });
@@ -196,7 +194,7 @@ impl Peers {
     }
 
     /// The peer URL and the version of a member of etcd in a cluster that knows no learners.
-    pub fn old_etcd(&self, urls: &[String]) -> Option<(String, String)> {
+    pub(crate) fn old_etcd(&self, urls: &[String]) -> Option<(String, String)> {
         let at = |url: &String| Member {
             peer_urls: Some(vec![url.clone()]),
             ..Member::default()
