@@ -35,17 +35,22 @@ impl User {
     pub fn owner_of(path: &Path) -> Option<User> {
         let path = std::path::absolute(path).ok()?;
         let found = path.ancestors().find_map(|path| path.metadata().ok())?;
-        let name = found.uid().to_string();
+        let unnamed = User::with_ids(found.uid(), found.gid(), Vec::new());
         // The user of a container often has no name.
-        User::named(&name).or(Some(User {
-            name,
-            uid: Uid::from_raw(found.uid()),
-            gid: Gid::from_raw(found.gid()),
-            groups: Vec::new(),
-        }))
+        User::named(&unnamed.name).or(Some(unnamed))
     }
 
-    /// Gives this thread the user, for good. Only root may.
+    /// A user that need not be in the system's user database.
+    pub fn with_ids(uid: u32, gid: u32, groups: Vec<Gid>) -> User {
+        User {
+            name: uid.to_string(),
+            uid: Uid::from_raw(uid),
+            gid: Gid::from_raw(gid),
+            groups,
+        }
+    }
+
+    /// Permanently drops this thread's privileges to those of the user. Requires root.
     pub fn enter(&self) -> io::Result<()> {
         set_thread_groups(&self.groups)?;
         set_thread_res_gid(self.gid, self.gid, self.gid)?;

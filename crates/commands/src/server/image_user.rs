@@ -6,8 +6,8 @@
 use std::os::unix::fs::MetadataExt as _;
 
 use config::Config;
-use rustix::process::{Gid, Uid, geteuid, getgroups};
-use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
+use machine::user::User;
+use rustix::process::{geteuid, getgroups};
 
 /// The image sets it to the id of its user and of that user's group.
 const VARIABLE: &str = "QUORATE_IMAGE_USER";
@@ -23,14 +23,13 @@ pub(crate) fn resume(config: &Config) -> Result<(), String> {
     if !geteuid().is_root() || owner.ok() != Some(id) {
         return Ok(());
     }
-    let (uid, gid) = (Uid::from_raw(id), Gid::from_raw(id));
     // A pod's `fsGroup` is among these groups, and may be needed to read its keys.
-    let change = getgroups().and_then(|mut groups| {
-        groups.retain(|group| !group.is_root());
-        set_thread_groups(&groups)?;
-        set_thread_res_gid(gid, gid, gid)?;
-        set_thread_res_uid(uid, uid, uid)
-    });
+    let change = getgroups()
+        .map_err(std::io::Error::from)
+        .and_then(|mut groups| {
+            groups.retain(|group| !group.is_root());
+            User::with_ids(id, id, groups).enter()
+        });
     change.map_err(|why| {
         format!(
             "data directory {}: belongs to the user {id}, and this process cannot become that user ({why}); \

@@ -4,9 +4,9 @@ use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 
 use cli::{CommandError, Progress, path_error, say};
+use machine::user::User;
 use migrate::Source;
-use rustix::process::{Gid, Uid, geteuid};
-use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
+use rustix::process::{Gid, geteuid};
 use state::membership::id_to_hex;
 use state::version::Version;
 use storage::datadir::Layout;
@@ -14,17 +14,15 @@ use storage::datadir::switch::{Owner, Switch};
 use storage::disk::{Disk, OsDisk};
 use storage::human;
 
-/// Goes on as the owner of the member, if this is root. The service must be able to use the new files.
+/// Switches from root to the member's owner, so that the service can use the new files.
 pub(super) fn become_owner(layout: &Layout) -> Result<(), String> {
     let dir = layout.member_dir();
     let owner = std::fs::metadata(&dir).map_err(|why| path_error("stat", &dir, &why))?;
     if !geteuid().is_root() || owner.uid() == 0 {
         return Ok(());
     }
-    let (uid, gid) = (Uid::from_raw(owner.uid()), Gid::from_raw(owner.gid()));
-    set_thread_groups(&[gid])
-        .and_then(|()| set_thread_res_gid(gid, gid, gid))
-        .and_then(|()| set_thread_res_uid(uid, uid, uid))
+    User::with_ids(owner.uid(), owner.gid(), vec![Gid::from_raw(owner.gid())])
+        .enter()
         .map_err(|why| {
             format!(
                 "cannot become user {}, who owns the member: {why}",
