@@ -15,6 +15,9 @@ use super::given::Given;
 use super::table;
 use super::validate::quote_list;
 
+/// Sorted peer URLs by member name.
+type Cluster = BTreeMap<String, Vec<Url>>;
+
 const OPTION: &str = "initial-cluster";
 
 /// Checks what matters only for the bootstrap of a new cluster.
@@ -32,14 +35,8 @@ pub(super) fn bootstrap(config: &Config, resolve: &dyn Fn(&str) -> Option<String
         }
         Some(_) => {}
     }
-    let mut all: Vec<_> = cluster.values().flatten().collect();
-    all.sort();
-    if let Some(twice) = all.windows(2).find(|pair| pair[0] == pair[1]) {
-        let text = format!(
-            "initial cluster {} has duplicate url",
-            show_cluster(cluster)
-        );
-        mistakes.push(Finding::new(OPTION, text).at(twice[0]));
+    if let Some((url, text)) = duplicate_url(cluster) {
+        mistakes.push(Finding::new(OPTION, text).at(url));
     }
     if cluster.is_empty() {
         let text = "initial cluster unset and no discovery endpoints found";
@@ -48,9 +45,46 @@ pub(super) fn bootstrap(config: &Config, resolve: &dyn Fn(&str) -> Option<String
     mistakes
 }
 
+/// Parses and checks `--initial-cluster` for a restore, by the rules of a bootstrap. `advertised`
+/// is the value of `--initial-advertise-peer-urls`, if there is one.
+pub fn initial_cluster(
+    text: &str,
+    name: &str,
+    advertised: Option<&str>,
+) -> Result<Cluster, String> {
+    let advertised = advertised.map(|list| list.split(',').map(Url::parse).collect());
+    let advertised: Option<Vec<Url>> = advertised.transpose()?;
+    let cluster = parse(text).map_err(|(why, _)| why)?;
+    let own = cluster.get(name).ok_or_else(|| not_listed(name))?;
+    if let Some(mut advertised) = advertised {
+        advertised.sort();
+        compare_urls(name, own, &advertised, &crate::resolve)?;
+    }
+    match duplicate_url(&cluster) {
+        Some((_, text)) => Err(text),
+        None => Ok(cluster),
+    }
+}
+
+/// A URL that is listed twice, and etcd's error text.
+fn duplicate_url(cluster: &Cluster) -> Option<(&Url, String)> {
+    let mut all: Vec<_> = cluster.values().flatten().collect();
+    all.sort();
+    let twice = all.windows(2).find(|pair| pair[0] == pair[1])?;
+    let text = format!(
+        "initial cluster {} has duplicate url",
+        show_cluster(cluster)
+    );
+    Some((twice[0], text))
+}
+
+fn not_listed(name: &str) -> String {
+    let name = quote(name);
+    format!("couldn't find local name {name} in the initial cluster configuration")
+}
+
 fn missing_name(config: &Config) -> Finding {
-    let name = quote(&config.name);
-    let text = format!("couldn't find local name {name} in the initial cluster configuration");
+    let text = not_listed(&config.name);
     let list = initial_cluster_text(config.given());
     let is_own = |listed: &str| listed.trim() == config.name;
     if let Some(cause) = space_in_name(&list, &is_own) {
@@ -107,15 +141,21 @@ pub(super) fn initial_cluster_text(given: &Given) -> String {
     }
 }
 
+pub(super) fn read_cluster(text: &str) -> Result<Cluster, Finding> {
+    parse(text).map_err(|(why, cause)| {
+        let text = format!("error setting up initial cluster: {why}");
+        Finding::new(OPTION, text).caused_by(Some(cause))
+    })
+}
+
 /// Parses `name=url,name=url`. A name without a URL gives the error of an empty URL, as in etcd.
-pub(super) fn read_cluster(text: &str) -> Result<BTreeMap<String, Vec<Url>>, Finding> {
-    let mut cluster: BTreeMap<String, Vec<Url>> = BTreeMap::new();
+fn parse(text: &str) -> Result<Cluster, (String, Cause)> {
+    let mut cluster: Cluster = BTreeMap::new();
     for (at, part) in causes::items(text).filter(|(_, part)| !part.is_empty()) {
         let (name, url) = part.split_once('=').unwrap_or((part, ""));
         let url = Url::parse(url).map_err(|why| {
             let (offset, cause) = not_a_member(part);
-            let text = format!("error setting up initial cluster: {why}");
-            Finding::new(OPTION, text).caused_by(Some((at + offset, cause)))
+            (why, (at + offset, cause))
         })?;
         cluster.entry(name.to_owned()).or_default().push(url);
     }
@@ -135,7 +175,7 @@ fn not_a_member(item: &str) -> Cause {
     })
 }
 
-fn show_cluster(cluster: &BTreeMap<String, Vec<Url>>) -> String {
+fn show_cluster(cluster: &Cluster) -> String {
     let mut pairs: Vec<_> = cluster
         .iter()
         .flat_map(|(name, urls)| urls.iter().map(move |url| format!("{name}={url}")))

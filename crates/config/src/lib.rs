@@ -39,7 +39,7 @@ mod tests;
 
 pub use backups::Backups;
 pub use check::{Service, check, read_for_tool};
-pub use cluster::same_urls;
+pub use cluster::{initial_cluster, same_urls};
 pub use discovery::{Discovery, Proxy, ProxyMode, V3};
 pub use effective::{
     Auth, AutoCompaction, Bootstrap, Checks, Config, Console, InitialCheck, Keepalive, Limits,

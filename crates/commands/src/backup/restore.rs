@@ -102,24 +102,17 @@ fn own_flags() -> Vec<Arg> {
 
 fn members(given: &ArgMatches) -> Result<(Vec<Member>, u64), String> {
     let (name, token) = (given.text("name"), given.text("initial-cluster-token"));
-    let (mut cluster, mut urls) = (
-        given.text("initial-cluster").to_owned(),
-        given.text("initial-advertise-peer-urls").to_owned(),
-    );
-    if urls.is_empty() {
-        let pairs = cluster.split(',').filter_map(|pair| pair.split_once('='));
-        let own = pairs
-            .filter(|(other, _)| *other == name)
-            .map(|(_, url)| url.to_owned());
-        urls = own
-            .reduce(|all, url| all + "," + &url)
-            .unwrap_or(PEER_URL.to_owned());
-    }
+    let mut cluster = given.text("initial-cluster").to_owned();
+    let urls = Some(given.text("initial-advertise-peer-urls")).filter(|urls| !urls.is_empty());
     if cluster.is_empty() {
-        let pairs: Vec<_> = urls.split(',').map(|url| format!("{name}={url}")).collect();
+        let pairs: Vec<_> = urls
+            .unwrap_or(PEER_URL)
+            .split(',')
+            .map(|url| format!("{name}={url}"))
+            .collect();
         cluster = pairs.join(",");
     }
-    initial_cluster::members(&cluster, token, name, &urls)
+    initial_cluster::members(&cluster, token, name, urls)
 }
 
 /// The path that a flag gives to write to.

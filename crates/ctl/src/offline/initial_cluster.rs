@@ -1,177 +1,31 @@
-//! The members of the cluster that a restore creates: `--initial-cluster` and
-//! `--initial-advertise-peer-urls`, with etcd's rules and error texts.
-//!
-//! The server applies the same rules to its own flags. Member ids are computed from these URLs, so
-//! both must give the same result.
-//!
-//! Source: upstream `client/pkg/types/urls.go`, `urlsmap.go`; `server/config/config.go`,
-//! `VerifyBootstrap`.
+//! The members of the cluster that a restore creates.
 
-use std::collections::BTreeMap;
-
+use client::Url;
 use state::membership::{self, Member};
 
-/// URLs by member name, sorted.
-type Cluster = BTreeMap<String, Vec<String>>;
-
-/// The members of `cluster`, by ascending id, and the id of the member called `name`. Its URLs in
-/// `cluster` must equal the advertised ones.
+/// The members of `cluster` by ascending ID, and the ID of the member `name`. Its URLs in `cluster`
+/// must equal the advertised ones.
 pub fn members(
     cluster: &str,
     token: &str,
     name: &str,
-    advertised: &str,
+    advertised: Option<&str>,
 ) -> Result<(Vec<Member>, u64), String> {
-    let advertised = urls(&advertised.split(',').collect::<Vec<_>>())?;
-    let cluster = parse(cluster)?;
-    let own = cluster.get(name).ok_or_else(|| {
-        format!("couldn't find local name {name:?} in the initial cluster configuration")
-    })?;
-    compare(name, own, &advertised)?;
-    let mut all: Vec<&String> = cluster.values().flatten().collect();
-    all.sort_unstable();
-    if all.windows(2).any(|pair| pair[0] == pair[1]) {
-        return Err(format!(
-            "initial cluster {} has duplicate url",
-            shown(&cluster)
-        ));
-    }
-    let member = |(name, urls): (&String, &Vec<String>)| Member {
-        id: membership::member_id(urls, token, None),
-        name: name.clone(),
-        peer_urls: Some(urls.clone()),
-        ..Member::default()
+    let member = |(name, urls): (String, Vec<Url>)| {
+        let urls: Vec<_> = urls.iter().map(Url::to_string).collect();
+        Member {
+            id: membership::member_id(&urls, token, None),
+            name,
+            peer_urls: Some(urls),
+            ..Member::default()
+        }
     };
-    let mut members: Vec<Member> = cluster.iter().map(member).collect();
+    let cluster = config::initial_cluster(cluster, name, advertised)?;
+    let mut members: Vec<Member> = cluster.into_iter().map(member).collect();
     members.sort_by_key(|member| member.id);
     let own = members.iter().find(|member| member.name == name);
-    let own = own.expect("it was found above").id;
+    let own = own.expect("the name is listed").id;
     Ok((members, own))
-}
-
-fn parse(text: &str) -> Result<Cluster, String> {
-    let mut named: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for pair in text.split(',').filter(|pair| !pair.is_empty()) {
-        let (name, url) = pair.split_once('=').unwrap_or((pair, ""));
-        named.entry(name).or_default().push(url);
-    }
-    let checked = |(name, given): (&str, Vec<&str>)| Ok((name.to_owned(), urls(&given)?));
-    named.into_iter().map(checked).collect()
-}
-
-/// Checks URLs and sorts them.
-fn urls(given: &[&str]) -> Result<Vec<String>, String> {
-    let mut urls: Vec<String> = given
-        .iter()
-        .map(|url| checked(url))
-        .collect::<Result<_, _>>()?;
-    urls.sort_unstable();
-    Ok(urls)
-}
-
-fn checked(url: &str) -> Result<String, String> {
-    let url = url.trim();
-    let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
-    match scheme {
-        "http" | "https" => {}
-        "unix" | "unixs" if !rest.is_empty() => return Ok(url.to_owned()),
-        _ => {
-            return Err(format!(
-                "URL scheme must be http, https, unix, or unixs: {url}"
-            ));
-        }
-    }
-    let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-    let is_host_port = host.rsplit_once(':').is_some_and(|(name, port)| {
-        let is_bare = !name.contains(':') || (name.starts_with('[') && name.ends_with(']'));
-        is_bare && port.bytes().all(|digit| digit.is_ascii_digit())
-    });
-    if !is_host_port {
-        return Err(format!(
-            "URL address does not have the form \"host:port\": {url}"
-        ));
-    }
-    if !path.is_empty() {
-        return Err(format!("URL must not contain a path: {url}"));
-    }
-    Ok(url.to_owned())
-}
-
-/// Rejects the own member if its URLs in the cluster differ from the advertised ones, even after
-/// its host names are resolved.
-fn compare(name: &str, own: &[String], advertised: &[String]) -> Result<(), String> {
-    let Err(why) = is_same(advertised, own) else {
-        return Ok(());
-    };
-    let lacking = |of: &[String], from: &[String]| -> Vec<String> {
-        of.iter()
-            .filter(|url| !from.contains(url))
-            .cloned()
-            .collect()
-    };
-    let named = |urls: &[String]| {
-        let pairs: Vec<String> = urls.iter().map(|url| format!("{name}={url}")).collect();
-        pairs.join(",")
-    };
-    let missing = lacking(own, advertised);
-    if !missing.is_empty() {
-        return Err(format!(
-            "--initial-cluster has {} but missing from --initial-advertise-peer-urls={} ({why})",
-            named(&missing),
-            advertised.join(",")
-        ));
-    }
-    Err(format!(
-        "--initial-advertise-peer-urls has {} but missing from --initial-cluster={}",
-        lacking(advertised, own).join(","),
-        named(own)
-    ))
-}
-
-/// `Err` describes the difference.
-fn is_same(a: &[String], b: &[String]) -> Result<(), String> {
-    if a.len() != b.len() {
-        let quoted = |urls: &[String]| {
-            let quoted: Vec<String> = urls.iter().map(|url| format!("{url:?}")).collect();
-            quoted.join(" ")
-        };
-        return Err(format!("len([{}]) != len([{}])", quoted(a), quoted(b)));
-    }
-    if a == b {
-        return Ok(());
-    }
-    let resolved = |urls: &[String]| {
-        let mut urls: Vec<String> = urls.iter().map(|url| resolved(url)).collect();
-        urls.sort_unstable();
-        urls
-    };
-    let (a, b) = (resolved(a), resolved(b));
-    match a.iter().zip(&b).find(|(a, b)| a != b) {
-        Some((a, b)) => Err(format!("resolved urls: {a:?} != {b:?}")),
-        None => Ok(()),
-    }
-}
-
-/// The URL with its host name resolved to an address. `localhost` stays a name, as in etcd: it may
-/// mean either of two addresses.
-fn resolved(url: &str) -> String {
-    let address = url
-        .split_once("://")
-        .filter(|(scheme, host)| scheme.starts_with("http") && !host.starts_with("localhost:"))
-        .and_then(|(scheme, host)| Some((scheme, client::first_address(host)?)));
-    match address {
-        Some((scheme, address)) => format!("{scheme}://{address}"),
-        None => url.to_owned(),
-    }
-}
-
-fn shown(cluster: &Cluster) -> String {
-    let mut pairs: Vec<String> = cluster
-        .iter()
-        .flat_map(|(name, urls)| urls.iter().map(move |url| format!("{name}={url}")))
-        .collect();
-    pairs.sort_unstable();
-    pairs.join(",")
 }
 
 #[cfg(test)]
@@ -180,7 +34,7 @@ mod tests {
 
     #[track_caller]
     fn refused(cluster: &str, name: &str, advertised: &str, because: &str) {
-        let why = members(cluster, "t", name, advertised).expect_err("a mistake");
+        let why = members(cluster, "t", name, Some(advertised)).expect_err("a mistake");
         assert_eq!(why, because);
     }
 
@@ -220,7 +74,7 @@ mod tests {
             "x=http://127.0.0.1:1",
             "x",
             "http://127.0.0.1:1,http://127.0.0.1:2",
-            "--initial-advertise-peer-urls has http://127.0.0.1:2 but missing from --initial-cluster=x=http://127.0.0.1:1",
+            "--initial-advertise-peer-urls has http://127.0.0.1:2 but missing from --initial-cluster=x=http://127.0.0.1:1,x=http://127.0.0.1:2",
         );
         refused(
             "x=http://127.0.0.1:1,y=http://127.0.0.1:1",
@@ -231,10 +85,34 @@ mod tests {
     }
 
     #[test]
+    fn a_restore_accepts_the_same_urls_as_the_server() {
+        let own_id = |url: &str| members(&format!("x={url}"), "t", "x", Some(url)).map(|it| it.1);
+        for (url, is_valid) in [
+            ("http://u@127.0.0.1:1", false),
+            ("HTTP://127.0.0.1:1", true),
+        ] {
+            let args = [format!("--initial-cluster=default={url}")];
+            let server = config::read(&args, &config::Env::without_variables());
+            assert_eq!(
+                matches!(server, config::Outcome::Run(..)),
+                is_valid,
+                "{url}"
+            );
+            assert_eq!(own_id(url).is_ok(), is_valid, "{url}");
+        }
+        assert_eq!(own_id("HTTP://127.0.0.1:1"), own_id("http://127.0.0.1:1"));
+    }
+
+    #[test]
     fn members_come_by_id_and_the_own_one_by_its_name() {
         let cluster = "b=http://127.0.0.1:2,a=http://127.0.0.1:1,a=http://127.0.0.1:3";
-        let (members, own) = members(cluster, "t", "a", "http://127.0.0.1:3,http://127.0.0.1:1")
-            .expect("a sound cluster");
+        let (members, own) = members(
+            cluster,
+            "t",
+            "a",
+            Some("http://127.0.0.1:3,http://127.0.0.1:1"),
+        )
+        .expect("a sound cluster");
         assert!(members.windows(2).all(|pair| pair[0].id < pair[1].id));
         let a = members
             .iter()
@@ -250,7 +128,7 @@ mod tests {
                 ][..]
             )
         );
-        let ipv6 = super::members("x=http://[::1]:1", "t", "x", "http://[::1]:1");
+        let ipv6 = super::members("x=http://[::1]:1", "t", "x", Some("http://[::1]:1"));
         assert_eq!(ipv6.expect("brackets").0.len(), 1);
     }
 }

@@ -48,7 +48,7 @@ pub(crate) fn run(flags: &Restore) -> Result<(), CommandError> {
         &flags.initial_cluster,
         &flags.initial_cluster_token,
         &flags.name,
-        &flags.initial_advertise_peer_urls,
+        Some(&flags.initial_advertise_peer_urls),
     )?;
     // A script may pass the empty value of a variable. That means the default.
     let given = |dir: &Option<PathBuf>| dir.clone().filter(|dir| !dir.as_os_str().is_empty());
