@@ -1,11 +1,11 @@
 # shellcheck shell=sh
-# What the scripts of the .deb and of the .rpm both do with etcd.service. All of it works with systemd 219.
+# Functions shared by the .deb and .rpm scripts. All of them work with systemd 219.
 
 drop_ins=/etc/systemd/system/etcd.service.d
 
 has_systemd() { [ -d /run/systemd/system ]; }
 
-# The user and the directories of an earlier installation stay as they are. systemd before 235 makes no directories.
+# The user and the directories of an earlier installation stay as they are. systemd before 235 does not create directories.
 prepare_service() {
     getent group etcd >/dev/null || groupadd --system etcd
     getent passwd etcd >/dev/null ||
@@ -16,10 +16,10 @@ prepare_service() {
     [ -d /etc/etcd/services.d ] || install -d -m 0755 /etc/etcd/services.d
 }
 
-# Only one that runs.
+# Restarts the agent only if it is running.
 restart_agent() { systemctl try-restart quorate-agent.service || true; }
 
-# Gives the service the settings of the package that this one replaces. A unit of the operator's own has all that it needs.
+# Gives the service the settings of the package that this one replaces. A custom unit needs none.
 add_drop_ins() {
     [ ! -f /etc/systemd/system/etcd.service ] || return 0
     mkdir -p "$drop_ins"
@@ -41,7 +41,7 @@ restart_service() {
     timeout 10 systemctl restart etcd.service || status=$?
     case $status in
         0) ;;
-        124) echo "etcd.service is still starting: it reads its data, or waits for other members. See: journalctl -u etcd" ;;
+        124) echo "etcd.service is still starting: it is loading its data or waiting for other members. See: journalctl -u etcd" ;;
         *) echo "etcd.service did not start. See: journalctl -u etcd" >&2 ;;
     esac
 }

@@ -9,7 +9,7 @@ peers=${QUORATE_PEERS:-$PWD/target/peers}
 if output=$("$peers/cargo-deny/cargo-deny" --color never check advisories 2>&1); then
     tail -n 1 <<<"$output"
 elif grep -q 'failed to fetch advisory database' <<<"$output"; then
-    echo 'advisories: NOT CHECKED, their database cannot be reached from here'
+    echo 'advisories: NOT CHECKED, the advisory database is unreachable'
     exit 3
 else
     printf '%s\n' "$output"

@@ -3,7 +3,7 @@
 #
 #   scripts/fuzz.sh [SECONDS [TARGET...]]      (default: 60 seconds for each file of the corpus)
 #
-# An input that makes a target fail is added too, so the ordinary tests fail until the decoder is mended.
+# An input that makes a target fail is added too, so the ordinary tests fail until the decoder is fixed.
 set -euo pipefail
 shopt -s nullglob
 cd "$(dirname "$0")/.."

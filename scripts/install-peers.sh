@@ -152,7 +152,7 @@ etcd_late() {
         version=$(root/usr/bin/etcd --version | awk '/etcd Version/ { print $3 }')
         case $version in
             3.5.*) mv root/usr/bin/etcd . && echo "$version" >VERSION && rm -rf root apt && return 0 ;;
-            *) echo "$suite has etcd '$version', which is not wanted" ;;
+            *) echo "$suite has etcd '$version', but 3.5 is required" ;;
         esac
     done
     return 1

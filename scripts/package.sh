@@ -16,7 +16,7 @@ out=${QUORATE_PACKAGES:-$PWD/target/packages}
 binary=${QUORATE_BIN:-$PWD/target/static/quorate}
 if [[ -z ${QUORATE_BIN:-} ]]; then
     if [[ -z ${QUORATE_SKIP_ADVISORIES:-} ]] && ! scripts/check-advisories.sh; then
-        echo 'package.sh: the dependencies have not passed the check for vulnerabilities; QUORATE_SKIP_ADVISORIES=1 builds without it' >&2
+        echo 'package.sh: the dependencies did not pass the vulnerability check; set QUORATE_SKIP_ADVISORIES=1 to skip it' >&2
         exit 1
     fi
     scripts/build-static.sh
@@ -67,7 +67,7 @@ for kind in $kinds; do
                 --define '_build_name_fmt %%{NAME}-%%{VERSION}-%%{RELEASE}.%%{ARCH}.rpm' rpm/*.spec
             ;;
         *)
-            echo "package.sh: no such kind of package: $kind" >&2
+            echo "package.sh: unknown package format: $kind" >&2
             exit 2
             ;;
     esac

@@ -41,8 +41,8 @@ done
 endpoints=127.0.0.1:2379,127.0.0.1:22379,127.0.0.1:32379
 echo
 echo "  export ETCDCTL_API=3 ETCDCTL_ENDPOINTS=$endpoints"
-echo "  etcdctl endpoint status -w table    # who leads"
-echo "  kill -9 PID                         # and see that the other two go on"
+echo "  etcdctl endpoint status -w table    # show the leader"
+echo "  kill -9 PID                         # the other two keep serving"
 echo
 echo "Ctrl-C stops all three."
 
@@ -51,7 +51,7 @@ sleep 1
 for i in 0 1 2; do
   if ! kill -0 "${pids[i]}" 2>/dev/null; then
     echo
-    echo "${names[i]} has ended. Its log says:"
+    echo "${names[i]} has exited. Its log:"
     tail -n 1 "$folder/${names[i]}.log"
   fi
 done

@@ -1,4 +1,4 @@
-# scripts/package.sh defines `version`, and `stage`: the folder with the files. The scripts are those of the .deb.
+# scripts/package.sh defines `version`, and `stage`: the staging directory. The scripts are those of the .deb.
 
 %global _binary_payload w6.gzdio
 

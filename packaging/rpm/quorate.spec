@@ -1,4 +1,4 @@
-# scripts/package.sh defines `version`, and `stage`: the folder with the files.
+# scripts/package.sh defines `version`, and `stage`: the staging directory.
 #
 # If one transaction replaces the package etcd, rpm runs our pre and post, then the removal of etcd, which stops and disables the
 # service, and last our posttrans.
@@ -17,7 +17,7 @@ License: Apache-2.0
 AutoReqProv: no
 Requires(pre): shadow-utils
 Provides: etcd
-# Not Obsoletes: with that, an update from a repository would replace etcd unasked.
+# Not Obsoletes: with that, an update from a repository would replace etcd without asking.
 Conflicts: etcd
 
 %description
@@ -51,7 +51,7 @@ install -D -m 0644 %{stage}/LICENSE usr/share/licenses/quorate/LICENSE
 %config(noreplace) /etc/etcd/etcd.conf
 
 %pre
-# Findings for posttrans.
+# State for posttrans.
 found=/var/lib/quorate
 rm -rf $found
 mkdir -p $found
@@ -70,12 +70,12 @@ esac
 . /usr/share/quorate/service.sh
 found=/var/lib/quorate
 prepare_service
-# An earlier removal has put the options of the member aside, and its data is still there.
+# An earlier removal saved the member's configuration as .rpmsave, and its data is still there.
 if [ -e $found/had-no-options ] && [ -f /etc/etcd/etcd.conf.rpmsave ]; then
     mv /etc/etcd/etcd.conf /etc/etcd/etcd.conf.rpmnew
     mv /etc/etcd/etcd.conf.rpmsave /etc/etcd/etcd.conf
     grep -q 'quorate check-config' /etc/etcd/etcd.conf || touch $found/replaces-etcd
-    echo "/etc/etcd/etcd.conf.rpmsave is /etc/etcd/etcd.conf again."
+    echo "Restored /etc/etcd/etcd.conf from /etc/etcd/etcd.conf.rpmsave."
 fi
 [ ! -e $found/replaces-etcd ] || add_drop_ins 00-etcd-access.conf
 [ ! -e $found/was-enabled ] || systemctl --quiet enable etcd.service

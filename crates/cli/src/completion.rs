@@ -15,7 +15,9 @@ pub fn print(shell: &str, mut table: Command) -> Result<(), CommandError> {
         "powershell" => Shell::PowerShell,
         other => {
             let why = format!("invalid argument {other:?} for \"{program} completion\"");
-            return Err(format!("{why}\nKnown are bash, zsh, fish and powershell.").into());
+            return Err(
+                format!("{why}\nSupported shells are bash, zsh, fish and powershell.").into(),
+            );
         }
     };
     let mut script = Vec::new();

@@ -21,8 +21,8 @@ pub fn watched<T>(command: impl FnOnce() -> T) -> T {
             }
         }
         eprintln!(
-            "warning: memory is short: this command may use {}, and needs about as much as a member with this data. If the system \
-             kills it, give it more and run it again",
+            "warning: memory is short: this command is limited to {}, and needs about as much as a member with this data. If the system \
+             kills it, raise the limit and run it again",
             size(limit)
         );
     };

@@ -39,7 +39,7 @@ until it is interrupted.",
 fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     let given = call.given;
     let port = u16::try_from(given.number("port"));
-    let port = port.map_err(|_| "--port is a number from 0 to 65535".to_owned())?;
+    let port = port.map_err(|_| "--port must be a number from 0 to 65535".to_owned())?;
     let announce = |link: &str| say!("Open this link, which works once: {link}");
     let Err(why) = console::standalone::run(Session::new(given)?.options, port, announce);
     Err(why.into())

@@ -1,4 +1,4 @@
-//! `quorate migrate`: checks the data directory of etcd before a takeover, and leads back.
+//! `quorate migrate`: checks etcd's data directory before an in-place migration, and rolls back.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -129,7 +129,7 @@ fn release(text: &str) -> Result<Version, String> {
     let version = version
         .map(Version::minor_only)
         .filter(|v| known.contains(v));
-    version.ok_or_else(|| format!("known are 3.2 to 3.{}", known.end().minor))
+    version.ok_or_else(|| format!("expected 3.2 to 3.{}", known.end().minor))
 }
 
 /// Refuses a directory without a member, and names the likely mistake.
@@ -144,7 +144,7 @@ fn need_member(layout: &Layout) -> Result<(), String> {
     }
     if names.iter().any(|name| name == "proxy") {
         return Err(format!(
-            "{} is that of a v2 proxy, which has no data; both programs use it as it is",
+            "{} belongs to a v2 proxy, which has no data and needs no migration",
             dir.display()
         ));
     }
@@ -152,7 +152,7 @@ fn need_member(layout: &Layout) -> Result<(), String> {
     let mut near = near.chain(dir.parent().map(Path::to_owned));
     Err(match near.find(|dir| has_member(dir).unwrap_or(false)) {
         Some(meant) => format!(
-            "there is no member in {}; do you mean --data-dir {}?",
+            "there is no member in {}; did you mean --data-dir {}?",
             dir.display(),
             meant.display()
         ),
@@ -163,11 +163,11 @@ fn need_member(layout: &Layout) -> Result<(), String> {
 fn check(layout: &Layout) -> Result<(), CommandError> {
     let dir = layout.data_dir().display();
     if switch::is_interrupted(&OsDisk, layout)? {
-        say!("A switch in {dir} was interrupted. The next start of Quorate finishes it.");
+        say!("A migration in {dir} was interrupted. The next start of Quorate finishes it.");
         return Ok(());
     }
     if !layout.is_etcds(&OsDisk).unwrap_or(true) {
-        say!("{dir} has a member of Quorate already. `quorate verify` checks it.");
+        say!("{dir} is already in Quorate's format. `quorate verify` checks it.");
         return Ok(());
     }
     let backend = std::fs::File::open(etcd::backend_path(&layout.etcds_dir()));
@@ -197,12 +197,12 @@ fn check(layout: &Layout) -> Result<(), CommandError> {
     let how = match () {
         () if source.is_backup => "It is a backup: start Quorate on it with --force-new-cluster.",
         () if source.is_before_3_4() => {
-            "Stop ALL members of etcd first, then start Quorate with the same options on each."
+            "Stop ALL etcd members first, then start Quorate with the same options on each."
         }
         () if is_in_use => "etcd is running: stop it, then start Quorate with the same options.",
         () => "Start Quorate with etcd's options.",
     };
-    say!("\nThis directory can be taken over. {how}");
+    say!("\nThis directory can be migrated. {how}");
     Ok(())
 }
 
@@ -214,15 +214,15 @@ fn report(source: &Source, size: Size, free: u64) {
     say!("member   {member}{name}");
     let version = source.version().map(|v| format!("{}.{}", v.major, v.minor));
     let (version, members) = (version.as_deref(), view.members().members.len());
-    let version = version.unwrap_or("not decided");
+    let version = version.unwrap_or("unknown");
     say!("cluster  {cluster}, version {version}, members: {members}");
     let torn = match source.is_torn() {
-        true => "; a last record that was never acknowledged is left out",
+        true => "; the last record was never acknowledged and is discarded",
         false => "",
     };
     say!("log      up to entry {}{torn}", source.last_index());
     say!(
-        "data     {} records, {} nodes of the v2 API",
+        "data     {} records, {} v2 nodes",
         size.rows,
         view.v2().len()
     );
@@ -235,7 +235,7 @@ fn report(source: &Source, size: Size, free: u64) {
 
 fn clean(layout: &Layout) -> Result<(), CommandError> {
     if switch::is_interrupted(&OsDisk, layout)? {
-        let text = "a switch was interrupted; start the member, or repeat `quorate migrate back`";
+        let text = "a migration or rollback was interrupted; start the member, or repeat `quorate migrate back`";
         return Err(text.to_owned().into());
     }
     let has_kept = |owner: &Owner| owner.kept_dirs(layout)[0].exists();
@@ -247,7 +247,7 @@ fn clean(layout: &Layout) -> Result<(), CommandError> {
         say!("removed {}", dir.display());
     }
     if removed.is_empty() {
-        say!("nothing is kept aside in {}", layout.data_dir().display());
+        say!("nothing to clean up in {}", layout.data_dir().display());
     }
     Ok(())
 }

@@ -39,7 +39,7 @@ const SPREAD_TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(20);
 
 const WITHOUT_QUORUM: &str = "Start the members that are down, and run this again. If a majority is \
-    lost for good, as with one of two members: stop the rest, start the one with the newest data once \
+    permanently lost, as with one of two members: stop the rest, start the one with the newest data once \
     with --force-new-cluster, and run this again";
 
 pub(crate) const ROW: Row = Row {
@@ -108,17 +108,17 @@ fn rejoin(arguments: &Arguments, place: &Place) -> Result<u8, String> {
     };
     let (id, listing) = match step {
         Step::Promote(id) => {
-            say!("Member {id:x} runs as a learner.");
+            say!("Member {id:x} is running as a learner.");
             work.cluster.promote(id, None, &|_| true)?;
             say!("Promoted member {id:x}.");
             return Ok(0);
         }
         _ if place.is_service_active() => {
-            let why = "etcd.service runs or is about to start again";
+            let why = "etcd.service is running or about to restart";
             return Err(format!("{why}; run `systemctl stop etcd` first"));
         }
         Step::CatchUp(id) => {
-            say!("Going on with the learner {id:x}.");
+            say!("Resuming with learner {id:x}.");
             (id, listing)
         }
         Step::Replace(old) => work.replace(old, &found, &listing)?,
@@ -144,12 +144,12 @@ pub(crate) fn connect(
         let why = match silent.is_empty() {
             true => "--initial-cluster names no other member".to_owned(),
             false => format!(
-                "no member of --initial-cluster answers ({})",
+                "no member of --initial-cluster responds ({})",
                 silent.join("; ")
             ),
         };
         return Err(format!(
-            "{why}. Name the client URLs of the other members with --endpoints. If none is left, \
+            "{why}. Specify the client URLs of the other members with --endpoints. If none is left, \
              restore from a snapshot"
         ));
     }
@@ -166,13 +166,13 @@ pub(crate) fn connect(
     let mut cluster = Cluster::new(arguments, &endpoints, tls)?;
     let listing = cluster.list().map_err(|why| match why {
         NoListing::Unreachable(why) => format!(
-            "no member answers clients ({why}); check --endpoints, --cacert, --cert and --key"
+            "no member is reachable at its client URL ({why}); check --endpoints, --cacert, --cert and --key"
         ),
         NoListing::NoQuorum(why) => {
             format!("the other members have no quorum ({why}). {WITHOUT_QUORUM}")
         }
         NoListing::Refused(why) => {
-            format!("the cluster refuses ({why}); name a user with the role root by --user")
+            format!("the cluster denied access ({why}); specify a user with the root role with --user")
         }
     })?;
     match known.iter().find(|other| other.id != listing.cluster_id) {
@@ -278,15 +278,15 @@ impl Work<'_> {
         if !answers.iter().any(Result::is_ok) {
             let why: Vec<_> = answers.into_iter().filter_map(Result::err).collect();
             return Err(format!(
-                "no other member answers at its peer URL ({}). If a member's address has changed, run \
+                "no other member responds at its peer URL ({}). If a member's address has changed, run \
                  `etcdctl member update ID --peer-urls=URL` for it; otherwise check the network, and \
-                 the certificates for peers",
+                 the peer certificates",
                 why.join("; ")
             ));
         }
         if let Some((url, version)) = self.peers.old_etcd(&urls) {
             return Err(format!(
-                "the member at {url} is etcd {version}, and its cluster knows no learners; replace \
+                "the member at {url} is etcd {version}, and its cluster does not support learners; replace \
                  this member with that release of etcd"
             ));
         }
@@ -316,7 +316,7 @@ impl Work<'_> {
                 None => return Ok(()),
                 Some((_, url)) if Instant::now() > deadline => {
                     return Err(format!(
-                        "the member at {url} does not follow the cluster; repair or stop it, and \
+                        "the member at {url} has not applied the membership change; repair or stop it, and \
                          run this again"
                     ));
                 }

@@ -87,7 +87,7 @@ async fn list(given: &ArgMatches) -> Result<(), CommandError> {
         Format::Simple | Format::Table => false,
         _ => {
             return Err(CommandError::bad_feature(
-                "service list writes simple, table or json",
+                "unsupported output format: expected simple, table or json",
             ));
         }
     };
@@ -160,7 +160,7 @@ fn table(listing: &Listing) -> String {
     });
     let left_out = listing.left_out.iter().map(|left_out| {
         format!(
-            "left out: {}: {}",
+            "ignored: {}: {}",
             harmless(&left_out.key),
             harmless(&left_out.reason)
         )

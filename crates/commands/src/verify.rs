@@ -75,17 +75,17 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
         Err(fault) => damage.push(fault.to_string()),
     }
     for what in &damage {
-        say!("DAMAGE   {what}");
+        say!("CORRUPT  {what}");
     }
     if !damage.is_empty() {
         say!(
-            "A member of a cluster repairs most damage from the others: start it while they run. The advice above is for when that fails."
+            "A member repairs most corruption from its peers: start it while they are running. Follow the advice above only if that fails."
         );
     }
     match damage.len() {
         0 => Ok(()),
-        1 => Err("1 place is damaged".to_owned().into()),
-        count => Err(format!("{count} places are damaged").into()),
+        1 => Err("found corruption in 1 location".to_owned().into()),
+        count => Err(format!("found corruption in {count} locations").into()),
     }
 }
 
@@ -104,13 +104,13 @@ fn reserve(layout: &Layout) -> Result<Option<DirLock>, String> {
     let is_etcds = layout.is_etcds(&OsDisk);
     if is_etcds.map_err(|error| path_error("stat", data_dir, &error))? {
         return Err(format!(
-            "{}: holds the data of an etcd member; etcdutl snapshot status looks into its member/snap/db",
+            "{}: holds the data of an etcd member; check its member/snap/db with etcdutl snapshot status",
             data_dir.display()
         ));
     }
     if !exists(&layout.member_dir())? {
         let unfinished = if exists(&data_dir.join("member.tmp"))? {
-            " (member.tmp is one whose creation did not end; after a restore, run that again; else the next start begins anew)"
+            " (member.tmp is incomplete; if a restore was interrupted, run it again; otherwise the next start discards it)"
         } else {
             ""
         };
@@ -130,14 +130,17 @@ fn reserve(layout: &Layout) -> Result<Option<DirLock>, String> {
             Ok(Some(held))
         }
         Err(fault) if fault.kind() == FaultKind::Locked => Err(format!(
-            "{}: used by another process (it holds {}); stop that one first, or verify a copy",
+            "{}: used by another process (it holds {}); stop that process first, or verify a copy",
             data_dir.display(),
             lock.display()
         )),
         // A read-only copy, for example.
         Err(_) => {
             if existed {
-                eprintln!("warn\tcannot lock {}; going on without it", lock.display());
+                eprintln!(
+                    "warn\tcannot lock {}; continuing without the lock",
+                    lock.display()
+                );
             }
             Ok(None)
         }
@@ -157,7 +160,7 @@ fn report_log(log: &Log) {
     );
     if let Tail::Torn { segment, byte } = &log.tail {
         say!(
-            "log      {segment}: a torn write behind byte {byte}, which nobody was told of; the next start cuts it"
+            "log      {segment}: a torn write after byte {byte} was never acknowledged; the next start truncates it"
         );
     }
 }
@@ -179,7 +182,7 @@ fn check_store(store: &Path, recovered: &Recovered, salt: u32, damage: &mut Vec<
         |so_far| progress.show(|| format!("checked {} of {all} records", so_far.records)),
     );
     say!(
-        "store    {} segments, {} sound records, {} bytes",
+        "store    {} segments, {} intact records, {} bytes",
         seen.segments,
         seen.records,
         seen.bytes

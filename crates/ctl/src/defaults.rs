@@ -150,7 +150,7 @@ impl Defaults {
         for found in assignments.map_err(|(line, cause)| at(line, &cause))? {
             let (name, value) = (found.name, found.value);
             let Some(flag) = name.strip_prefix("ETCDCTL_") else {
-                let text = format!("{name} does not begin with ETCDCTL_, so it sets nothing");
+                let text = format!("{name} does not begin with ETCDCTL_, so it has no effect");
                 eprintln!("warning: {}", at(found.line, &text));
                 continue;
             };
@@ -198,7 +198,7 @@ impl Defaults {
 fn bytes_of(path: &Path) -> std::io::Result<Vec<u8>> {
     let found = path.metadata()?;
     if found.is_file() && found.permissions().mode() & 0o002 != 0 {
-        let why = "every user may change this file; run chmod o-w on it";
+        let why = "the file is world-writable; run chmod o-w on it";
         return Err(std::io::Error::other(why));
     }
     machine::text_file::read(path)

@@ -27,7 +27,7 @@ pub(super) fn say(revision: i64, bump: u64) {
     if bump > 0 {
         let bumped = revision.saturating_add_unsigned(bump);
         say!(
-            "bumped:  to revision {bumped}; older ones count as compacted, so clients read their keys again"
+            "bumped:  to revision {bumped}; older revisions are marked compacted, so clients reload their keys"
         );
     }
 }

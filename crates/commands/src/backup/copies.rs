@@ -14,7 +14,7 @@ pub(super) fn compare(Listing { all, copies }: &Listing) -> bool {
         let (copy, own) = match listed {
             Ok(own) => (archive.location(), own),
             Err(why) => {
-                eprintln!("warning: {why}. It may have newer points and lines, which are left out");
+                eprintln!("warning: {why}. Newer points and timelines in that copy are ignored");
                 continue;
             }
         };
@@ -22,7 +22,7 @@ pub(super) fn compare(Listing { all, copies }: &Listing) -> bool {
         match (problems.next(), own.newest(..)) {
             (Some(problem), _) => {
                 is_damaged = true;
-                eprintln!("warning: {copy} has damage: {}", problem.what);
+                eprintln!("warning: {copy} is corrupt: {}", problem.what);
             }
             (None, None) => eprintln!(
                 "warning: {copy} has no backups; check the URL, and that its disk is mounted"

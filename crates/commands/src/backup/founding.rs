@@ -39,8 +39,8 @@ impl Founding {
         };
         let bump = self.bump.at(restored.at.revision);
         Err(format!(
-            "a cluster of these members was restored before, and has begun line {number}. Choose one:\n  \
-             to join it, if this member has never run in it, name the point with {flags}\n  \
+            "a cluster of these members was already restored and has started timeline {number}. Choose one:\n  \
+             to join it, if this member has never run in it, select the point with {flags}\n  \
              to replace it, restore all members with --bump-revision {bump}"
         ))
     }

@@ -49,7 +49,7 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
         "simple" | "table" => false,
         _ => {
             return Err(CommandError::bad_feature(
-                "backup list writes simple or json",
+                "unsupported output format: expected simple or json",
             ));
         }
     };
@@ -67,7 +67,7 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
     }
     if source.inventory.omitted.count > 0 {
         eprintln!(
-            "warning: the place has {} objects, of which {} are not shown; unless it is append-only, check that the members may delete there",
+            "warning: the repository has {} objects, of which {} are not shown; unless it is append-only, check that the members have delete permission",
             source.inventory.count(),
             source.inventory.omitted.count
         );
@@ -75,7 +75,7 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
     match is_sound && !source.has_damaged_copy {
         true => Ok(()),
         false => Err(
-            "the backups are damaged; the listed moments can still be restored"
+            "the backups are corrupt; the listed points can still be restored"
                 .to_owned()
                 .into(),
         ),
@@ -88,7 +88,7 @@ fn is_encrypted(history: &History) -> bool {
 
 fn to_text((line, history): (&Line, &History)) -> String {
     let mut rows = vec![format!(
-        "line {} of cluster {:x}: {} in {} objects{}",
+        "timeline {} of cluster {:x}: {} in {} objects{}",
         line.number,
         line.cluster_id,
         size(history.bytes()),
@@ -106,39 +106,39 @@ fn to_text((line, history): (&Line, &History)) -> String {
     for span in &spans {
         let (from, to) = (span.from.text(&show), span.to.text(&show));
         rows.push(match span.from.index == span.to.index {
-            true => format!("  the moment  {from}"),
-            false => format!("  any moment  from {from}\n              to   {to}"),
+            true => format!("  restorable    at   {from}"),
+            false => format!("  restorable    from {from}\n                to   {to}"),
         });
     }
     if spans.is_empty() {
-        rows.push("  nothing can be restored: there is no complete base".to_owned());
+        rows.push("  nothing can be restored: there is no complete full backup".to_owned());
     }
     if let Some(base) = history.bases().last() {
         rows.push(format!(
-            "  last base   {}, {} keys",
+            "  full backup   {}, {} keys",
             base.at.text(&show),
             base.keys
         ));
     }
     let proof = history.proof().map(|(_, time_ms)| show(time_ms));
     rows.push(format!(
-        "  last proof  {}",
+        "  restore test  {}",
         proof.as_deref().unwrap_or("none")
     ));
     rows.extend(history.jumps().iter().map(|jump| {
         let (after, to) = (jump.after.text(&show), show(jump.to_ms));
-        format!("  clock       went back to {to} after {after}")
+        format!("  clock         went back to {to} after {after}")
     }));
     rows.extend(
         history
             .findings()
-            .map(|found| format!("  alarm       {found}")),
+            .map(|found| format!("  alarm         {found}")),
     );
     if history.is_stale() {
-        rows.push("  STALE       the uploads of a later leader are not here".to_owned());
+        rows.push("  STALE         uploads from a later leader are missing".to_owned());
     }
     let problems = history.problems().into_iter();
-    rows.extend(problems.map(|problem| format!("  DAMAGE      {}", problem.text(&show))));
+    rows.extend(problems.map(|problem| format!("  CORRUPT       {}", problem.text(&show))));
     rows.join("\n")
 }
 

@@ -119,8 +119,8 @@ fn members(given: &ArgMatches) -> Result<(Vec<Member>, u64), String> {
 fn target(given: &ArgMatches, flag: &str) -> Result<Option<PathBuf>, CommandError> {
     let why = match given.text(flag) {
         "" => return Ok(None),
-        "-" => "standard output can't be used; name a path",
-        path if Path::new(path).starts_with("~") => "the shell has not replaced the ~; write $HOME",
+        "-" => "cannot write to standard output; specify a path",
+        path if Path::new(path).starts_with("~") => "the shell did not expand ~; use $HOME",
         path => return Ok(Some(path.into())),
     };
     Err(CommandError::bad_args(format!("--{flag}: {why}")))
@@ -131,7 +131,7 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let (wish, bump) = (source::wish(given)?, given.unsigned("bump-revision"));
     if bump > BUMP_MAX {
         return Err(CommandError::bad_args(format!(
-            "--bump-revision is at most {BUMP_MAX}"
+            "--bump-revision must be at most {BUMP_MAX}"
         )));
     }
     let (members, own) = members(given).map_err(CommandError::bad_args)?;
@@ -140,14 +140,16 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
     match (&layout, &file) {
         (Some(layout), None) => {
             refuse_used(layout, wal_dir.as_deref(), &["lost+found"]).map_err(|why| {
-                format!("{why}; stop the member and move its directory aside, or name a new one")
+                format!(
+                    "{why}; stop the member and move its directory aside, or choose a new directory"
+                )
             })?
         }
         (None, Some(file)) if !is_given(given, "initial-cluster") => snapshot::refuse_used(file)?,
         (None, None) if is_dry => {}
         _ => {
             return Err(CommandError::bad_args(
-                "say where the data goes: either --data-dir DIR with the flags of its cluster, or --snapshot FILE",
+                "specify one destination: either --data-dir DIR with the cluster flags, or --snapshot FILE",
             ));
         }
     }
@@ -186,7 +188,7 @@ fn create(source: &Source, plan: &Plan, layout: Layout, founding: &Founding) -> 
     let data_dir = DataDir::acquire(Arc::new(OsDisk), layout, Permissions::Warn);
     let mut data_dir = data_dir.map_err(|fault| fault.to_string())?;
     if data_dir.state() != State::Fresh {
-        return Err(format!("a member has begun to use {}", dir.display()));
+        return Err(format!("a member has started using {}", dir.display()));
     }
     for warning in data_dir.warnings() {
         eprintln!("warning: {warning}");

@@ -59,7 +59,7 @@ impl Scratch {
                 Scratch::new(Path::new("/var/tmp")).or_else(|_| Scratch::new(Path::new("/tmp")))
             }
         }
-        .map_err(|why| format!("{why}; name another directory in TMPDIR"))
+        .map_err(|why| format!("{why}; set TMPDIR to another directory"))
     }
 }
 

@@ -22,7 +22,7 @@ use super::source::{Source, local, share};
 pub(super) fn refuse_used(file: &Path) -> Result<(), String> {
     match file.symlink_metadata() {
         Ok(_) => Err(format!(
-            "{} exists; remove it, or name a new file",
+            "{} exists; remove it, or choose another file",
             file.display()
         )),
         Err(_) => Ok(()),
@@ -49,7 +49,7 @@ pub(super) fn write(source: &Source, plan: &Plan, file: &Path, bump: Bump) -> Re
     finish().map_err(|error| local(&Fault::write_failed(file.display(), &error)))?;
     super::bump::say(restored.at.revision, bump);
     say!(
-        "Wrote {}. `etcdutl snapshot restore` makes a member of it.",
+        "Wrote {}. Use `etcdutl snapshot restore` to create a data directory from it.",
         file.display()
     );
     Ok(())

@@ -71,7 +71,7 @@ pub(super) fn wish(given: &ArgMatches) -> Result<Wish, CommandError> {
         }
         [false, true, false] => match i64::try_from(given.unsigned("revision")) {
             Ok(revision @ 1..) => Target::Revision(revision),
-            _ => return Err(CommandError::bad_args("--revision: revisions count from 1")),
+            _ => return Err(CommandError::bad_args("--revision: revisions start at 1")),
         },
         [false, false, true] => Target::Index(given.unsigned("index")),
         _ => {
@@ -84,7 +84,11 @@ pub(super) fn wish(given: &ArgMatches) -> Result<Wish, CommandError> {
         "" => None,
         "earlier" => Some(Occurrence::Earlier),
         "later" => Some(Occurrence::Later),
-        _ => return Err(CommandError::bad_args("--occurrence is earlier or later")),
+        _ => {
+            return Err(CommandError::bad_args(
+                "--occurrence must be earlier or later",
+            ));
+        }
     };
     Ok(Wish {
         target,
@@ -113,7 +117,7 @@ pub(super) fn progress(doing: &str, total: u64) -> impl FnMut(u64) -> Result<(),
 pub(super) fn local(fault: &Fault) -> String {
     match fault.kind() {
         FaultKind::NoSpace => format!(
-            "{}; the disk is full. Free some space, or use another one; temporary files go where TMPDIR says",
+            "{}; the disk is full. Free some space, or use another disk; TMPDIR sets the location of temporary files",
             fault.finding()
         ),
         _ => fault.finding().to_owned(),
@@ -152,7 +156,7 @@ impl Source {
         let copies = copies.collect::<Result<Vec<_>, _>>().map_err(bad("from"))?;
         if copies.is_empty() {
             return Err(CommandError::bad_args(
-                "name the backups with --from URL; it is the members' ETCD_BACKUP_URL",
+                "specify the backup repository with --from URL, as in the members' ETCD_BACKUP_URL",
             ));
         }
         let mut identities = Vec::new();
@@ -182,8 +186,7 @@ impl Source {
         }
         if let Some((line, index)) = listing.all.omitted.horizon {
             eprintln!(
-                "warning: the {} objects don't fit into this program's memory; all up to index {index} of line {} are ignored. Give it \
-                 more memory to reach them",
+                "warning: the {} objects do not fit in memory; those up to index {index} of timeline {} are ignored. Raise the memory limit to include them",
                 listing.all.count(),
                 line.number
             );
@@ -216,7 +219,7 @@ impl Source {
         let lines = &self.inventory.lines;
         let why = match number {
             _ if lines.is_empty() && self.archive.location().to_string().contains("v1-line") => {
-                "this is the folder of one line; name the folder above it".to_owned()
+                "this is the directory of one timeline; specify its parent directory".to_owned()
             }
             _ if lines.is_empty() => Refusal::Empty(self.inventory.nested).text(&show),
             Some(number) if !lines.keys().any(|line| line.number == number) => {
@@ -232,7 +235,7 @@ impl Source {
         let plan = backup::plan(&self.inventory, wish).map_err(|why| match why {
             Refusal::Outside(..) if self.inventory.lines.len() > 1 => {
                 why.text(&show)
-                    + "\nThat holds for one line; `quorate backup list` shows the others."
+                    + "\nThis applies to one timeline; `quorate backup list` shows the others."
             }
             _ => why.text(&show),
         })?;
@@ -241,14 +244,14 @@ impl Source {
         if newest.time_ms > now + CLOCKS_MS {
             let (newest, now) = (show(newest.time_ms), show(now));
             eprintln!(
-                "warning: the clocks differ: the newest backup is from {newest}, and here it is {now}"
+                "warning: the clocks differ: the newest backup is from {newest}, but the local time is {now}"
             );
         }
         if let Target::Time(time) = wish.target {
             if time > newest.time_ms.max(now) + CLOCKS_MS {
                 let (time, now, newest) = (show(time), show(now), newest.text(&show));
                 return Err(format!(
-                    "{time} is in the future: it is {now}. Check the zone. The newest point is {newest}, which is taken without --at"
+                    "{time} is in the future: it is {now}. Check the time zone, or omit --at to use the newest point, {newest}"
                 )
                 .into());
             }
@@ -261,19 +264,19 @@ impl Source {
             }
         }
         say!(
-            "line:    {} of cluster {:x}",
+            "source:  timeline {} of cluster {:x}",
             plan.line.number,
             plan.line.cluster_id
         );
         let before = self.inventory.newest(..plan.line);
         if let Some((Line { number, .. }, end)) = before.filter(|_| wish.line.is_none()) {
             say!(
-                "         if that is a trial cluster, add --line {number}, which ends at {}",
+                "         if that is a test cluster, add --line {number}, which ends at {}",
                 end.text(&show)
             );
         }
         say!(
-            "base:    {}, {} keys",
+            "start:   full backup of {}, {} keys",
             plan.base.at.text(&show),
             plan.base.keys
         );
@@ -310,11 +313,11 @@ impl Source {
             restored = backup::restore(&self.archive, &plan, &mut site);
         }
         for why in self.archive.bypassed() {
-            eprintln!("warning: {why}; another copy has made up for it");
+            eprintln!("warning: {why}; another copy was used instead");
         }
         let restored = restored.map_err(|failure| self.explain(&failure))?;
         for damage in &restored.bypassed {
-            eprintln!("warning: {damage}; other objects have made up for it");
+            eprintln!("warning: {damage}; other objects were used instead");
         }
         let keys = restored.view().readable_key_count();
         say!("point:   {}, {keys} keys", restored.at.text(&show));
@@ -326,22 +329,22 @@ impl Source {
             Failure::Broken(problem) => problem.text(&show),
             Failure::Wrong(problem) => {
                 let older = problem.good.map(|good| {
-                    format!(" An older base leads up to {}, which --index {} restores.", good.text(&show), good.index)
+                    format!(" An older full backup covers changes up to {}, which --index {} restores.", good.text(&show), good.index)
                 });
                 format!(
-                    "{}.{} Choose a point that `quorate backup verify` shows as right, or take a snapshot of a healthy member. \
+                    "{}.{} Choose a point that `quorate backup verify` reports as intact, or take a snapshot of a healthy member. \
                      --allow-unverified restores this data anyway",
                     problem.what,
                     older.unwrap_or_default()
                 )
             }
             Failure::Locked if self.has_identity => {
-                "the backups are encrypted to another key than that of --identity. Compare `age-keygen -y FILE` with the members' \
+                "the backups are encrypted to another key than the one in --identity. Compare `age-keygen -y FILE` with the members' \
                  --backup-recipients; if that was changed, give the old key and the new one"
                     .to_owned()
             }
             Failure::Locked => {
-                "the backups are encrypted; name the file of the secret key with --identity".to_owned()
+                "the backups are encrypted; specify the secret key file with --identity".to_owned()
             }
             Failure::Store(why) => why.clone(),
             Failure::Site(fault) => local(fault),

@@ -7,7 +7,7 @@ use chrono::{
     NaiveTime, TimeZone,
 };
 
-const FORMS: &str = r#"write "2026-12-26 14:03:07", "2026-12-26 14:03:07 +01:00", "14:03", "yesterday 14:03" or "10 minutes ago""#;
+const FORMS: &str = r#"expected a form such as "2026-12-26 14:03:07", "2026-12-26 14:03:07 +01:00", "14:03", "yesterday 14:03" or "10 minutes ago""#;
 
 /// In the local zone. [`read`] gives the same time back.
 pub(super) fn show(time_ms: u64) -> String {
@@ -35,7 +35,7 @@ fn read_in(typed: &str, zone: &impl TimeZone, rule: &str, now_ms: u64) -> Result
     let text = text
         .trim_matches(['"', '\'', '“', '”'])
         .to_ascii_lowercase();
-    let unknown = || format!("{typed:?} is no time; {FORMS}");
+    let unknown = || format!("invalid time {typed:?}: {FORMS}");
     if text == "now" {
         return Ok(now_ms);
     }
@@ -74,11 +74,11 @@ fn read_in(typed: &str, zone: &impl TimeZone, rule: &str, now_ms: u64) -> Result
         MappedLocalTime::Ambiguous(one, other) => {
             let [one, other] = [one, other].map(|time| show_in(zone, clamped(time)));
             Err(format!(
-                "{naive} occurs twice, because summer time ends; write {one:?} or {other:?}"
+                "{naive} occurs twice, because daylight saving time ends; use {one:?} or {other:?}"
             ))
         }
         MappedLocalTime::None => Err(format!(
-            "{naive} does not exist here, because summer time begins"
+            "{naive} does not exist in the local time zone, because daylight saving time begins"
         )),
     }
 }

@@ -99,7 +99,7 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let wish = source::wish(given)?;
     if wish.target == Target::Newest {
         return Err(CommandError::bad_args(
-            "say which point to go back to, with --at or --revision",
+            "specify the point to revert to with --at or --revision",
         ));
     }
     let selection = Selection::from_flags(given)?;
@@ -107,7 +107,7 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
     // A worker keeps the connection alive while this thread restores, or waits for an answer.
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = runtime.worker_threads(1).enable_all().build();
-    let runtime = runtime.map_err(|why| format!("no event loop: {why}"))?;
+    let runtime = runtime.map_err(|why| format!("cannot start the event loop: {why}"))?;
     let session = Session::new(given)?.without_send_limit();
     let channel = runtime.block_on(session.channel())?;
     let cluster = Cluster { session, channel };
@@ -146,9 +146,10 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
         ask(count)?;
     }
     let applied = runtime.block_on(undo.apply(spool, count));
-    say!("Keys changed: {}. Left alone: {}.", undo.done, undo.left);
-    applied
-        .map_err(|why| why.within("the undo is not complete; the same command does the rest"))?;
+    say!("Keys changed: {}. Skipped: {}.", undo.done, undo.left);
+    applied.map_err(|why| {
+        why.within("the undo is not complete; run the same command again to finish")
+    })?;
     if !undo.remedies.is_empty() {
         let remedies = Vec::from_iter(undo.remedies).join(", and ");
         return Err(
@@ -159,9 +160,7 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
 }
 
 fn no_file(why: io::Error) -> String {
-    format!(
-        "the changes can't be kept in a temporary file: {why}; name another directory in TMPDIR"
-    )
+    format!("cannot write the changes to a temporary file: {why}; set TMPDIR to another directory")
 }
 
 /// Returns the cluster's id and newest revision, and the wished revision if the cluster still has it.
@@ -179,7 +178,7 @@ async fn probe(
     };
     let now: RangeResponse = match cluster.call(Method::Range, &at(0)).await {
         Err(why) if why.is(&error::USER_EMPTY) => {
-            return Err("the cluster asks for a user; add --user NAME"
+            return Err("the cluster requires authentication; add --user NAME"
                 .to_owned()
                 .into());
         }
@@ -203,7 +202,7 @@ async fn probe(
         }
         Err(why) if why.is(&error::COMPACTED) && has_backups => Ok((header, None)),
         Err(why) if why.is(&error::COMPACTED) => Err(format!(
-            "the cluster has compacted revision {revision}; name its backups with --from URL"
+            "the cluster has compacted revision {revision}; specify its backups with --from URL"
         )
         .into()),
         Err(why) if why.is(&error::FUTURE_REV) => Err(format!(
@@ -231,7 +230,7 @@ fn restore(
             past.lines.is_empty() || wish.line.is_some() && !past.lines.contains_key(line)
         }) {
             return Err(format!(
-                "these are the backups of cluster {:x}, and --endpoints leads to cluster {:x}. Check both; if that is meant, add \
+                "these are the backups of cluster {:x}, but --endpoints points to cluster {:x}. If this is intended, add \
                  --other-cluster",
                 line.cluster_id, live.cluster_id
             )
@@ -243,9 +242,9 @@ fn restore(
         };
         if begun.elapsed() > UPLOAD_MAX {
             return Err(format!(
-                "the backups are behind: they end at {}, and the cluster is at revision {}. An undo from them would also take back \
+                "the backups are behind: they end at {}, and the cluster is at revision {}. An undo from them would also revert \
                  changes from before that time. Retry after one --backup-upload-interval, or \
-                 find the last good revision with `etcdctl get --rev`, and name it with --revision",
+                 find the last good revision with `etcdctl get --rev`, and pass it as --revision",
                 newest.text(&super::times::show),
                 live.revision
             )
@@ -318,12 +317,7 @@ impl Undo<'_> {
         spans: &[Span],
         spool: &mut Spool,
     ) -> Result<u64, CommandError> {
-        const KINDS: [&str; 4] = [
-            "bring back",
-            "change back",
-            "delete",
-            "skip, as its lease has ended",
-        ];
+        const KINDS: [&str; 4] = ["restore", "revert", "delete", "skip (lease expired)"];
         let mut counts = [0; 4];
         for range in spans.iter().map(Span::range) {
             let mut past = Pages::new(past, &range);
@@ -359,7 +353,7 @@ impl Undo<'_> {
         }
         let [back, changed, deleted, skipped] = counts;
         say!(
-            "Keys to bring back: {back}. To change back: {changed}. To delete: {deleted}. To skip: {skipped}."
+            "Keys to restore: {back}. To revert: {changed}. To delete: {deleted}. To skip: {skipped}."
         );
         Ok(back + changed + deleted)
     }
@@ -393,8 +387,8 @@ impl Undo<'_> {
                     self.done += part.len() as u64;
                     continue;
                 }
-                Ok(_) => ("it has changed meanwhile", None),
-                Err(why) if why.is(&error::LEASE_NOT_FOUND) => ("its lease has ended", None),
+                Ok(_) => ("it was modified concurrently", None),
+                Err(why) if why.is(&error::LEASE_NOT_FOUND) => ("its lease has expired", None),
                 Err(why) if why.is_too_large() => (
                     "it is too large for the cluster",
                     Some("raise the members' --max-request-bytes"),
@@ -408,7 +402,7 @@ impl Undo<'_> {
             if let [only] = part {
                 self.left += 1;
                 self.remedies.extend(remedy);
-                say!("  left alone, as {why}: {}", shown(&only.key));
+                say!("  skipped because {why}: {}", shown(&only.key));
             } else {
                 let (first, second) = part.split_at(part.len() / 2);
                 parts.extend([second, first]);

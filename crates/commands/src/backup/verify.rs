@@ -41,9 +41,9 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let (all, urls) = (Source::open(given)?, source::urls(given));
     let (scratch, wanted) = (Scratch::temporary()?, source::line(given));
     if let [_] = urls[..] {
-        let damaged = "the backups are damaged; a copy of the repository, as a second --from, may make up for it";
+        let damaged = "the backups are corrupt; if you have a copy of the repository, add it as a second --from";
         prove(&all, wanted, &scratch, damaged)?;
-        say!("The backups are right.");
+        say!("The backups are intact.");
         return Ok(());
     }
     // A copy that is behind may lack what another one needs.
@@ -52,7 +52,7 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
         say!("copy {url}");
         let own = listed.clone().map_err(CommandError::from);
         let copy = own.and_then(|inventory| all.alone(archive, inventory).with_line(wanted));
-        if let Err(why) = copy.and_then(|copy| prove(&copy, wanted, &scratch, "it is damaged")) {
+        if let Err(why) = copy.and_then(|copy| prove(&copy, wanted, &scratch, "it is corrupt")) {
             say!("  FAILED  {}", why.text);
             failed.push(url.as_str());
             is_damaged |= listed.is_ok();
@@ -64,26 +64,26 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
         }
     }
     if failed.is_empty() {
-        say!("The backups are right, in each copy.");
+        say!("The backups are intact in each copy.");
         return Ok(());
     }
     let failed = failed.join(" and ");
     if let Some(right) = right {
         let advice = if is_damaged {
-            ", so copy from there what is damaged or missing"
+            ", so copy the corrupt or missing objects from there"
         } else {
             ""
         };
-        return Err(format!("{failed} can't be proven. {right} is right{advice}").into());
+        return Err(format!("{failed} failed verification. {right} is intact{advice}").into());
     }
     say!("all copies together");
     prove(
         &all,
         wanted,
         &scratch,
-        "the backups are damaged, and no copy makes up for it",
+        "the backups are corrupt, even with all copies combined",
     )?;
-    Err(format!("{failed} can't be proven alone. Together the copies are right, so give all of them to a restore").into())
+    Err(format!("{failed} failed verification. Together the copies are complete, so pass all of them to a restore").into())
 }
 
 /// Prints the findings in one line, or in all. `damaged` is the error for damage.
@@ -100,7 +100,7 @@ fn prove(
         if wanted.is_some_and(|number| number != line.number) {
             continue;
         }
-        say!("line {} of cluster {:x}", line.number, line.cluster_id);
+        say!("timeline {} of cluster {:x}", line.number, line.cluster_id);
         let mut site = Site {
             disk: Arc::new(OsDiskUnsynced),
             dir: &scratch.dir,
@@ -112,7 +112,7 @@ fn prove(
         for base in &report.bases {
             let (from, hashes) = (base.from.text(&show), base.compared);
             if let Some(to) = base.to.map(|to| to.text(&show)) {
-                say!("  right   from {from}\n          to   {to}; hashes compared: {hashes}");
+                say!("  intact  from {from}\n          to   {to}; hashes compared: {hashes}");
             }
             if base.locked > 0 {
                 say!(
@@ -123,12 +123,12 @@ fn prove(
             locked += base.locked;
         }
         for problem in &report.problems {
-            say!("  DAMAGE  {}", problem.text(&show));
+            say!("  CORRUPT {}", problem.text(&show));
         }
         problems += report.problems.len();
         last = Some(line.number);
         match report.bases.is_empty() {
-            true => say!("  nothing can be restored: there is no complete base"),
+            true => say!("  nothing can be restored: there is no complete full backup"),
             false => based = last,
         }
     }
@@ -138,11 +138,11 @@ fn prove(
     let why = match (problems, locked, based == last) {
         (1.., _, _) => damaged.to_owned(),
         (_, 1.., _) => format!(
-            "the checksums are right, but {}",
+            "the checksums match, but {}",
             source.explain(&Failure::Locked)
         ),
         (_, _, false) => {
-            "the newest line has no complete base yet; see the log of the cluster's leader"
+            "the newest timeline has no complete full backup yet; see the log of the cluster's leader"
                 .to_owned()
         }
         _ => match stale {

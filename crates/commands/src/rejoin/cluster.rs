@@ -137,7 +137,8 @@ impl Cluster {
             (given, own) => given.or(own),
         };
         let first = session.endpoints().first();
-        let first = first.ok_or("no other member has client URLs; name them with --endpoints")?;
+        let first =
+            first.ok_or("no other member has client URLs; specify them with --endpoints")?;
         session.channel_of(first).map_err(|why| why.to_string())?;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()

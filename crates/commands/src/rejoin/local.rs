@@ -18,7 +18,7 @@ use super::steps;
 use crate::signals::Signals;
 use crate::unit::Unit;
 
-const INTERRUPTED: &str = "interrupted; run this again to go on";
+const INTERRUPTED: &str = "interrupted; run this again to resume";
 
 /// The member's configuration, and the user and the service that it runs with.
 pub(crate) struct Place {
@@ -48,7 +48,7 @@ impl Place {
             CommandError::bare("", exit.code)
         })?;
         let unit = unit.filter(|unit| file.as_ref().is_some_and(|file| unit.reads(file)));
-        file.inspect(|file| say!("The member's options are those in {file}."));
+        file.inspect(|file| say!("Using the member's options from {file}."));
         Ok(Place::enter(config, unit)?)
     }
 
@@ -96,7 +96,7 @@ impl Place {
             (Some(_), _) => "Start it as usual: systemctl start etcd.".to_owned(),
             (None, Some(user)) => format!("Start it as usual, as the user {}.", user.name),
             (None, None) if rustix::process::geteuid().is_root() => format!(
-                "Start it as usual. If it does not run as root, first give {} to its user.",
+                "Start it as usual. If it does not run as root, first make its user the owner of {}.",
                 self.config.data_dir.display()
             ),
             (None, None) => "Start it as usual.".to_owned(),
@@ -167,7 +167,7 @@ fn make_directories(unit: &Unit, user: Option<&User>) -> Result<(), String> {
         let made = (dir.parent().map_or(Ok(()), std::fs::create_dir_all))
             .and_then(|()| std::fs::DirBuilder::new().mode(0o700).create(dir))
             .and_then(|()| std::os::unix::fs::lchown(dir, owner.0, owner.1));
-        made.map_err(|why| format!("cannot make {}: {why}", dir.display()))?;
+        made.map_err(|why| format!("cannot create {}: {why}", dir.display()))?;
     }
     Ok(())
 }
@@ -194,8 +194,7 @@ fn serve(
 ) -> Result<(), String> {
     let failed = |why: String| {
         format!(
-            "{why}\nThe cluster has the learner {id:x}; run this again to go on. If its data is \
-             damaged, run `etcdctl member remove {id:x}`, and this with --set-aside"
+            "{why}\nThe cluster has the learner {id:x}; run this again to resume. If its data is corrupt, run `etcdctl member remove {id:x}`, then this command with --set-aside"
         )
     };
     let running = lifecycle::start(config, signals.control.clone()).map_err(|why| match why {
@@ -210,7 +209,7 @@ fn serve(
     signals.control.remove_socket_files();
     match end {
         End::Requested => Ok(()),
-        End::Removed => Err(format!("member {id:x} was removed meanwhile")),
+        End::Removed => Err(format!("member {id:x} was removed in the meantime")),
         End::Fault(why) | End::Restart(why) | End::DataGone(why) => Err(failed(why)),
     }
 }

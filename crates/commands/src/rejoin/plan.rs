@@ -56,7 +56,7 @@ pub(super) fn choose(
     if answers {
         let urls = super::texts(&config.urls.advertise_peer).join(",");
         return Err(format!(
-            "the member is alive: it answers at {urls}. To replace it all the same, stop it first"
+            "the member is alive: it responds at {urls}. To replace it anyway, stop it first"
         ));
     }
     if found.is_in_use {
@@ -67,7 +67,7 @@ pub(super) fn choose(
         return Err(match (stored, found.identity) {
             (Some(valid), _) => format!(
                 "{dir} holds member {:x}, which belongs to the cluster; start it as usual. If its \
-                 data is damaged, {option}",
+                 data is corrupt, {option}",
                 valid.id
             ),
             (None, Some(old)) if old.cluster_id == listing.cluster_id => {
@@ -124,7 +124,7 @@ fn may_be_added(config: &Config, old: Option<u64>, listing: &Listing) -> Result<
         && i64::try_from(learners.len()).is_ok_and(|count| count >= config.raft.learners_max)
     {
         return Err(format!(
-            "the cluster has as many learners as it allows; promote or remove {:x} first",
+            "the cluster has reached its maximum number of learners; promote or remove {:x} first",
             learner.id
         ));
     }
@@ -146,7 +146,7 @@ fn may_be_added(config: &Config, old: Option<u64>, listing: &Listing) -> Result<
     {
         return Err(
             "--initial-advertise-peer-urls has only addresses that other machines \
-                    cannot reach; give this command the options of the member"
+                    cannot reach; pass the member's options to this command"
                 .to_owned(),
         );
     }

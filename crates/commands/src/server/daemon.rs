@@ -58,7 +58,7 @@ fn run_once(config: &Config, signals: &Signals) -> Option<ExitCode> {
     }
     let remains = running.stop(&end);
     if let End::Restart(why) = end {
-        tracing::warn!(reason = why, "the member starts again");
+        tracing::warn!(reason = why, "restarting the member");
         return None;
     }
     remains.leave();
@@ -111,7 +111,7 @@ fn greet(config: &Config) {
     let data_dir = data_dir.as_deref().unwrap_or(&config.data_dir);
     let mut rows = vec![
         ("Clients connect to", shown.join(", ")),
-        ("Data is kept in", data_dir.display().to_string()),
+        ("Data directory", data_dir.display().to_string()),
         ("Try it", format!("{command} put hello world")),
     ];
     let listened = [&config.urls.listen_client_http, &config.urls.listen_client];
@@ -120,7 +120,7 @@ fn greet(config: &Config) {
         .into_iter()
         .flatten()
         .find_map(|url| console_at(config.console, url));
-    rows.extend(console.map(|link| ("Look inside", link)));
+    rows.extend(console.map(|link| ("Web console", link)));
     let title = concat!("Quorate ", env!("CARGO_PKG_VERSION"), " is ready.");
     logging::greet(title, &rows);
 }

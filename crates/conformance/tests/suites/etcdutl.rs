@@ -322,7 +322,7 @@ fn verify_names_damage_by_file_and_byte_and_what_it_calls_sound_starts() {
     let sound = files(&data_dir);
     let answer = verify(&quorate, &data_dir);
     assert_eq!(answer.code, 0, "{answer:?}");
-    assert!(answer.out.contains("sound records"), "{answer:?}");
+    assert!(answer.out.contains("intact records"), "{answer:?}");
     assert!(files(&data_dir) == sound, "verify changed something");
 
     let in_store = |path: &Path| {
@@ -379,7 +379,7 @@ fn verify_names_damage_by_file_and_byte_and_what_it_calls_sound_starts() {
                 let damage: Vec<&str> = answer
                     .out
                     .lines()
-                    .filter(|line| line.starts_with("DAMAGE"))
+                    .filter(|line| line.starts_with("CORRUPT"))
                     .collect();
                 assert!(!damage.is_empty(), "{name}: {answer:?}");
                 named += u32::from(

@@ -238,7 +238,7 @@ fn a_run_that_ends_at_any_step_is_finished_by_the_next_for_the_owner_of_the_dire
         let file = home.join("etcd.conf");
         let lines: String = scene.options().iter().map(variable).collect();
         std::fs::write(&file, lines).expect("written");
-        let goes_on = format!("Going on with the learner {:x}", scene.own().id);
+        let goes_on = format!("Resuming with learner {:x}", scene.own().id);
         ends(scene.bare_command().arg(file), 0, &goes_on);
     }
     scene.refuses(&[], "start it as usual");
@@ -256,14 +256,14 @@ fn the_second_of_two_members_is_promoted_only_while_its_service_runs() {
     scene.rejoin(&["--command-timeout=500ms"], 1, "have no quorum");
     assert!(!scene.cluster.members[1].data_dir().exists());
     scene.cluster.kill(0);
-    scene.rejoin(&[], 1, "no member of --initial-cluster answers");
+    scene.rejoin(&[], 1, "no member of --initial-cluster responds");
 
     scene.cluster.start_with(0, &["--force-new-cluster"]);
     scene.cluster.wait_ready(0).expect("ready");
     scene.rejoin(&[], 3, "still a learner");
     scene.ctl(0, "put still alone");
     let learner = scene.own();
-    scene.rejoin(&[], 3, "Going on with the learner");
+    scene.rejoin(&[], 3, "Resuming with learner");
     scene.start();
     scene.ctl(1, "endpoint status");
     scene.rejoin(&[], 0, &format!("Promoted member {:x}", learner.id));
@@ -297,7 +297,7 @@ fn a_cluster_that_knows_no_learners_is_left_as_it_is() {
     let mut scene = Scene::founded(&ours, &need!(SUITE, programs::etcd("etcd-3.3")), 3);
     scene.lose();
     scene.ctl(0, "put without it");
-    scene.refuses(&[], "knows no learners");
+    scene.refuses(&[], "does not support learners");
 }
 
 #[test]
@@ -337,7 +337,7 @@ fn with_tls_and_users_a_member_comes_back_by_a_snapshot() {
     scene.ctl(0, "auth enable");
     scene.lose();
 
-    scene.rejoin(&[], 1, "name a user");
+    scene.rejoin(&[], 1, "specify a user");
     scene.rejoin(&["--user=root:wrong"], 1, "authentication failed");
     let mut command = scene.command(&["--user", "root", "--log-level=debug"]);
     command.env("ETCDCTL_PASSWORD", "secret");

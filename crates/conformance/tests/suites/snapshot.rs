@@ -253,10 +253,7 @@ fn keys_and_users_of_v2_come_back_and_their_absence_is_named() {
     }
     let file = saved(&server, "ours");
     let (again, said) = restored(&file);
-    assert!(
-        said.contains("restored keys and users of the v2 API"),
-        "{said}"
-    );
+    assert!(said.contains("restored v2 keys and users"), "{said}");
     assert!(!said.contains("warn"), "{said}");
     for path in ["/v2/keys/?recursive=true", "/v2/auth/users"] {
         let (before, after) = (get(&server, path), get(&again, path));
@@ -273,7 +270,7 @@ fn keys_and_users_of_v2_come_back_and_their_absence_is_named() {
     let from_ours = real.restore_and_boot(&file, &etcd, &[]);
     for (etcd, why) in [
         (from_ours, "from an older snapshot"),
-        (Server::start(&etcd), "leave them out"),
+        (Server::start(&etcd), "omit them"),
     ] {
         let (without, said) = restored(&saved(&etcd, "theirs"));
         assert!(said.contains("warn\t") && said.contains(why), "{said}");

@@ -193,7 +193,7 @@ fn there_and_back(folder: &'static str, has_snapshots: bool, has_wal_dir: bool) 
     programs.fill(address, 0);
     done(
         &programs.migrate("check", &dir, &wal_dir),
-        "can be taken over",
+        "can be migrated",
     );
     let again = |server: &mut Server, program: &Program, picture: &Value| {
         server.switch_to(program);
@@ -208,7 +208,7 @@ fn there_and_back(folder: &'static str, has_snapshots: bool, has_wal_dir: bool) 
     let before = refused::files(&[&dir, scratch.path()]);
     done(
         &programs.migrate("check", &dir, &wal_dir),
-        "can be taken over",
+        "can be migrated",
     );
     assert!(
         before == refused::files(&[&dir, scratch.path()]),
@@ -225,7 +225,7 @@ fn there_and_back(folder: &'static str, has_snapshots: bool, has_wal_dir: bool) 
     let back = [&["--to", programs.release], &wal_dir[..]].concat();
     done(
         &programs.migrate("back", &dir, &back),
-        "has the files of etcd",
+        "was rolled back to etcd",
     );
     again(&mut server, &programs.theirs, &picture);
     programs.fill(address, 2);
@@ -235,7 +235,7 @@ fn there_and_back(folder: &'static str, has_snapshots: bool, has_wal_dir: bool) 
     done(&programs.migrate("clean", &dir, &wal_dir), "etcd-kept");
     done(
         &programs.migrate("clean", &dir, &wal_dir),
-        "nothing is kept",
+        "nothing to clean up",
     );
     server.kill();
     again(&mut server, &programs.ours, &picture);
@@ -446,13 +446,10 @@ fn a_member_that_quorate_has_founded_goes_to_etcd_3_4() {
     assert!(refused.err.contains("keys or users of the v2 API"));
     assert_eq!(back("2.3").code, 2);
     done(&back("v3.4.23"), "etcd 3.4");
-    done(&back("3.4"), "has the files of etcd already");
+    done(&back("3.4"), "is already in etcd's format");
     let refused = back("3.3");
     assert!(
-        refused.code == 1
-            && refused
-                .err
-                .contains("has the files of etcd 3.4, with which"),
+        refused.code == 1 && refused.err.contains("is in the format of etcd 3.4, which"),
         "{refused:?}"
     );
     server.switch_to(&programs.theirs);

@@ -19,10 +19,7 @@ pub(crate) fn command() -> Command {
             flags::text("wal-dir", "Path to the etcd wal dir"),
             flags::text("backup-dir", "Path to the backup dir"),
             flags::text("backup-wal-dir", "Path to the backup wal dir"),
-            flags::switch(
-                "with-v3",
-                "Accepted and without effect: a backup always has the data of v3",
-            ),
+            flags::switch("with-v3", "Ignored: a backup always includes the v3 data"),
         ])
 }
 

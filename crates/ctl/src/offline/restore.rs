@@ -92,19 +92,16 @@ pub(crate) fn run(flags: &Restore) -> Result<(), CommandError> {
 fn say_v2(keys: V2Keys, is_own: bool) {
     let why = match keys {
         V2Keys::Restored(nodes) => {
-            return eprintln!(
-                "info\trestored keys and users of the v2 API\t{{\"nodes\": {nodes}}}"
-            );
+            return eprintln!("info\trestored v2 keys and users\t{{\"nodes\": {nodes}}}");
         }
         V2Keys::Absent if is_own => return,
-        V2Keys::Absent => "etcd and early releases of Quorate leave them out of a snapshot",
+        V2Keys::Absent => "etcd and early releases of Quorate omit them from snapshots",
         V2Keys::Outdated => {
             "those in the file are from an older snapshot, from which etcd was restored"
         }
     };
     eprintln!(
-        "warn\tthe restored member has no keys or users of the v2 API: {why}. If the old cluster has some, add members of Quorate \
-         to it instead, and they receive everything"
+        "warn\tthe restored member has no v2 keys or users: {why}. To keep those of the old cluster, add Quorate members to it instead"
     );
 }
 

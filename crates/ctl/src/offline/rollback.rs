@@ -42,13 +42,13 @@ pub fn back(layout: &Layout, target: Version) -> Result<(), CommandError> {
             let found = Source::read(&OsDisk, layout)?.and_then(|source| source.version());
             if let Some(found) = found.filter(|found| found.minor_only() > target) {
                 return Err(format!(
-                    "{dir} has the files of etcd {}.{}, with which {release} does not start; start and stop Quorate on it, then \
+                    "{dir} is in the format of etcd {}.{}, which {release} cannot read; start and stop Quorate on it, then \
                      repeat this command",
                     found.major, found.minor
                 )
                 .into());
             }
-            say!("{dir} has the files of etcd already; start etcd with its options.");
+            say!("{dir} is already in etcd's format; start etcd with its options.");
             return Ok(());
         }
         None => return Err(format!("the member in {dir} has no data").into()),
@@ -60,13 +60,13 @@ pub fn back(layout: &Layout, target: Version) -> Result<(), CommandError> {
     };
     let done = migrate::back(&disk, layout, &mut switch, target, &mut progress)?;
     say!(
-        "{dir} has the files of {release} now: member {}, revision {}, log up to entry {}.",
+        "{dir} was rolled back to {release}: member {}, revision {}, log up to entry {}.",
         id_to_hex(done.identity.member_id),
         done.revision,
         done.last_index
     );
     if let Err(why) = migrate::need_space(&OsDisk, &layout.wal_dir(), done.log_bytes) {
-        eprintln!("warning: etcd allocates its log at its start: {why}");
+        eprintln!("warning: etcd preallocates its WAL at startup: {why}");
     }
     say!(
         "Start {release} with the member's options. `quorate migrate clean` removes Quorate's files."

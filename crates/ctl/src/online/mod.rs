@@ -93,7 +93,7 @@ pub(crate) fn table() -> Command {
     Command::new("etcdctl")
         .about("A simple command line client for etcd3.")
         .after_help(
-            "Commands of the v2 API alone: cluster-health, exec-watch, ls, mk, mkdir, rm, rmdir, set, setdir,\n\
+            "Commands only in the v2 API: cluster-health, exec-watch, ls, mk, mkdir, rm, rmdir, set, setdir,\n\
              update, updatedir. ETCDCTL_API=2 selects this API for all commands.",
         )
         .args(session::flags())

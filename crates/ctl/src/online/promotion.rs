@@ -111,7 +111,7 @@ impl<'a> Promotion<'a> {
         probed: Option<Progress>,
     ) -> Result<Option<String>, String> {
         let Some(member) = listing.member(self.id) else {
-            return Err(format!("member {:x} was removed meanwhile", self.id));
+            return Err(format!("member {:x} was removed in the meantime", self.id));
         };
         // A member publishes its client URLs when the leader's entries have reached its disk.
         let has_started = !member.client_ur_ls.is_empty();
@@ -119,11 +119,11 @@ impl<'a> Promotion<'a> {
             _ if !member.is_learner => return Ok(None),
             Some(progress) => progress,
             None if !has_started => {
-                return Ok(Some("has not started, or still receives the data".into()));
+                return Ok(Some("has not started, or is still receiving data".into()));
             }
             None => match self.ask(&member.client_ur_ls).await {
                 Ok(progress) => progress,
-                Err(why) => return Ok(Some(format!("does not answer yet: {why}"))),
+                Err(why) => return Ok(Some(format!("is not responding yet: {why}"))),
             },
         };
         if has_started && is_near(progress.applied, listing.committed) {
@@ -153,7 +153,7 @@ impl<'a> Promotion<'a> {
         // Members that advertise localhost all have the same URL.
         let found = status.header.map_or(0, |header| header.member_id);
         if found != self.id {
-            return Err(format!("{} leads to member {found:x}", urls.join(",")));
+            return Err(format!("{} points to member {found:x}", urls.join(",")));
         }
         self.learner = Some(learner);
         Ok(Progress {

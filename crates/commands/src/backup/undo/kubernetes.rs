@@ -47,7 +47,7 @@ impl Namespaces {
             is_given(given, "kubernetes-prefix") || is_given(given, "kubernetes-namespace");
         if names.is_empty() && is_wanted {
             return Err(CommandError::bad_args(
-                "name a namespace with --kubernetes-namespace NAME",
+                "specify a namespace with --kubernetes-namespace NAME",
             ));
         }
         let segments = given

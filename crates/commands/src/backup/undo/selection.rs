@@ -106,7 +106,7 @@ impl Selection {
             spans.iter().any(|span| !span.key.is_empty()) || namespaces.first().is_some();
         if is_partial == given.is_on("all-keys") {
             return Err(CommandError::bad_args(
-                "say which keys to put back: either --all-keys, or any of --prefix PREFIX, --exact-key KEY and --kubernetes-namespace NAME",
+                "specify which keys to revert: either --all-keys, or any of --prefix PREFIX, --exact-key KEY and --kubernetes-namespace NAME",
             ));
         }
         if !is_partial {
@@ -145,7 +145,9 @@ impl Selection {
                     return Err(format!("{span} matches only v2 keys, but {V2_ADVICE}").into());
                 }
                 (false, false) => {
-                    say!("No key matches {span}, neither then nor now. Note that {V2_ADVICE}.");
+                    say!(
+                        "No key matches {span}, either at that point or now. Note that {V2_ADVICE}."
+                    );
                 }
             }
         }

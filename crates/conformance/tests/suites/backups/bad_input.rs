@@ -63,7 +63,10 @@ fn a_restored_cluster_that_has_lost_its_base_is_not_passed_over() {
     put(&place, &server, "e", "1");
     server.stop(Signal::TERM).expect("it stops");
     fs::remove_file(place.files("base").pop().expect("a base")).expect("the damage");
-    place.refuses(&["verify"], "the newest line has no complete base");
+    place.refuses(
+        &["verify"],
+        "the newest timeline has no complete full backup",
+    );
     place.refuses(
         &["restore", "--dry-run"],
         "--line 1 takes the history before",
@@ -112,16 +115,16 @@ fn damage_is_named_with_the_last_good_point_and_a_copy_makes_up_for_it() {
         );
         let gone = place.path("gone");
         let verdict = format!(
-            "Error: {gone} and {} can't be proven. {copy} is right",
+            "Error: {gone} and {} failed verification. {copy} is intact",
             place.url
         );
         let said = place.refuses(&["verify", "--from", &copy, "--from", &gone], &verdict);
         assert_eq!(said.matches("FAILED").count(), 2, "{said}");
     }
-    place.refuses(&["list"], "DAMAGE");
+    place.refuses(&["list"], "CORRUPT");
     place.refuses(
         &["list", "--from", &copy],
-        "backups has damage: the log has a hole",
+        "backups is corrupt: the log has a hole",
     );
     assert_eq!(place.restored_keys(&["--from", &copy]), "a 1 b 1 c 1 d 1");
     place.refuses(&["verify", "--from", &place.url], "no copy makes up for it");
@@ -129,7 +132,7 @@ fn damage_is_named_with_the_last_good_point_and_a_copy_makes_up_for_it() {
     fs::remove_file(in_copy(&place.files("part")[0])).expect("other damage");
     place.refuses(
         &["verify", "--from", &copy],
-        "Together the copies are right",
+        "Together the copies are complete",
     );
 }
 
@@ -141,7 +144,7 @@ fn a_point_that_is_not_there_and_a_directory_in_use_are_refused() {
         ("--at", "2999-01-01", "in the future"),
         ("--at", "2026-10-25 02:30", "occurs twice"),
         ("--at", "2026-03-29 02:30", "does not exist"),
-        ("--at", "lunch", "is no time"),
+        ("--at", "lunch", "invalid time"),
         ("--revision", "6", "the newest is"),
         ("--line", "2", "no line 2"),
         ("--snapshot", "-", "standard output"),

@@ -53,7 +53,7 @@ pub(super) fn round_trip(place: &Place) {
         listed["lines"][2]["spans"][0]["to"]["revision"],
         before.revision
     );
-    assert!(place.ok(&["verify"]).ends_with("The backups are right.\n"));
+    assert!(place.ok(&["verify"]).ends_with("The backups are intact.\n"));
 }
 
 #[test]
@@ -282,7 +282,7 @@ fn encrypted_backups_open_with_their_key_alone_and_with_age() {
     assert!(place.ok(&["list"]).contains("encrypted"));
     place.refuses(
         &["verify"],
-        "the checksums are right, but the backups are encrypted",
+        "the checksums match, but the backups are encrypted",
     );
     let dir = place.path("data");
     place.refuses(
@@ -305,7 +305,7 @@ fn a_repository_of_format_1_opens() {
     place.ok(&["verify", "-i", &key]);
     let planned = place.ok(&["restore", "--dry-run", "-i", &key]);
     assert!(
-        planned.contains("a trial cluster, add --line 1, "),
+        planned.contains("a test cluster, add --line 1, "),
         "{planned}"
     );
     let old = place.boot(

@@ -52,11 +52,11 @@ fn a_prefix_comes_back_and_a_key_that_changes_meanwhile_is_left_alone() {
     ];
     let shown = place.ok(&[&undo[..], &["--dry-run"]].concat());
     assert!(
-        shown.contains("bring back: 3. To change back: 1. To delete: 1. To skip: 1."),
+        shown.contains("restore: 3. To revert: 1. To delete: 1. To skip: 1."),
         "{shown}"
     );
     assert!(
-        shown.contains("lease has ended: s/ended") && !shown.contains('\x1b'),
+        shown.contains("(lease expired): s/ended") && !shown.contains('\x1b'),
         "{shown}"
     );
     place.refuses(&undo, "--yes");
@@ -85,7 +85,7 @@ fn a_prefix_comes_back_and_a_key_that_changes_meanwhile_is_left_alone() {
     output.read_to_string(&mut said).expect("the rest");
     assert!(child.wait().expect("its end").success());
     assert!(
-        said.contains("changed meanwhile: s/c\nKeys changed: 4. Left alone: 1."),
+        said.contains("modified concurrently: s/c\nKeys changed: 4. Skipped: 1."),
         "{said}"
     );
     assert_eq!(
@@ -107,7 +107,7 @@ fn a_prefix_comes_back_and_a_key_that_changes_meanwhile_is_left_alone() {
         "now",
     ]);
     assert!(
-        shown.contains("line:    1") && shown.contains("Nothing was changed"),
+        shown.contains("timeline 1") && shown.contains("Nothing was changed"),
         "{shown}"
     );
 

@@ -142,7 +142,7 @@ fn damage_is_named_and_a_torn_record_is_left_out() {
     overwrite(&log, (end + 1).next_multiple_of(8), &torn);
     done(
         &programs.migrate("check", &dir, &[]),
-        "never acknowledged is left out",
+        "never acknowledged and is discarded",
     );
     server.switch_to(&programs.ours);
     server.start_again().unwrap_or_else(|why| panic!("{why}"));
@@ -207,7 +207,7 @@ fn what_a_failed_first_start_of_etcd_has_left_is_no_obstacle() {
         .start();
     let above = programs.migrate("check", server.data_dir().parent().expect("a folder"), &[]);
     assert!(
-        above.code == 1 && above.err.contains("do you mean --data-dir"),
+        above.code == 1 && above.err.contains("did you mean --data-dir"),
         "{above:?}"
     );
 }

@@ -205,7 +205,7 @@ fn etcdutl_migrate_sets_the_storage_version_or_leads_back() {
     for program in [&programs.theirs, &programs.ours, &programs.theirs] {
         if dir.join("member/store").exists() {
             migrate(&["3.8"], 1, r#"version "3.8.0" is not supported"#);
-            migrate(&["3.5"], 0, "has the files of etcd 3.5");
+            migrate(&["3.5"], 0, "was rolled back to etcd 3.5");
         }
         server.switch_to(program);
         server.start_again().unwrap_or_else(|why| panic!("{why}"));

@@ -27,7 +27,7 @@ fn selectors_add_up_and_modes_limit_the_changes() {
         put_all(&ctl, &["a/2", "a/3"], "new");
         let said = ok(undo(&place, &server, &format!("--revision 2 {flags}")));
         assert_eq!(keys(&ctl), expected, "{flags}");
-        assert!(said.contains("Left alone: 0."), "{said}");
+        assert!(said.contains("Skipped: 0."), "{said}");
         assert_eq!(
             said.contains("No key matches prefix \"typo\""),
             flags.contains("typo")
@@ -39,7 +39,7 @@ fn selectors_add_up_and_modes_limit_the_changes() {
         ("--key k", "--exact-key KEY"),
         ("--all-keys --exact-key k", "either --all-keys"),
         ("--prefix a --revision 3", "--revision is repeated"),
-        ("--prefix a --kubernetes-prefix /r", "name a namespace"),
+        ("--prefix a --kubernetes-prefix /r", "specify a namespace"),
         ("--kubernetes-namespace ns/shop", "invalid name"),
         ("--kubernetes-namespace shop", "did not exist"),
     ] {
