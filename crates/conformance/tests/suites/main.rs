@@ -6,6 +6,7 @@ mod backups;
 mod bad_requests;
 mod bootstrap;
 mod cluster;
+mod command_line;
 mod compression;
 mod corruption;
 mod ctl;
