@@ -224,7 +224,7 @@ pub struct Compare {
     /// Draw the result
     #[arg(long)]
     pub svg: Option<PathBuf>,
-    /// End with an error if a figure falls short of its bar
+    /// Exit with an error if a result misses its threshold
     #[arg(long)]
     pub check: bool,
 }

@@ -194,7 +194,7 @@ fn loss(settings: &Settings) -> Result<String> {
         let lost = first_lost.map_or(0.0, |(_, at)| (killed - *at).as_secs_f64());
         writeln!(
             out,
-            "lost: the last {lost:.2} s (bar 2 s); the metric said {age:.2} s"
+            "lost: the last {lost:.2} s (threshold 2 s); the metric said {age:.2} s"
         )?;
     }
     Ok(out)
@@ -308,7 +308,7 @@ fn restores(settings: &Settings) -> Result<String> {
             |[with, own]: [f64; 2]| format!("{:+.1} MB beside the member's {own:.1}", with - own);
         writeln!(
             out,
-            "{keys} keys: restore and start {ours:.2} s; etcd {theirs:.2} s: {:.2}x (bar 1x); upload {:.2} s\n  \
+            "{keys} keys: restore and start {ours:.2} s; etcd {theirs:.2} s: {:.2}x (threshold 1x); upload {:.2} s\n  \
              memory of the restore {}; of the upload {}",
             ours / theirs,
             costs.upload,
@@ -320,7 +320,7 @@ fn restores(settings: &Settings) -> Result<String> {
     let (restore, upload) = (large.restore / small.restore, large.upload / small.upload);
     writeln!(
         out,
-        "ten times the size: restore {restore:.1}x, upload {upload:.1}x (bar 11x)"
+        "ten times the size: restore {restore:.1}x, upload {upload:.1}x (threshold 11x)"
     )?;
     Ok(out)
 }

@@ -55,7 +55,7 @@ pub fn run(settings: &Settings) -> Result<String> {
         let ratio = many / few;
         writeln!(
             out,
-            "opening {folder}: {many:.0} us of CPU, among {FEW_KEYS} keys {few:.0} us: {ratio:.2}x (bar 2x)"
+            "opening {folder}: {many:.0} us of CPU, among {FEW_KEYS} keys {few:.0} us: {ratio:.2}x (threshold 2x)"
         )?;
     }
     let puts = Options {
@@ -88,7 +88,7 @@ pub fn run(settings: &Settings) -> Result<String> {
     let (ratio, each) = (beside / alone, begun.elapsed() / searches);
     writeln!(
         out,
-        "p99 of puts beside searches of {each:.1?} each: {beside:.0} us, alone {alone:.0} us: {ratio:.2}x (bar 2x)"
+        "p99 of puts beside searches of {each:.1?} each: {beside:.0} us, alone {alone:.0} us: {ratio:.2}x (threshold 2x)"
     )?;
     Ok(out)
 }

@@ -64,7 +64,7 @@ pub fn svg(comparison: &Comparison) -> String {
             x,
             height - 12.0,
             "end",
-            "upright mark: the bar to reach",
+            "vertical mark: threshold",
         );
     }
     out.push_str("</svg>\n");

@@ -80,11 +80,11 @@ pub fn run(settings: &Settings) -> Result<String> {
     std::thread::sleep(Duration::from_secs(5));
     let [(asked, failed), (more, more_failed)] = [load.run(dns)?, load.run(agent_dns)?];
     Ok(format!(
-        "CPU a query: {few:.1} us; Consul {of_consul:.1} us: {:.2}x (bar 0.2x); CoreDNS from its cache {cached:.1} us: {:.2}x (bar 0.5x)\n\
-         with {MANY} instances: {many:.1} us: {:.2}x (bar 1.5x)\n\
-         p99 until the answer has changed: after a put {put_ms:.2} ms, after a revocation {end_ms:.2} ms (bar 20 ms)\n\
-         memory of an agent: {agent_mib:.1} MiB; of Consul {consul_mib:.1} MiB: {:.2}x (bar 0.25x)\n\
-         without a quorum: {} of {} queries failed (bar 0)\n",
+        "CPU a query: {few:.1} us; Consul {of_consul:.1} us: {:.2}x (threshold 0.2x); CoreDNS from its cache {cached:.1} us: {:.2}x (threshold 0.5x)\n\
+         with {MANY} instances: {many:.1} us: {:.2}x (threshold 1.5x)\n\
+         p99 until the answer has changed: after a put {put_ms:.2} ms, after a revocation {end_ms:.2} ms (threshold 20 ms)\n\
+         memory of an agent: {agent_mib:.1} MiB; of Consul {consul_mib:.1} MiB: {:.2}x (threshold 0.25x)\n\
+         without a quorum: {} of {} queries failed (threshold 0)\n",
         few / of_consul,
         few / cached,
         many / few,

@@ -32,7 +32,7 @@ pub fn text(comparison: &Comparison) -> String {
             let _ = write!(
                 out,
                 "\n{}\n  {:<24}{a:>14}{b:>14}{:>9}  {:<16}{:<20}\n",
-                row.title, "", "ratio", "of the pairs", "bar"
+                row.title, "", "ratio", "of the pairs", "threshold"
             );
             case = &row.case;
         }
@@ -49,7 +49,7 @@ pub fn text(comparison: &Comparison) -> String {
     if !bars.is_empty() {
         let _ = writeln!(
             out,
-            "\n{} of {} bars reached",
+            "\n{} of {} thresholds met",
             bars.iter().filter(|r| **r).count(),
             bars.len()
         );
@@ -68,7 +68,8 @@ pub fn text(comparison: &Comparison) -> String {
 /// The rows as a Markdown table, for a README.
 pub fn markdown(comparison: &Comparison) -> String {
     let [(a, _), (b, _)] = &comparison.servers;
-    let mut out = format!("| | | {a} | {b} | ratio | bar | |\n|---|---|--:|--:|--:|--:|---|\n");
+    let mut out =
+        format!("| | | {a} | {b} | ratio | threshold | |\n|---|---|--:|--:|--:|--:|---|\n");
     let mut case = "";
     for row in &comparison.rows {
         let title = if row.case == case { "" } else { &row.title };
@@ -204,7 +205,7 @@ pub(crate) mod tests {
         );
         assert!(line("server CPU").ends_with("falls short"), "{text}");
         assert!(
-            text.contains("2 of 3 bars reached") && text.contains("note: etcd 3.5: put"),
+            text.contains("2 of 3 thresholds met") && text.contains("note: etcd 3.5: put"),
             "{text}"
         );
     }
