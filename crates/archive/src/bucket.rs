@@ -215,7 +215,7 @@ impl Place for Bucket {
                 || options.page_token.as_ref() == Some(&token)
             {
                 return Err(StoreError::other(
-                    "the server does not lead to the next page; check it, and any cache in front of it",
+                    "pagination does not advance; check the server and any cache in front of it",
                 ));
             }
             let skip_to = skip_to.filter(|_| can_skip);
@@ -223,7 +223,7 @@ impl Place for Bucket {
             options.page_token = options.offset.is_none().then_some(token);
         }
         Err(StoreError::other(format!(
-            "there is no end after {PAGES_MAX} pages; check the server, and give the backups a folder of their own"
+            "the listing exceeds {PAGES_MAX} pages; check the server, and use a dedicated prefix for backups"
         )))
     }
 

@@ -120,15 +120,16 @@ impl Client {
         let secrets = settings.secrets();
         let store = build(cloud, name, settings, wire).ok_or_else(|| {
             if access.uses_metadata {
-                return "AWS_EC2_METADATA_DISABLED is set, and there are no other credentials".to_owned();
+                return "AWS_EC2_METADATA_DISABLED is set, and there are no other credentials"
+                    .to_owned();
             }
             if let Some(file) = &access.file {
                 let (file, wanted) = (file.display(), cloud.usual_variables());
-                return format!("{file} lacks credentials; it needs {wanted}, in lines of NAME=value");
+                return format!("{file} has no credentials; expected {wanted} as NAME=value lines");
             }
             format!(
-                "there are no credentials; set {}, or name a credentials file. To use the role of this machine, allow its metadata \
-                 address with ETCD_BACKUP_USE_METADATA=true",
+                "no credentials found; set {}, or specify a credentials file. To use this \
+                 machine's role, allow the metadata service with ETCD_BACKUP_USE_METADATA=true",
                 cloud.usual_variables()
             )
         })?;
@@ -144,9 +145,7 @@ impl Client {
 /// The library panics on some values from which it can't make a URL or a header.
 pub(crate) fn panicked(why: &contain::Panicked, secrets: &[String]) -> String {
     let why = hidden(why.to_string(), secrets);
-    format!(
-        "{why}; check the endpoint and the credentials, also those that a token service returns"
-    )
+    format!("{why}; check the endpoint and the credentials, including those from a token service")
 }
 
 pub(crate) fn hidden(text: String, secrets: &[String]) -> String {

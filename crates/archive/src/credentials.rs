@@ -183,9 +183,9 @@ impl Settings {
             let wanted = cloud.usual_variables();
             return Err(match cloud {
                 Cloud::S3 => format!(
-                    "it has no settings, or none for the profile {profile:?}; write {wanted} into it, or name the profile in AWS_PROFILE"
+                    "it has no settings, or none for the profile {profile:?}; add {wanted}, or select a profile with AWS_PROFILE"
                 ),
-                _ => format!("it has no settings; write {wanted} into it"),
+                _ => format!("it has no settings; add {wanted}"),
             });
         }
         self.override_with(found);

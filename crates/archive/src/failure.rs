@@ -116,7 +116,7 @@ impl Failure {
         Failure {
             kind,
             cause,
-            message: format!("the server answers {status}: {reason}"),
+            message: format!("the server returned {status}: {reason}"),
         }
     }
 }

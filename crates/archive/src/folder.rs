@@ -86,10 +86,7 @@ impl Folder {
             known.insert(dir.to_owned());
         } else if found(fs::metadata(dir))?.is_none() {
             known.retain(|other| other != dir || *other == self.root);
-            let why = format!(
-                "{} has vanished; mount it again, or create it",
-                dir.display()
-            );
+            let why = format!("{} is missing; mount it again, or create it", dir.display());
             return Err(io::Error::new(ErrorKind::NotFound, why));
         }
         Ok(())
@@ -113,12 +110,12 @@ impl Folder {
         let advice = match why.kind() {
             // An error of our own already has its advice.
             _ if !self.is_written || why.get_ref().is_some() => "",
-            ErrorKind::NotFound => "; create or mount the folder above it",
+            ErrorKind::NotFound => "; create or mount its parent directory",
             ErrorKind::PermissionDenied => {
-                "; give the folder to the user who runs the member, or with different uids to a group of all members (chgrp -R, chmod -R g+rwX)"
+                "; chown the directory to the member's user or, if UIDs differ, share it through a group (chgrp -R, chmod -R g+rwX)"
             }
             ErrorKind::ReadOnlyFilesystem => {
-                "; under systemd, add the folder to ReadWritePaths= of the service"
+                "; under systemd, add the directory to the service's ReadWritePaths="
             }
             _ => "",
         };

@@ -56,7 +56,7 @@ impl Recipient {
         }
         // An empty file must not turn encryption off.
         match recipients.is_empty() && !list.is_empty() {
-            true => Err("there is no key in it; `age-keygen` makes one".to_owned()),
+            true => Err("no key found; create one with `age-keygen`".to_owned()),
             false => Ok(recipients),
         }
     }
@@ -68,7 +68,7 @@ impl Recipient {
             let why = if is_secret(text) {
                 "this is the secret key, which members must not have; `age-keygen -y FILE` prints the public one"
             } else {
-                "this is no public key of age, or it is mistyped; it begins with age1 and has 62 letters"
+                "invalid age public key; expected 62 characters starting with age1"
             };
             why.to_owned()
         })
@@ -95,7 +95,7 @@ impl Identity {
     pub fn read_all(path: &Path) -> Result<Vec<Identity>, String> {
         if is_secret(&path.to_string_lossy()) {
             return Err(
-                "name a file that has the key, so that others can't see it among the processes"
+                "pass a key file instead, so that the key is not visible in the process list"
                     .to_owned(),
             );
         }
@@ -105,12 +105,12 @@ impl Identity {
             let path = path.display();
             if is_secret(&text) {
                 return Err(format!(
-                    "the key in {path} is cut or mistyped; it must be a line of its own, with 74 letters"
+                    "the key in {path} is truncated or mistyped; expected 74 characters on one line"
                 ));
             }
             return Err(format!(
-                "{path} has no secret key of age, which is a line that begins with AGE-SECRET-KEY-1; if the file has a passphrase, \
-                 use <(age -d FILE)"
+                "{path} has no age secret key (a line starting with AGE-SECRET-KEY-1); if the \
+                 file has a passphrase, use <(age -d FILE)"
             ));
         }
         Ok(keys)

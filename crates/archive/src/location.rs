@@ -9,8 +9,7 @@ use crate::validate;
 
 /// The clouds allow this much for the whole name of an object.
 const NAME_BYTES_MAX: usize = 1024;
-const FORMS: &str =
-    "use file:///FOLDER, s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or az://CONTAINER/FOLDER";
+const FORMS: &str = "use file:///PATH, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH";
 
 /// A kind of bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +39,7 @@ impl Location {
     pub fn parse(text: &str) -> Result<Location, String> {
         let text = text.trim();
         if text.is_empty() || text.contains(char::is_control) {
-            return Err(format!("this is no URL; {FORMS}"));
+            return Err(format!("invalid URL; {FORMS}"));
         }
         let is_word = |scheme: &str| scheme.bytes().all(|b| b.is_ascii_alphanumeric());
         let Some((scheme, rest)) = text.split_once(':').filter(|(scheme, _)| is_word(scheme))
@@ -53,28 +52,30 @@ impl Location {
             "gs" | "gcs" => Cloud::Google,
             "az" | "azure" => Cloud::Azure,
             "http" | "https" => {
-                return Err("for a server that speaks S3, write s3://BUCKET/FOLDER, and put its address into \
-                            AWS_ENDPOINT_URL"
-                    .to_owned());
+                return Err(
+                    "for an S3-compatible server, use s3://BUCKET/PATH and set its address \
+                            in AWS_ENDPOINT_URL"
+                        .to_owned(),
+                );
             }
-            _ => return Err(format!("this kind of URL is unknown; {FORMS}")),
+            _ => return Err(format!("unsupported URL scheme; {FORMS}")),
         };
         if rest.contains(['@', '?', '#', ':']) {
-            return Err("the URL takes only a bucket and a folder; credentials, region and the server's address go into \
-                        variables such as AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL, or into the credentials file"
+            return Err("the URL takes only a bucket and a path; set credentials, region and endpoint in \
+                        variables such as AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL, or in the credentials file"
                 .to_owned());
         }
         let rest = rest.strip_prefix("//").unwrap_or("/");
         let (name, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         if !name.starts_with(|c: char| c.is_ascii_alphanumeric()) || !validate::is_name(name) {
-            return Err(format!("the URL has no name of a bucket; {FORMS}"));
+            return Err(format!("the URL has no bucket name; {FORMS}"));
         }
         if rest.len() > NAME_BYTES_MAX {
             return Err("the URL is too long for a bucket".to_owned());
         }
         let folders: Vec<&str> = prefix.split('/').filter(|f| !f.is_empty()).collect();
         if folders.iter().any(|folder| matches!(*folder, "." | "..")) {
-            return Err("a folder of a bucket can't be named . or ..".to_owned());
+            return Err("a bucket path segment cannot be . or ..".to_owned());
         }
         Ok(Location::Bucket {
             cloud,
@@ -89,13 +90,11 @@ fn folder(rest: &str) -> Result<Location, String> {
     let path = rest.strip_prefix("//").unwrap_or(rest);
     let path = path.strip_prefix("localhost").unwrap_or(path);
     if !path.starts_with('/') {
-        return Err(
-            "a folder needs its whole path, after three slashes: file:///mnt/backup".to_owned(),
-        );
+        return Err("expected an absolute path after three slashes: file:///mnt/backup".to_owned());
     }
     let decoded = percent_decode_str(path).decode_utf8();
     let path = decoded.ok().filter(|path| !path.contains(char::is_control));
-    let path = path.ok_or("a % in the URL stands for no letter; write %25 for the sign itself")?;
+    let path = path.ok_or("invalid percent-encoding in the URL; use %25 for a literal %")?;
     Ok(Location::Folder(path.into_owned().into()))
 }
 

@@ -213,7 +213,7 @@ impl Shared {
         let objects_max = self.objects_max.load(Ordering::Relaxed);
         let once = || {
             let listed = Inventory::collect(objects_max, scope, |visit| place.list(visit));
-            listed.map_err(|why| why.context(format!("{location} can't be listed")))
+            listed.map_err(|why| why.context(format!("cannot list {location}")))
         };
         let sound = Some(once()?).filter(Inventory::is_sound);
         sound.map_or_else(once, Ok)
@@ -238,7 +238,7 @@ impl Shared {
                         }
                         return Ok(stored);
                     };
-                    failures.push((number, format!("{location}: {object} is damaged: {why}")));
+                    failures.push((number, format!("{location}: {object} is corrupt: {why}")));
                     failure = Unreadable::Damaged(why);
                 }
                 Err(why) => {
@@ -265,7 +265,7 @@ impl Store for Archive {
     fn check_access(&self) -> Result<(), StoreError> {
         let (location, place) = &self.0.places[0];
         let checked = place.check_access();
-        checked.map_err(|why| why.context(format!("{location} can't be used")))
+        checked.map_err(|why| why.context(format!("cannot use {location}")))
     }
 
     fn list_scope(&self, scope: Scope) -> Result<Inventory, StoreError> {
@@ -293,7 +293,7 @@ impl Store for Archive {
                 .and_then(|lane| lane.recv().ok());
             read.unwrap_or_else(|| {
                 Err(Unreadable::Store(StoreError::other(
-                    "the thread that reads has failed",
+                    "the reader thread failed",
                 )))
             })
         }))
@@ -310,12 +310,12 @@ impl Store for Archive {
         let object = Object::of(line, kind, &content, self.encrypts());
         let (location, place) = &self.0.places[0];
         let put = place.put(&object.to_string(), content).map(|()| object);
-        put.map_err(|why| why.context(format!("{location} can't be written")))
+        put.map_err(|why| why.context(format!("cannot write to {location}")))
     }
 
     fn remove(&self, object: &Object) -> Result<(), StoreError> {
         let (location, place) = &self.0.places[0];
         let removed = place.remove(&object.to_string());
-        removed.map_err(|why| why.context(format!("old objects can't be removed from {location}")))
+        removed.map_err(|why| why.context(format!("cannot delete old objects from {location}")))
     }
 }

@@ -180,7 +180,7 @@ fn a_credentials_file_that_is_no_use_is_named_with_what_it_lacks() {
         ),
         (
             "c2VjcmV0IQ==",
-            "lacks credentials; it needs AZURE_STORAGE_ACCOUNT_NAME and",
+            "has no credentials; expected AZURE_STORAGE_ACCOUNT_NAME and",
         ),
         (
             "AZURE_STORAGE_ACCOUNT_KEY=c2VjcmV0I",
@@ -418,7 +418,7 @@ fn an_answer_that_is_no_listing_or_has_no_end_is_an_error() {
         ),
         ("200 OK", "", "other than a listing"),
         (moved, "", "a redirect to https://far.invalid:443;"),
-        ("200 OK", endless, "does not lead to the next page"),
+        ("200 OK", endless, "pagination does not advance"),
     ] {
         let (url, seen) = mock(status, body);
         let why = reader(&url, &["s3://b/p"]).list().unwrap_err().message;
@@ -441,7 +441,7 @@ fn a_read_outlasts_a_short_outage() {
 
 #[test]
 fn a_copy_that_fails_a_read_is_named_and_asked_last() {
-    for (status, cause) in [("403 Forbidden", "can't be read"), ("200 OK", "is damaged")] {
+    for (status, cause) in [("403 Forbidden", "can't be read"), ("200 OK", "is corrupt")] {
         let ((url, seen), dir) = (mock(status, "y"), tempfile::tempdir().unwrap());
         let places = ["s3://b", dir.path().to_str().unwrap()];
         let member = writer(places[1], &[], false).unwrap();

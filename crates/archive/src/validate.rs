@@ -108,7 +108,7 @@ fn mistake(name: &str, value: &str) -> Option<&'static str> {
         ),
         _ if is_among(&IN_HEADERS) => (
             value.bytes().all(|byte| byte.is_ascii_graphic()),
-            "has a space, or a letter that can't be part of it",
+            "contains a space or an invalid character",
         ),
         _ => return None,
     };
@@ -132,5 +132,5 @@ pub(crate) fn answer<'b>(path: &str, body: &'b [u8]) -> Result<&'b [u8], &'stati
     let is_right = word.len() <= VALUE_BYTES_MAX && word.iter().all(is_legal);
     is_right
         .then_some(word)
-        .ok_or("the metadata address does not answer with a token and one role")
+        .ok_or("the metadata service did not return a token and one role")
 }

@@ -134,7 +134,7 @@ impl HttpService for Wire {
         let (mut head, body) = request.into_parts();
         let server = server_of(&head.uri).filter(|server| self.allows(server));
         let server = server.ok_or_else(|| {
-            let why = "the credentials would come from a metadata address, and that is not allowed";
+            let why = "fetching credentials from a metadata service is not allowed";
             Failure::other(why)
         })?;
         // The signature covers the host as the URL has it, without the usual port.
@@ -184,7 +184,7 @@ fn checked_body(server: &Url, asked: &Uri, answer: &Response<Bytes>) -> Result<B
     let (status, body) = (answer.status(), answer.body());
     let stray = |what: &str| {
         Failure::other(format!(
-            "{server} answers with {what}; check the server's address and port, and the region"
+            "{server} returned {what}; check the server's address and port, and the region"
         ))
     };
     if status.is_redirection() {

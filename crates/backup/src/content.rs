@@ -151,7 +151,7 @@ impl Hashes {
         let parts = [
             ("revisions", self.revision == other.revision),
             ("keys", self.keys == other.keys),
-            ("keys of the v2 API", self.v2 == other.v2),
+            ("v2 keys", self.v2 == other.v2),
             ("users and roles", self.users == other.users),
             ("leases", self.leases == other.leases),
             ("members", self.members == other.members),

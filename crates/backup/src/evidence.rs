@@ -90,5 +90,5 @@ pub(crate) fn reachable(history: &History, base: &Witness) -> Vec<(Point, Object
 
 /// The reason why a suspect base is not used.
 pub(crate) fn unconfirmed(base: &Object, finding: Finding) -> String {
-    format!("{base} may have wrong data: {finding}, and no later hashes confirm this base")
+    format!("{base} may have wrong data: {finding}, and no later hashes confirm this backup")
 }

@@ -73,8 +73,8 @@ impl Inventory {
                 }
                 (None, Some(version)) if version > VERSION => {
                     return Err(format!(
-                        "the folder {folder:?} has backups of format {version}, and this program reads format {VERSION}; use a \
-                         newer Quorate"
+                        "directory {folder:?} has backups of format {version}, and this program \
+                         reads format {VERSION}; use a newer Quorate"
                     ));
                 }
                 _ => {}
@@ -356,7 +356,7 @@ impl History {
         for (object, listed) in &self.objects {
             if listed.size != object.size {
                 let (why, size) = (object.wrong_size(listed.size), object.size);
-                found.push((object.kind.index(), format!("{object} is damaged: {why}")));
+                found.push((object.kind.index(), format!("{object} is corrupt: {why}")));
                 (uncut.to_mut().objects).insert(*object, Listed { size, ..*listed });
             }
         }
@@ -368,11 +368,11 @@ impl History {
             ));
         }
         if let Some(index) = uncut.lost_base() {
-            let what = format!("the base at index {index} is missing, although it was proven");
+            let what = format!("the verified full backup at index {index} is missing");
             found.push((index, what));
         }
         for (first, last) in uncut.holes() {
-            let what = format!("the log has a hole: the entries {first} to {last} are missing");
+            let what = format!("the log has a gap: entries {first} to {last} are missing");
             found.push((first, what));
         }
         found.retain(|(index, _)| first == 0 || *index > first);

@@ -204,8 +204,8 @@ impl NoBase {
     pub(crate) fn text(&self) -> String {
         match self {
             NoBase::Unreadable(fault) => format!(
-                "no base can be made, because this member's data is corrupt: {}. The log is still uploaded. Delete or overwrite \
-                 the key and compact, or rebuild the data from an earlier base and the log with `quorate backup restore`",
+                "cannot take a full backup because this member's data is corrupt: {}. The log is still uploaded. Delete or overwrite \
+                 the key and compact, or rebuild the data from an earlier full backup and the log with `quorate backup restore`",
                 fault.finding()
             ),
             NoBase::Store(why) if why.kind == StoreErrorKind::Full => format!(
@@ -235,9 +235,9 @@ pub(crate) enum Outcome {
     Tidied(Result<Cleaned, StoreError>),
 }
 
-const UNWANTED: &str = "this member uploads no more";
-const DIFFERS: &str = "no base is made, because this member's data may differ from that of the others. See `etcdctl alarm \
-    list`; replace a member that it names with `quorate rejoin --set-aside`";
+const UNWANTED: &str = "this member has stopped uploading";
+const DIFFERS: &str = "skipping the full backup because this member's data may differ from the other \
+    members'. See `etcdctl alarm list`; replace any listed member with `quorate rejoin --set-aside`";
 
 impl Task {
     /// Makes any number of requests.
@@ -421,7 +421,7 @@ fn prove(
     let mut report = host.verify(&history, first)?;
     host.keep_readable(false);
     if report.bases.is_empty() && report.problems.is_empty() {
-        let what = "the newest base is missing".to_owned();
+        let what = "latest full backup is missing".to_owned();
         report.problems.push(Problem { what, good: None });
     }
     if let Some(record) = record.filter(|_| report.problems.is_empty()) {

@@ -182,7 +182,7 @@ impl Collector {
             self.count += usize::from(history.objects.insert(object, listed).is_none());
         }
         if self.inventory.lines.len() > self.objects_max {
-            return Err("it has too many lines; remove the folders of old ones".to_owned());
+            return Err("too many timelines; remove old timeline directories".to_owned());
         }
         if self.count > self.objects_max {
             self.shrink();

@@ -209,7 +209,7 @@ impl Object {
             return Err(self.wrong_size(stored.len() as u64));
         }
         if crc32c::crc32c(stored) != self.sum {
-            return Err("its checksum is wrong".to_owned());
+            return Err("checksum mismatch".to_owned());
         }
         Ok(())
     }

@@ -95,18 +95,18 @@ impl Refusal {
         let offer = |point: &Point| format!("{}, with --index {}", point.text(time), point.index);
         match self {
             Refusal::Empty(None) => {
-                "there is no complete backup in this place; check the URL, and the log of the \
-                                     cluster's leader"
-                    .to_owned()
+                "there is no complete backup in this repository; check the URL and the leader's \
+                                     log"
+                .to_owned()
             }
             Refusal::Empty(Some(below)) => {
                 format!(
-                    "there is no backup in this place, but in its folder {below:?}; add that to the URL"
+                    "there is no backup at this URL, but there is one under {below:?}; append that to the URL"
                 )
             }
             Refusal::NoLine(number) => {
                 format!(
-                    "there is no line {number} with a base; `quorate backup list` shows the lines"
+                    "there is no timeline {number} with a full backup; see `quorate backup list`"
                 )
             }
             Refusal::Lines(lines) => {
@@ -116,22 +116,22 @@ impl Refusal {
                 });
                 let rows: String = rows.collect();
                 format!(
-                    "more than one history fits, because a cluster was restored or began again, or two ran at once; choose one:{rows}"
+                    "more than one timeline matches, because a cluster was restored or recreated, or two ran concurrently; choose one:{rows}"
                 )
             }
             Refusal::Outside(before, after, damage) => {
                 let nearest = match (before.as_ref().map(offer), after.as_ref().map(offer)) {
                     (Some(before), Some(after)) => {
-                        format!("it lies between two that are kept:\n  {before}\n  {after}")
+                        format!("it is between two retained points:\n  {before}\n  {after}")
                     }
                     (Some(newest), None) => format!("the newest is {newest}"),
                     (None, oldest) => format!("the oldest is {}", oldest.unwrap_or_default()),
                 };
                 let cause = damage
                     .as_ref()
-                    .map(|what| format!("\ndamage may be the cause: {what}"));
+                    .map(|what| format!("\ncorruption may be the cause: {what}"));
                 let cause = cause.unwrap_or_default();
-                format!("the backups do not have this point; {nearest}{cause}")
+                format!("the backups do not contain this point; {nearest}{cause}")
             }
             Refusal::Newer(newer, damage, older) => {
                 let (newer, older) = (newer.number, older.number);
@@ -139,8 +139,8 @@ impl Refusal {
                     .as_ref()
                     .map_or(String::new(), |what| format!(": {what}"));
                 format!(
-                    "line {newer} has no complete base for this point{cause}. A copy of the backups, as a second --from, may make up \
-                     for it. --line {older} takes the history before, without the changes of line {newer}"
+                    "timeline {newer} has no complete full backup for this point{cause}. If you have a copy of the repository, add \
+                     it as a second --from. --line {older} restores the earlier history, without the changes in timeline {newer}"
                 )
             }
             Refusal::Twice(Jump { after, to_ms }) => format!(

@@ -43,7 +43,7 @@ impl Problem {
             return format!("{}; no point before that can be restored", self.what);
         };
         let (what, point, index) = (&self.what, good.text(time), good.index);
-        format!("{what}; the backups are good up to {point}, which --index {index} restores")
+        format!("{what}; the backups are intact up to {point}, which --index {index} restores")
     }
 }
 
@@ -292,7 +292,7 @@ fn broken(what: String) -> Failure {
 }
 
 pub(crate) fn damaged(object: &Object, why: impl std::fmt::Display) -> Failure {
-    broken(format!("{object} is damaged: {why}"))
+    broken(format!("{object} is corrupt: {why}"))
 }
 
 pub(crate) fn content_of(
@@ -357,7 +357,7 @@ impl Restored {
         let (mut state, mut job) = importer.finish().map_err(blame(&base.head))?;
         state.checkpointed(job.run(&mut catalog)?);
         if state.applied() != (base.at.index, base.at.term) {
-            return Err(damaged(&base.head, "its rows are those of another index"));
+            return Err(damaged(&base.head, "its rows belong to another index"));
         }
         let restored = Restored {
             at: base.at,
@@ -457,7 +457,7 @@ impl Restored {
         for index in piece.first..=piece.last.index.min(until) {
             let next = entries.entry().map_err(bad)?;
             let (time_ms, entry) = (next.filter(|(_, entry)| entry.index() == index))
-                .ok_or_else(|| damaged(object, format!("it lacks the entry {index}")))?;
+                .ok_or_else(|| damaged(object, format!("entry {index} is missing")))?;
             let is_foreign = match index.checked_sub(self.at.index) {
                 Some(0) => differ(mark_of(&entry), self.at.mark),
                 Some(1) => index == piece.first && differ(piece.follows, self.at.mark),
@@ -465,7 +465,7 @@ impl Restored {
             };
             if is_foreign {
                 return Err(broken(format!(
-                    "{object} is from another history, such as that of a copy of a member's machine"
+                    "{object} is from another history, such as that of a cloned member"
                 )));
             }
             if index > self.at.index {
@@ -479,7 +479,7 @@ impl Restored {
             let (got, live) = (self.at.revision, piece.last.revision);
             self.is_wrong = true;
             return Err(broken(format!(
-                "{object} leads to revision {got}, but the cluster was at {live}"
+                "{object} restores revision {got}, but the cluster was at {live}"
             )));
         }
         Ok(false)

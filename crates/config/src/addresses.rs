@@ -37,7 +37,7 @@ pub(super) fn clashes(given: &Given) -> Vec<Finding> {
                 None => format!("tcp {}", url.host_port()),
             };
             let text = format!("listen {address}: bind: address already in use");
-            let cause = format!("{other} of --{earlier} takes this address too");
+            let cause = format!("{other} in --{earlier} uses the same address");
             found.push(Finding::new(name, text).or(earlier).at(url).because(cause));
         }
     }

@@ -19,7 +19,7 @@ pub(super) fn of_refusal(row: &Row, text: &str) -> Option<Cause> {
         Kind::Choice(words) => one_of(words),
         Kind::Bool => one_of(&["true", "false"]),
         Kind::Int | Kind::Uint | Kind::Uint32 => {
-            "must be a whole number in the option's range, without a unit".to_owned()
+            "must be an integer in the option's range, without a unit".to_owned()
         }
         Kind::Duration => "must be a number with a unit: ns, us, ms, s, m or h".to_owned(),
         Kind::Text | Kind::Any | Kind::Strings | Kind::List => return None,
@@ -70,7 +70,7 @@ pub(super) fn items(text: &str) -> impl Iterator<Item = (usize, &str)> {
 /// The first mistake in the punctuation of a list.
 pub(super) fn of_list(text: &str, spaces: Spaces) -> Option<Cause> {
     if let Some((at, sign)) = text.char_indices().find(|(_, c)| ";，、；".contains(*c)) {
-        let cause = format!("{} separates nothing; use a plain comma", name_of(sign));
+        let cause = format!("{} is not a separator; use an ASCII comma", name_of(sign));
         return Some((at, cause));
     }
     let is_bracketed = text.starts_with('[') && text.ends_with(']') && !text.contains("::");
@@ -90,7 +90,7 @@ fn of_item(at: usize, item: &str, spaces: Spaces) -> Option<Cause> {
         _ if item.starts_with(['"', '\'']) => (at, "the quotes are part of the item; remove them"),
         (Spaces::Nowhere | Spaces::Around, Some(inner)) => (
             at + before + inner,
-            "a space separates nothing; use a comma between items, and no spaces",
+            "a space is not a separator; use commas, without spaces",
         ),
         (Spaces::Nowhere | Spaces::Inside, _) if word != item => (
             if before > 0 { at } else { at + word.len() },
@@ -112,10 +112,10 @@ pub(super) fn not_a_url(item: &str) -> String {
     let lack = match item {
         _ if !item.contains("://") => "has no scheme",
         _ if Url::parse(&format!("{item}:1")).is_ok() => "has no port",
-        _ => "is no such URL",
+        _ => "is not a valid URL",
     };
     format!(
-        "write http://HOST:PORT, https://HOST:PORT or unix://PATH; {} {lack}",
+        "expected http://HOST:PORT, https://HOST:PORT or unix://PATH; {} {lack}",
         quote(item)
     )
 }
@@ -124,7 +124,7 @@ fn of_gates(text: &str) -> Option<Cause> {
     let (at, _) = items(text).find(|(_, item)| Kind::Gates.read(item).is_err())?;
     let gates = GATES.iter().map(|gate| gate.name);
     let names: Vec<_> = gates.chain(["AllAlpha", "AllBeta"]).collect();
-    let cause = format!("write NAME=true or NAME=false; NAME {}", one_of(&names));
+    let cause = format!("expected NAME=true or NAME=false; NAME {}", one_of(&names));
     Some((at, cause))
 }
 
@@ -135,9 +135,9 @@ pub(super) fn strange_character(text: &str) -> Option<Cause> {
         let remedy = match letter {
             '“' | '”' | '„' | '‘' | '’' => "use straight quotes: \"",
             _ if is_invisible(letter) => "remove it",
-            _ => "use the plain one of ASCII",
+            _ => "use the ASCII equivalent",
         };
-        Some((at, format!("{name} is taken for a letter; {remedy}")))
+        Some((at, format!("{name} is read literally; {remedy}")))
     })
 }
 

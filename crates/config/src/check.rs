@@ -152,7 +152,7 @@ fn read_flags(text: &str, report: &mut Report) -> Given {
     let words: Vec<_> = words.map(|word| word.replace(['"', '\''], "")).collect();
     let mistakes = match given::read_flags(&words) {
         Ok((Flags::Start(given), rest)) if rest.is_empty() => return given,
-        Ok(_) => vec!["has a word that is no option of a member".to_owned()],
+        Ok(_) => vec!["has an argument that is not a server option".to_owned()],
         Err(mistakes) => mistakes,
     };
     for mistake in mistakes {
@@ -163,9 +163,8 @@ fn read_flags(text: &str, report: &mut Report) -> Given {
 
 fn usage(args: &[String], usual: &str) -> Exit {
     let usage = format!(
-        "Usage: quorate check-config [FILE]\n\n\
-         FILE has variables for systemd, or YAML for --config-file.\n\
-         Default: {usual}, or the file that {PATH} names.\n"
+        "Usage: quorate check-config [FILE]\n\nFILE is a systemd environment file, or YAML for \
+         --config-file.\nDefault: {usual}, or the file that {PATH} names.\n"
     );
     match args {
         [flag] if flag == "--help" || flag == "-h" => Exit {

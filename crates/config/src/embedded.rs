@@ -17,9 +17,7 @@ pub fn read_embedded(
 ) -> Result<(Config, Vec<Note>), Vec<String>> {
     let (flags, overrides) = (options(args)?, options(overrides)?);
     if overrides.is_given("config-file") {
-        return Err(vec![
-            "a file of options cannot replace other options".into(),
-        ]);
+        return Err(vec!["--config-file cannot be used as an override".into()]);
     }
     let mut report = Report::default();
     let config = gather(flags, env, &EnvFile::default(), &mut report).and_then(|mut given| {
@@ -45,6 +43,6 @@ fn options(args: &[String]) -> Result<Given, Vec<String>> {
             Err(vec![format!("{:?} is not a valid flag", positional[0])])
         }
         (Flags::Start(given), _) if !given.flag("version") => Ok(given),
-        _ => Err(vec!["--help and --version start no member".into()]),
+        _ => Err(vec!["--help and --version do not start a member".into()]),
     }
 }

@@ -136,14 +136,13 @@ impl<'a> Text<'a> {
             return Some(self.message(statement.span.start, &cause));
         }
         let (offset, cause) = match self.bytes.iter().position(|byte| *byte == 0) {
-            Some(at) => (at, "a zero byte, as in UTF-16"),
+            Some(at) => (at, "a NUL byte, as in UTF-16"),
             None => (
                 statements.iter().find_map(Statement::invalid_byte)?,
-                "a byte that is not UTF-8, outside of a remark",
+                "invalid UTF-8 outside a comment",
             ),
         };
-        let cause =
-            format!("{cause}, so systemd takes no variable from the file; save it as UTF-8");
+        let cause = format!("{cause}, so systemd ignores the whole file; save it as UTF-8");
         Some(self.message(offset, &cause))
     }
 
@@ -181,7 +180,7 @@ impl<'a> Text<'a> {
             _ if of_unit.is_some() => (statement.span.start, Slip::OfUnit.text()),
             (Some(name), _) => {
                 let meant = hints::variable_with_right_prefix(name)?;
-                let cause = format!("{name} sets no option; did you mean {meant}?");
+                let cause = format!("{name} is not an option; did you mean {meant}?");
                 (statement.span.start, cause)
             }
             (None, _) => {

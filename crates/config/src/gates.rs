@@ -51,14 +51,14 @@ impl Effect {
 #[rustfmt::skip]
 pub(crate) const GATES: &[Gate] = &[
     Gate { name: "StopGRPCServiceOnDefrag", stage: Stage::Alpha, effect: Effect::None("defragmentation does not stop service") },
-    Gate { name: "InitialCorruptCheck", stage: Stage::Alpha, effect: Effect::ByDefault("compares after the start, unless a member is etcd; with `true` before the start, as etcd") },
-    Gate { name: "CompactHashCheck", stage: Stage::Alpha, effect: Effect::ByDefault("not while a member is etcd; with `true` always") },
+    Gate { name: "InitialCorruptCheck", stage: Stage::Alpha, effect: Effect::ByDefault("runs after startup, unless a member runs etcd; `true` runs it before startup, as etcd does") },
+    Gate { name: "CompactHashCheck", stage: Stage::Alpha, effect: Effect::ByDefault("skipped while any member runs etcd; `true` always runs it") },
     Gate { name: "TxnModeWriteWithSharedBuffer", stage: Stage::Beta, effect: Effect::None("there is no read buffer to share") },
-    Gate { name: "LeaseCheckpoint", stage: Stage::Alpha, effect: Effect::ByDefault("not while a member is etcd; with `true` always") },
-    Gate { name: "LeaseCheckpointPersist", stage: Stage::Alpha, effect: Effect::None("from cluster version 3.6 on, remaining TTLs are always stored") },
+    Gate { name: "LeaseCheckpoint", stage: Stage::Alpha, effect: Effect::ByDefault("skipped while any member runs etcd; `true` always runs it") },
+    Gate { name: "LeaseCheckpointPersist", stage: Stage::Alpha, effect: Effect::None("remaining TTLs are always persisted in cluster version 3.6 and later") },
     Gate { name: "SetMemberLocalAddr", stage: Stage::Alpha, effect: Effect::Works },
-    Gate { name: "FastLeaseKeepAlive", stage: Stage::Beta, effect: Effect::None("a keepalive waits only for entries that may end its lease") },
-    Gate { name: "PriorityRequest", stage: Stage::Alpha, effect: Effect::NotYet("requests take fair turns, and leases never wait behind writes") },
+    Gate { name: "FastLeaseKeepAlive", stage: Stage::Beta, effect: Effect::None("a keepalive waits only for entries that may revoke its lease") },
+    Gate { name: "PriorityRequest", stage: Stage::Alpha, effect: Effect::NotYet("requests are queued fairly, and leases never wait behind writes") },
     Gate { name: "NonBlockingDefrag", stage: Stage::Beta, effect: Effect::None("defragmentation never blocks requests") },
 ];
 

@@ -99,18 +99,18 @@ pub(super) fn document() -> String {
     for section in SECTIONS {
         let _ = writeln!(
             out,
-            "\n### {}\n\n| Option | Kind | Default | etcd | File key | Meaning |\n|---|---|---|---|---|---|",
+            "\n### {}\n\n| Option | Type | Default | etcd | YAML key | Description |\n|---|---|---|---|---|---|",
             section.title
         );
         for row in section.rows {
             out.push_str(&document_row(row));
         }
     }
-    out.push_str("\n## Feature gates\n\n| Gate | Stage, default | Here |\n|---|---|---|\n");
+    out.push_str("\n## Feature gates\n\n| Gate | Stage, default | In Quorate |\n|---|---|---|\n");
     for gate in GATES {
         use super::gates::Effect;
         let here = match gate.effect {
-            Effect::Works => "works".to_owned(),
+            Effect::Works => "supported".to_owned(),
             Effect::ByDefault(how) => format!("on by default: {how}"),
             Effect::NotYet(why) | Effect::None(why) => format!("no effect: {why}"),
         };
@@ -126,61 +126,64 @@ pub(super) fn document() -> String {
 #[cfg(test)]
 const DOCUMENT_HEAD: &str = "# Configuration
 
-<!-- Made from the table in crates/config/src/table.rs. To change it, change the table and run
+<!-- Generated from crates/config/src/table/. After changing the table, run
      UPDATE_DOCS=1 cargo test -p config the_document_is_current -->
 
-An option is given in one of three ways: as a flag (`--data-dir /x`, `-data-dir=/x`), as a variable (`ETCD_DATA_DIR=/x`), or in
-a YAML file named by `--config-file` or `ETCD_CONFIG_FILE`. With a file every other flag and variable is ignored. A flag wins
-over its variable, with a warning if they differ. [compat.md](compat.md) lists the differences from etcd.
+Set an option with a flag (`--data-dir /x`, `-data-dir=/x`), an environment variable
+(`ETCD_DATA_DIR=/x`), or a YAML file (`--config-file` or `ETCD_CONFIG_FILE`). With a file, all other
+flags and variables are ignored. A flag overrides its variable, with a warning if they differ.
+[Compatibility](compat.md) lists the differences from etcd.
 
-In a file, durations are integer nanoseconds or texts such as `10m`. A dot in a file key stands for a level:
-`client-transport-security.cert-file` is `cert-file` below `client-transport-security`.
-
-Keys match in any case. YAML is read as etcd reads it: YAML 1.1 with anchors and merge keys, in UTF-8 or UTF-16. Only the first
-document counts, and of two equal keys the last.
-
-## Names without effect
-
-An unknown key or variable gets a warning. It stops the start if it would have restricted access: it is a misspelled or misplaced
-name of one of the options below, its value differs from the default, and the option is not set otherwise. The same holds for a key
-that a later one replaces, a key in a second document, a line of `etcd.conf` that systemd drops, and a variable that a flag overrides.
-Of a variable that `etcd.conf` sets twice, the last value counts without a message.
-
-DOORS
+YAML is parsed as in etcd: YAML 1.1 with anchors and merge keys, in UTF-8 or UTF-16. Only the first
+document is read, keys are case-insensitive, and the last duplicate wins. Durations are integer
+nanoseconds or strings such as `10m`.
 
 ## Check a file
 
 ```
-quorate check-config                      # the file that QUORATE_ENV_FILE names or etcd.service reads; else /etc/etcd/etcd.conf
+quorate check-config      # $QUORATE_ENV_FILE, the file of etcd.service, or /etc/etcd/etcd.conf
 quorate check-config /etc/etcd/etcd.yml
 ```
 
-The command reads variables as systemd does, and YAML as `--config-file` does. Then it takes the steps of a start short of serving: it
-loads certificates and token keys, tries the listen addresses, and inspects the data directory and the log files. It changes nothing on
-disk, and may run beside the member. Messages name the line and the character.
+The command parses environment files as systemd does, and YAML as `--config-file` does. It then
+loads certificates and token keys, tests the listen addresses, and inspects the data directory and
+log files. It changes nothing on disk and is safe while the member runs. Errors give line and column.
 
-| Last line | Status | Meaning |
+| Last line | Exit status | Meaning |
 |---|---|---|
-| `a member would start with it` | 0 | at most warnings |
-| `a member would start with it, but not as meant` | 1 | a line sets nothing, or a value has a remark, `$NAME` or an invisible character in it |
-| `no member would start with it` | 1 | a mistake |
+| `a member would start with it` | 0 | valid, possibly with warnings |
+| `a member would start with it, but not as meant` | 1 | a line has no effect, or a value contains a comment, `$NAME` or an invisible character |
+| `no member would start with it` | 1 | invalid |
 
-If `etcd.service` reads the file, the check runs in the service's working directory and, when root calls it, as the service's user.
-It does not see flags in `ExecStart`, paths that the unit makes read-only, damage inside the data, or the other members. While the member
-runs, an address in use is taken to be its own.
+If `etcd.service` reads the file, the check runs in the service's working directory and, when run by
+root, as the service's user. It does not cover flags in `ExecStart`, paths that the unit makes
+read-only, data corruption, or other members. While the member runs, an address that is in use is
+assumed to be its own.
+
+## Unknown and ignored settings
+
+An unknown key or variable causes a warning. Startup fails if the setting would have restricted
+access: it is a misspelled or misplaced form of an option below, its value is not the default, and
+the option is not set elsewhere. The same applies to a key overridden by a later one, a key in a
+second document, an `etcd.conf` line that systemd ignores, and a variable overridden by a flag. If
+`etcd.conf` sets a variable twice, the last value wins without a warning.
+
+DOORS
 
 ## Options
 
-The column *etcd* names the releases of etcd that know the option.
+The *etcd* column gives the releases that have the flag, and is empty for Quorate's own options.
+Patch releases can differ, because etcd backports flags. A dot in a *YAML key* means nesting:
+`client-transport-security.cert-file` is `cert-file` under `client-transport-security`.
 ";
 
 #[cfg(test)]
 fn document_row(row: &Row) -> String {
-    let releases: Vec<_> = row
-        .releases
-        .chars()
-        .map(|digit| format!("3.{digit}"))
-        .collect();
+    let releases = match row.releases.chars().collect::<Vec<_>>()[..] {
+        [] => String::new(),
+        [only] => format!("3.{only}"),
+        [first, .., last] => format!("3.{first}–3.{last}"),
+    };
     let code = |text: &str| {
         if text.is_empty() {
             String::new()
@@ -197,11 +200,10 @@ fn document_row(row: &Row) -> String {
         .map(|remark| format!(" *{remark}*"))
         .unwrap_or_default();
     format!(
-        "| `{}` | {} | {} | {} | {yaml} | {}{remark} |\n",
+        "| `{}` | {} | {} | {releases} | {yaml} | {}{remark} |\n",
         row.name,
         row.kind.title(),
         code(row.default),
-        releases.join(" "),
         row.help.replace('|', "\\|"),
     )
 }

@@ -24,7 +24,7 @@ pub struct Assignment {
 pub fn assignments(file: &[u8], home: Option<&str>) -> Result<Vec<Assignment>, (usize, String)> {
     let file = file.strip_prefix(b"\xef\xbb\xbf").unwrap_or(file);
     if file.contains(&0) {
-        let cause = "a zero byte, as in UTF-16; save the file as UTF-8";
+        let cause = "a NUL byte, as in UTF-16; save the file as UTF-8";
         return Err((1, cause.to_owned()));
     }
     // Without the carriage returns of CRLF a backslash continues its line.
@@ -58,7 +58,7 @@ fn read(
         return Err(slips::of_name(file, &statement).1.text());
     };
     if statement.is_open || statement.value.iter().any(|letter| is_break(letter.byte)) {
-        return Err("a quote is missing at the end of the value".to_owned());
+        return Err("the value has no closing quote".to_owned());
     }
     let letters = without_remark(file, &statement.value);
     let (home, letters) = match home_prefix(letters) {
@@ -70,20 +70,20 @@ fn read(
         let cause = match (letter.quoting, &bytes[at..]) {
             (Quoting::Single | Quoting::Escaped, _) => continue,
             (_, [b'$', _, ..] | [b'`', ..]) => {
-                "variables and commands are not replaced in this file; write the value itself, or \
-                 use single quotes to keep the text"
+                "variables and commands are not expanded in this file; write the value itself, or \
+                 use single quotes for literal text"
             }
             (Quoting::Plain, [b'"' | b'\'', ..]) => return Err(Slip::StrayQuote.text()),
             (Quoting::Plain, [b' ' | b'\t' | b';', ..]) => {
-                "a space or a semicolon outside of quotes; put the value in quotes, and each variable \
-                 on a line of its own"
+                "unquoted space or semicolon; quote the value, and put each variable on its own \
+                 line"
             }
             _ => continue,
         };
         return Err(cause.to_owned());
     }
     let value = String::from_utf8(bytes);
-    let value = value.map_err(|_| "a byte that is not UTF-8; save the file as UTF-8")?;
+    let value = value.map_err(|_| "invalid UTF-8; save the file as UTF-8")?;
     let is_literal = letters
         .first()
         .is_some_and(|first| first.quoting == Quoting::Single);
@@ -152,15 +152,15 @@ mod tests {
     fn a_mistake_has_its_line_and_cause_but_no_value() {
         for (file, line, cause) in [
             (&b"\xff\xfeA\0=\0"[..], 1, "UTF-16"),
-            (b"A=1\r\nB=\"secret\r\nC=\"x\"\r\n", 2, "quote is missing"),
+            (b"A=1\r\nB=\"secret\r\nC=\"x\"\r\n", 2, "no closing quote"),
             (b"A=secret\"\n", 1, "quote is missing"),
             (b"\n\nA: secret\n", 3, "not NAME=value"),
             (b"[etcdctl]\n", 1, "not NAME=value"),
-            (b"export A-B=secret\n", 1, "in the name"),
-            (b"A=$secret/x\n", 1, "not replaced"),
-            (b"A=\"$(secret)\"\n", 1, "not replaced"),
-            (b"A=secret B=y\n", 1, "line of its own"),
-            (b"A=secret\xfc\n", 1, "not UTF-8"),
+            (b"export A-B=secret\n", 1, "the name contains"),
+            (b"A=$secret/x\n", 1, "not expanded"),
+            (b"A=\"$(secret)\"\n", 1, "not expanded"),
+            (b"A=secret B=y\n", 1, "its own line"),
+            (b"A=secret\xfc\n", 1, "invalid UTF-8"),
             (b"A=~/secret\n", 1, "HOME is not set"),
             ("A=“secret”\n".as_bytes(), 1, "quot"),
         ] {

@@ -50,34 +50,37 @@ impl Slip {
             Slip::OpenQuote => "a quote is missing, so the next lines became part of the value",
             Slip::JoinedLines => "the backslash made the next line part of the value; remove it",
             Slip::IdleBackslash => {
-                "this backslash does not continue the line; it must be its last character, without \
-                 a space or a carriage return (CRLF) behind it, and not in single quotes"
+                "this backslash does not continue the line; it must be the last character, with \
+                 no trailing space or carriage return (CRLF), and outside single quotes"
             }
             Slip::MissingBackslash => {
-                "the value ends here; to continue it in the next line, end this one with a backslash"
+                "the value ends here; to continue it on the next line, end this one with a backslash"
             }
             Slip::Remark => {
-                "the text behind the value became part of it; put remarks on lines of their own"
+                "the text after the value became part of it; put comments on their own lines"
             }
             Slip::TwoVariables => {
-                "the second variable became part of the value; put each on a line of its own"
+                "the second variable became part of the value; put each on its own line"
             }
             Slip::OfUnit => {
-                "Environment= belongs into a unit, and sets nothing here; write NAME=value"
+                "Environment= belongs in a unit file and has no effect here; use NAME=value"
             }
             Slip::StrayQuote => "a quote is missing, so the other one became part of the value",
             Slip::Expansion => {
-                "systemd replaces no $NAME, command, ~ or %H in this file, so this text is part of \
-                 the value; write the value itself, or use single quotes to keep the text"
+                "systemd does not expand $NAME, commands, ~ or %H in this file, so this text is \
+                 part of the value; write the value itself, or use single quotes for literal text"
             }
             Slip::Template => "the template was not filled in; write the value itself",
             Slip::Strange(text) => text,
             Slip::Name(letter) => {
-                return format!("{} is in the name, so it sets nothing", name_of(*letter));
+                return format!(
+                    "the name contains {}, so the line is ignored",
+                    name_of(*letter)
+                );
             }
-            Slip::NoAssignment => "not NAME=value, so it sets nothing",
+            Slip::NoAssignment => "not NAME=value, so the line is ignored",
             Slip::ContinuedRemark => {
-                "this remark ends in a backslash, so systemd before 254 takes the next line as \
+                "this comment ends in a backslash, so systemd before 254 treats the next line as \
                  part of it; remove the backslash"
             }
         };

@@ -22,8 +22,7 @@ pub(crate) struct Row {
     pub kind: Kind,
     /// Default as a user would write it.
     pub default: &'static str,
-    /// Releases that have the flag: a subset of the digits of "2567", for 3.2, 3.5, 3.6 and 3.7.
-    /// Rows with [`Status::Renamed`] and [`Status::Gate`] also list 3.3 and 3.4.
+    /// etcd releases that have the flag, as consecutive minor versions: "456" is 3.4 to 3.6.
     pub releases: &'static str,
     /// Effect on Quorate today.
     pub status: Status,
@@ -81,7 +80,7 @@ pub(crate) const SECTIONS: &[Section] = &[
         rows: security::AUTH,
     },
     Section {
-        title: "Services by name",
+        title: "Service discovery",
         rows: serving::SERVICES,
     },
     Section {
@@ -121,7 +120,7 @@ pub(crate) const SECTIONS: &[Section] = &[
         rows: older::LONG_IGNORED,
     },
     Section {
-        title: "Old names of options and feature gates",
+        title: "Deprecated names of options and feature gates",
         rows: older::EXPERIMENTAL,
     },
 ];

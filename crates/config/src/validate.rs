@@ -219,7 +219,7 @@ fn log_config(given: &Given, notes: &mut Vec<Note>) -> Result<LogConfig, Vec<Fin
     if rotation.as_ref().is_some_and(|rotation| rotation.localtime) {
         notes.push(Note::new(
             Level::Warn,
-            "old log files are named in UTC; localtime has no effect",
+            "rotated log files are named in UTC; localtime has no effect",
         ));
     }
     let level = given.text("log-level");
@@ -450,7 +450,7 @@ fn auto_compaction(given: &Given) -> Result<Option<AutoCompaction>, Vec<Finding>
     let nanos = match number.filter(|hours| *hours >= 0) {
         Some(hours) => hours
             .checked_mul(3_600_000_000_000)
-            .ok_or_else(|| format!("{text} hours are too long")),
+            .ok_or_else(|| format!("{text} hours is out of range")),
         None => read_duration(&text),
     };
     match nanos {
@@ -650,15 +650,15 @@ fn check_certificates(given: &Given, notes: &mut Vec<Note>, mistakes: &mut Vec<F
         ("peer-cert-allowed-hostname", "peer-"),
     ] {
         if given.is_given(rule) && !demands(side) {
-            let text = "clients are not asked for a certificate, so none is checked; set a trusted CA file, or require client certificates";
+            let text = "client certificates are neither requested nor verified; set a trusted CA file, or require client certificates";
             notes.push(Note::new(Level::Warn, text).with("flag-name", rule));
         }
     }
     // Refuse this combination. etcd ignores the authority then. Here members would reject each
     // other, since no authority has signed their generated certificates.
     if given.flag("peer-auto-tls") && given.text("peer-cert-file").is_empty() && demands("peer-") {
-        mistakes.push(Finding::new("peer-auto-tls", "--peer-auto-tls generates certificates that no authority has signed, so members cannot be asked for signed ones: leave out \
-             --peer-client-cert-auth and --peer-trusted-ca-file, or give --peer-cert-file and --peer-key-file"));
+        mistakes.push(Finding::new("peer-auto-tls", "--peer-auto-tls generates self-signed certificates, which peers cannot verify \
+             against a CA: remove --peer-client-cert-auth and --peer-trusted-ca-file, or set --peer-cert-file and --peer-key-file"));
     }
 }
 
@@ -719,6 +719,6 @@ fn check_auth_token(given: &Given, mistakes: &mut Vec<Finding>) {
     keys.sort_unstable();
     keys.dedup();
     if !matches!(kind, "simple" | "jwt" | "") || keys.contains(&None) || keys.len() < count {
-        mistakes.push(Finding::new("auth-token", "auth: invalid auth options").because("write simple, or jwt,pub-key=FILE,priv-key=FILE,sign-method=RS256,ttl=5m with each key once"));
+        mistakes.push(Finding::new("auth-token", "auth: invalid auth options").because("expected simple, or jwt,pub-key=FILE,priv-key=FILE,sign-method=RS256,ttl=5m with each key once"));
     }
 }

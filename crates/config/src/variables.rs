@@ -88,8 +88,7 @@ pub(super) fn overridden(
         .filter_map(|(key, text)| Some((table::find_variable(key)?, key.clone(), text.clone())));
     for (row, name, text) in of_flags.chain(of_env) {
         if doors::stays_open(given, row, &text) {
-            let text =
-                doors::left_open(&name) + " beside a configuration file; set the option there";
+            let text = doors::left_open(&name) + " with a configuration file; set the option there";
             report.slip(Note::new(Level::Warn, text));
         }
     }

@@ -32,8 +32,8 @@ use document::{Content, Entry, Meaning, Node};
 use events::Invalid;
 use keys::Key;
 
-const VARIABLES: &str = "the file has variables, such as ETCD_NAME=..., and --config-file reads YAML, such as `name: ...`; \
-     the service reads the variables by itself (EnvironmentFile=), and a shell by `set -a; . FILE`";
+const VARIABLES: &str = "the file contains environment variables (ETCD_NAME=...), but --config-file expects \
+     YAML (`name: ...`); load variables with EnvironmentFile= in systemd, or with `set -a; . FILE` in a shell";
 
 /// Most keys without effect in a file. Each is compared with all options.
 const IDLE_MAX: usize = 1000;
@@ -61,7 +61,7 @@ pub(super) fn read(path: &str, bytes: &[u8], report: &mut Report) -> Given {
         Ok([root, ..]) => {
             let place = root.place;
             let cause = strange_in_line(&text, place.line);
-            let (place, cause) = cause.unwrap_or((place, "write `key: value`".to_owned()));
+            let (place, cause) = cause.unwrap_or((place, "expected `key: value`".to_owned()));
             let origin = place.in_file(path);
             report.stop(format!(
                 "the configuration file must be a mapping of options ({origin}: {cause})"
@@ -97,7 +97,7 @@ fn not_yaml(path: &str, text: &str, invalid: &Invalid) -> String {
         (Some((place, cause)), _) => format!("{}: {cause}", place.in_file(path)),
         (None, Some((context, begun))) => {
             let origin = invalid.place.in_file(path);
-            format!("{origin}: {context} that begins in line {}", begun.line)
+            format!("{origin}: {context} that begins on line {}", begun.line)
         }
         (None, None) => invalid.place.in_file(path),
     };
@@ -151,7 +151,7 @@ impl Reader<'_> {
             _ => {
                 let (section, origin) =
                     (prefix.trim_end_matches('.'), node.place.in_file(self.path));
-                let text = format!("invalid {section} ({origin}: write `key: value` below it)");
+                let text = format!("invalid {section} ({origin}: expected `key: value` below it)");
                 return self.mistakes.push((node.place, text));
             }
         };
@@ -195,7 +195,7 @@ impl Reader<'_> {
                     let what = doors::left_open(&format!("another key for {}", row.yaml));
                     let origin = node.place.in_file(self.path);
                     self.mistakes
-                        .push((node.place, format!("{what} ({origin}: this replaces it)")));
+                        .push((node.place, format!("{what} ({origin}: this overrides it)")));
                 }
                 self.given.set_source(row, Some(source));
             }
@@ -302,7 +302,7 @@ impl Reader<'_> {
                 }
             },
             Why::NoOption => Some("Quorate has no such option".to_owned()),
-            Why::Replaced(line) => Some(format!("line {line} has the same key, and replaces it")),
+            Why::Replaced(line) => Some(format!("line {line} has the same key and overrides it")),
             Why::LaterDocument => {
                 Some("only the first document is read; remove the `---` above".into())
             }

@@ -268,7 +268,7 @@ impl Server {
         for _ in 0..5 {
             let before = self.log().len();
             self.stop(Signal::TERM).expect("it stops");
-            if !self.log()[before..].contains("left out the last checkpoint") {
+            if !self.log()[before..].contains("skipped the final checkpoint") {
                 return;
             }
             self.start_again().expect("it starts again");

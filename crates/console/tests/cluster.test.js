@@ -55,7 +55,7 @@ test('it shows the backups, and why they fail', async (t) => {
   t.after(() => rmSync(folder, { recursive: true, force: true }));
   const [member] = await cluster(1, [`--backup-url=${folder}/<b>/new`]);
   const { page, sees, review } = await open(t, `${member.url}/console/`);
-  await sees('create or mount the folder above it');
+  await sees('create or mount its parent directory');
   mkdirSync(`${folder}/<b>`);
   await page.getByRole('row', { name: /<b>\/new now 1 .* ago$/ }).waitFor();
   await sees('The cluster is healthy');

@@ -322,7 +322,7 @@ test('services show their instances as they come and fail, and what was left out
   await member.put('services/db/a', '{"Addr":"10.0.0.3:5432","tags":["<b>primary</b>"]}');
   await member.put('services/web/typo', 'hello');
   await member.put('services/web/b', '{"Failing":{"Addr":"10.0.0.2:80","Reason":"connection refused"}}');
-  for (const words of ['1 of 2 pass', '1 unchecked', 'connection refused', '<b>primary</b>', 'is no address']) await sees(words);
+  for (const words of ['1 of 2 pass', '1 unchecked', 'connection refused', '<b>primary</b>', 'invalid address']) await sees(words);
   assert.match(await page.getByRole('row', { name: '10.0.0.1:80' }).textContent(), /Passing/);
   assert.match(await page.getByRole('row', { name: '10.0.0.3:5432' }).textContent(), /Unchecked/);
   await review('services');

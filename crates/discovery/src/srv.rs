@@ -123,7 +123,7 @@ async fn hosts(
     let (mut found, mut last) = (Vec::new(), None);
     for record in lookup_srv(service, domain).await? {
         let Some(url) = url_of(scheme, &record) else {
-            last = Some(format!("{:?} is no host", record.target));
+            last = Some(format!("invalid host {:?}", record.target));
             continue;
         };
         match addresses(url.host_port()).await {

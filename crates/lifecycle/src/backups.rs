@@ -24,12 +24,11 @@ pub(super) fn settings(config: &Config) -> Result<Option<Settings>, Mistake> {
     if let Location::Folder(folder) = &location {
         // The working directory of a service is its data directory, or the root.
         if folder.is_relative() {
-            let why = "write the whole path of the folder, or a URL such as s3://BUCKET/FOLDER";
+            let why = "expected an absolute path, or a URL such as s3://BUCKET/PATH";
             return Err(of_url(why.to_owned()));
         }
         if is_within(folder, &config.data_dir) {
-            let why =
-                "backups inside the data directory would be lost with it; name another folder";
+            let why = "backups inside the data directory would be lost with it; use another path";
             return Err(of_url(why.to_owned()));
         }
     }

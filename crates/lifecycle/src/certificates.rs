@@ -35,16 +35,16 @@ pub(super) fn open_peer_port(config: &Config, tls: &TlsIdentities) -> Option<Not
     let has_peers = |url: &&Url| !url.is_loopback() || config.names_peer_urls();
     let text = if let Some(url) = reachable.clone().filter(has_peers).find(is_open) {
         format!(
-            "the peer port {url} asks for no certificate, so any client can read and change all data \
-             through raft; use an https URL with --peer-client-cert-auth and a CA of its own in \
-             --peer-trusted-ca-file"
+            "the peer port {url} does not require a certificate, so any client can read and \
+             change all data through raft; use an https URL with --peer-client-cert-auth and a \
+             dedicated CA in --peer-trusted-ca-file"
         )
     } else if reachable.any(|url| !is_open(&url))
         && tls.members.accepts_certificates_of(&tls.clients)
     {
-        "the peer port accepts the certificates of clients, which can then read and change all data \
-         through raft, whatever their roles; give the members a CA of their own in \
-         --peer-trusted-ca-file, or name their certificates in --peer-cert-allowed-cn"
+        "the peer port accepts client certificates, so clients can read and change all data \
+         through raft regardless of their roles; use a dedicated CA in --peer-trusted-ca-file, or \
+         list the members in --peer-cert-allowed-cn"
             .to_owned()
     } else {
         return None;

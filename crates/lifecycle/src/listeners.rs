@@ -201,7 +201,7 @@ async fn accept_one(listener: &Listener, protocols: Protocols, transport: &Trans
         };
         if let Err(why) = accepted {
             if reported.elapsed() > Duration::from_secs(10) {
-                tracing::warn!(error = %why, "a connection was not accepted");
+                tracing::warn!(error = %why, "failed to accept a connection");
                 reported = Instant::now();
             }
             tokio::time::sleep(Duration::from_millis(5)).await;

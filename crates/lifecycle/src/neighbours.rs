@@ -23,8 +23,8 @@ pub(super) fn check(config: &Config) -> Result<(), String> {
     if layout.is_half_restored(&OsDisk).unwrap_or(false) {
         let dir = config.data_dir.display();
         return Err(format!(
-            "data directory {dir}: a restore into it has not ended, so no member is started. If it was broken off, run it again. \
-             To begin without its data, remove {dir}/member.tmp."
+            "data directory {dir}: a restore into it has not finished, so the member cannot start. If the \
+             restore was interrupted, run it again. To start without its data, remove {dir}/member.tmp."
         ));
     }
     if config.bootstrap.existing || layout.has_member(&OsDisk).unwrap_or(true) {
@@ -36,9 +36,9 @@ pub(super) fn check(config: &Config) -> Result<(), String> {
     };
     let (own, old) = (own.display(), old.display());
     Err(format!(
-        "data directory {own}: has no member, but {old} has one, so no new cluster is founded. To go on with \
-         that member, start with its options and --data-dir={old} (ETCD_DATA_DIR). To begin anew, move its \
-         data to another place first."
+        "data directory {own}: has no member, but {old} has one; refusing to bootstrap a new \
+         cluster. To keep that member, start with its options and --data-dir={old} \
+         (ETCD_DATA_DIR). To start from scratch, move its data elsewhere first."
     ))
 }
 

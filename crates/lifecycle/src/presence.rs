@@ -63,9 +63,9 @@ impl Presence {
         let mut dirs = self.0.iter_mut();
         let path = dirs.find_map(|dir| dir.is_gone().then_some(dir.path.display()))?;
         Some(format!(
-            "{path} was deleted, moved or replaced while the member ran, so it stops. If the data still exists, \
-             put it back and start the member. If not, run `quorate rejoin` with its options, or \
-             restore from a snapshot: started as it is, a sole member would serve an empty store."
+            "{path} was deleted, moved or replaced while the member was running; stopping. If the data \
+             still exists, put it back and start the member. If not, run `quorate rejoin` with its options, \
+             or restore from a snapshot: otherwise a single-member cluster would serve an empty store."
         ))
     }
 }

@@ -35,7 +35,7 @@ impl Opener<'_> {
         let mut booted = self.boot_when_there_is_room(had_member)?;
         if booted.is_ok() && outdated::take(&*self.disk, &layout.store_dir()) {
             drop(booted);
-            let text = "the store lacks a record that the other members have compacted away";
+            let text = "the store is missing a record that the other members have compacted";
             let damage = Fault::new(FaultKind::Gap, text);
             if self.has_peers() && self.copy_store(&damage)? {
                 repaired.push(damage);
@@ -82,7 +82,7 @@ impl Opener<'_> {
             match boot::start(self.disk.clone(), self.params.clone()) {
                 Err(fault) if has_data && fault.kind() == FaultKind::NoSpace => {
                     if !std::mem::replace(&mut is_reported, true) {
-                        tracing::error!(error = %fault, "the disk is full: the start waits until there is room");
+                        tracing::error!(error = %fault, "the disk is full: startup is waiting for free space");
                     }
                     std::thread::sleep(NO_SPACE_RETRY);
                     self.control.check()?;
@@ -97,7 +97,7 @@ impl Opener<'_> {
         let (urls, me) = (self.other_urls(), self.params.identity);
         tracing::error!(
             damage = damage.finding(),
-            "found damage in a file; asking the other members for a copy of the store"
+            "found a corrupt file; requesting a copy of the store from the other members"
         );
         let begin = || Repair::begin(self.disk.clone(), self.params.clone());
         let copy = recovery::copy_store(self.peer_client, me, &urls, begin);
@@ -107,7 +107,7 @@ impl Opener<'_> {
         let copied = self.control.unless_stopped(self.ports.runtime(), copy)?;
         match &copied {
             Ok(url) => tracing::info!(from = url, "copied the store"),
-            Err(why) => tracing::error!(error = why, "cannot replace the store by a copy"),
+            Err(why) => tracing::error!(error = why, "cannot replace the store with a copy"),
         }
         Ok(copied.is_ok())
     }

@@ -156,11 +156,11 @@ impl Running {
                 refusal = guard.run(member, config) => End::Fault(refusal),
                 loss = presence.until_lost() => End::DataGone(loss),
                 _ = futures_util::future::join(serve_clients, serve_metrics) => {
-                    End::Fault("the listeners ended without an error".to_owned())
+                    End::Fault("the listeners stopped unexpectedly".to_owned())
                 }
-                Some(()) = serve_names => End::Fault("the thread of DNS and the catalog has ended".to_owned()),
+                Some(()) = serve_names => End::Fault("the service discovery thread has exited".to_owned()),
                 () = member.tls.watch() => {
-                    End::Fault("the task that reloads TLS files has ended".to_owned())
+                    End::Fault("the TLS reload task has exited".to_owned())
                 }
             }
         });
@@ -215,7 +215,7 @@ impl Running {
         if let Some(why) = threads.stop(LAST_CHECKPOINT) {
             tracing::warn!(
                 error = why,
-                "left out the last checkpoint; the log has all of it, and the next start reads it from there"
+                "skipped the final checkpoint; no data is lost, and the next start replays the WAL"
             );
         }
         member.close_records();
@@ -280,7 +280,7 @@ impl Drop for Data {
                 return;
             }
             if Instant::now() > deadline {
-                tracing::error!("a thread of the member hangs: the data directory stays locked");
+                tracing::error!("a member thread is stuck: the data directory stays locked");
                 return std::mem::forget(self.dir.take());
             }
             std::thread::sleep(Duration::from_millis(1));

@@ -65,7 +65,7 @@ pub(super) fn run(
         return Ok(());
     }
     let dir = config.data_dir.display();
-    tracing::info!("data-dir" = %dir, "found the data of etcd");
+    tracing::info!("data-dir" = %dir, "found etcd data");
     let Some(source) = source(config, &*disk, &layout)? else {
         return Ok(switch.discard_blank()?);
     };
@@ -79,13 +79,13 @@ pub(super) fn run(
         "cluster-version" = source.version().map(|version| version.to_string()),
         "last-index" = source.last_index(),
         "torn-last-record" = source.is_torn(),
-        "taking over the data of etcd"
+        "migrating etcd data in place"
     );
     let mut progress = |done, total| {
         if logged.elapsed() >= PROGRESS_EVERY {
             logged = Instant::now();
             let [read, of] = [done, total].map(human::size);
-            tracing::info!(read, "of-at-most" = of, "taking over the data of etcd");
+            tracing::info!(read, "of-at-most" = of, "migrating etcd data in place");
         }
         (control.check()).map_err(|why| Fault::new(FaultKind::WriteFailed, why.to_string()))
     };
@@ -98,7 +98,7 @@ pub(super) fn run(
         took = ?begun.elapsed(),
         "kept-data" = %data.display(),
         "kept-log" = %log.display(),
-        "took over the data of etcd; `quorate migrate back` leads back, `quorate migrate clean` removes etcd's files"
+        "migrated etcd data; roll back with `quorate migrate back`, or remove etcd's files with `quorate migrate clean`"
     );
     Ok(())
 }
@@ -119,8 +119,8 @@ async fn until_old_etcd_is_gone(source: &Source, peer_client: &PeerClient) {
                 "remote-member-name" = member.name,
                 "remote-member-id" = id_to_hex(member.id),
                 "remote-member-server-version" = version,
-                "waiting until ALL members of etcd are stopped: a cluster of 3.2 or 3.3 applies some entries differently. Until \
-                 then this member takes no part, and etcd's files are unchanged"
+                "waiting until ALL etcd members are stopped: 3.2 and 3.3 apply some entries differently. \
+                 Until then this member does not participate, and etcd's files are unchanged"
             );
         }
         tokio::time::sleep(ASK_EVERY).await;

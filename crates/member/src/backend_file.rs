@@ -158,7 +158,7 @@ fn write(spawn: Spawn, view: &Arc<impl Source>, blobs: &mpsc::Sender<Blob>) -> R
 
 /// Error for a snapshot without a thread.
 pub fn no_thread(why: &io::Error) -> Error {
-    Error::internal(format!("no thread for the snapshot: {why}"))
+    Error::internal(format!("cannot spawn snapshot thread: {why}"))
 }
 
 /// Data that the reading thread passes on.
@@ -229,7 +229,7 @@ impl Iterator for Rows {
                 Ok(Load::Failed(fault)) => Some(fault),
                 Err(_) => Some(Fault::new(
                     FaultKind::ReadFailed,
-                    "the rows of the snapshot ended early",
+                    "the snapshot is truncated",
                 )),
             };
             self.is_over = true;

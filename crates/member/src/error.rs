@@ -119,16 +119,16 @@ macro_rules! overloads {
 
 overloads! {
     Memory "memory" TOO_MANY_REQUESTS "memory is short";
-    V2Keys "v2_keys" TOO_MANY_REQUESTS "the keys of the v2 API and their last 1,000 changes have their share of the memory; delete keys, set smaller values, or raise the limit";
-    Tables "tables" TOO_MANY_REQUESTS "users, roles, members and alarms have their share of the memory; delete some, or raise the limit";
-    Writes "writes" REQUEST_TOO_MANY_REQUESTS "too many writes wait, most of them of this client";
-    Log "log" TOO_MANY_REQUESTS "too many writes wait: the disks are too slow for so many, this member applies them too slowly, or there is no leader";
-    Requests "requests" REQUEST_TOO_MANY_REQUESTS "too many requests of this connection wait for other members";
-    Responses "responses" REQUEST_TOO_MANY_REQUESTS "clients have not read their earlier large answers, and there is no memory for more";
+    V2Keys "v2_keys" TOO_MANY_REQUESTS "v2 keys and their last 1,000 events have used up their memory budget; delete keys, use smaller values, or raise the memory limit";
+    Tables "tables" TOO_MANY_REQUESTS "users, roles, members and alarms have used up their memory budget; delete some, or raise the memory limit";
+    Writes "writes" REQUEST_TOO_MANY_REQUESTS "too many pending writes, mostly from this client";
+    Log "log" TOO_MANY_REQUESTS "too many pending writes: the disks cannot keep up, this member applies them too slowly, or there is no leader";
+    Requests "requests" REQUEST_TOO_MANY_REQUESTS "too many requests on this connection are waiting for other members";
+    Responses "responses" REQUEST_TOO_MANY_REQUESTS "large responses that clients have not read have used up the memory budget";
     // After "too many requests", a client would think that its write was not applied.
-    ResponseOfWrite "response_of_write" TIMEOUT "a write was applied, but clients have not read their earlier large answers, and there is no memory for more";
-    Bodies "bodies" REQUEST_TOO_MANY_REQUESTS "too many large requests arrive at once from this client's address";
-    LongRanges "long_ranges" REQUEST_TOO_MANY_REQUESTS "too many ranges over many keys wait, most of them of this client";
-    LongCalls "long_calls" REQUEST_TOO_MANY_REQUESTS "too many calls at once that read all data";
-    Passwords "passwords" TOO_MANY_REQUESTS "too many passwords wait to be checked, for all clients or for this one's address";
+    ResponseOfWrite "response_of_write" TIMEOUT "a write was applied, but large responses that clients have not read have used up the memory budget";
+    Bodies "bodies" REQUEST_TOO_MANY_REQUESTS "too many concurrent large requests from this client's address";
+    LongRanges "long_ranges" REQUEST_TOO_MANY_REQUESTS "too many pending large range requests, mostly from this client";
+    LongCalls "long_calls" REQUEST_TOO_MANY_REQUESTS "too many concurrent requests that read all data";
+    Passwords "passwords" TOO_MANY_REQUESTS "too many pending password checks, in total or from this client's address";
 }

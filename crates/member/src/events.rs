@@ -146,8 +146,8 @@ fn alarm_name(kind: i32) -> &'static str {
 fn alarm_raised(member: &Member, id: u64, kind: i32) -> Note {
     let to_do = match AlarmType::try_from(kind) {
         Ok(AlarmType::Nospace) if member.settings().nospace_heals => {
-            "its data has reached --quota-backend-bytes, and all members reject new data; delete keys and compact old revisions, then the \
-             alarm ends by itself"
+            "its data has reached --quota-backend-bytes, and all members reject new data; delete \
+             keys and compact old revisions, then the alarm clears automatically"
         }
         Ok(AlarmType::Nospace) => {
             "its data has reached --quota-backend-bytes, and all members reject new data; delete keys and compact old revisions, then run \
@@ -156,7 +156,7 @@ fn alarm_raised(member: &Member, id: u64, kind: i32) -> Note {
         Ok(AlarmType::Corrupt) => {
             "the members' data differs, and all members reject writes; see `etcdctl endpoint hashkv --cluster`"
         }
-        _ => "this version does not know the alarm",
+        _ => "unknown alarm type",
     };
     Note::new(Level::Warn, "alarm raised")
         .with("alarm", alarm_name(kind))
@@ -166,13 +166,12 @@ fn alarm_raised(member: &Member, id: u64, kind: i32) -> Note {
 
 fn quarantined(member: &Member, id: u64, is_on: bool) -> Note {
     let note = if !is_on {
-        Note::new(Level::Info, "the member serves clients again")
+        Note::new(Level::Info, "the member is serving clients again")
     } else if id == member.member_id {
-        let text =
-            "this member's data differs from that of most members; it no longer serves clients";
+        let text = "this member's data differs from the majority; it no longer serves clients";
         Note::new(Level::Error, text)
     } else {
-        let text = "a member's data differs from that of most members; it no longer serves clients";
+        let text = "a member's data differs from the majority; it no longer serves clients";
         Note::new(Level::Error, text)
     };
     let note = note.with("member-id", id_to_hex(id));

@@ -223,13 +223,13 @@ impl Memory {
                 "needed-at-start-mib" = self.footprint.load(Ordering::Relaxed) >> 20,
                 "kept-for-deletions-mib" = self.reserve() >> 20,
                 "memory-limit-mib" = limit_mib,
-                "memory is short: rejecting puts, transactions and new leases. Give this program more memory, or delete keys and compact"
+                "memory is short: rejecting puts, transactions and new leases. Raise the memory limit, or delete keys and compact"
             );
         } else {
             tracing::info!(
                 "memory-used-mib" = used_mib,
                 "memory-limit-mib" = limit_mib,
-                "memory is free again"
+                "memory usage is back to normal"
             );
         }
     }

@@ -14,8 +14,8 @@ use storage::datadir::notes::Note;
 use storage::disk::OsDisk;
 
 /// Advice for a peer that runs a release before 3.4.
-pub(crate) const OLD_ETCD: &str = "etcd 3.2 and 3.3 apply some entries differently, so Quorate takes no part beside them; stop \
-    that member, and start Quorate on its data directory";
+pub(crate) const OLD_ETCD: &str = "etcd 3.2 and 3.3 apply some entries differently, so Quorate \
+    cannot run in a cluster with them; stop that member, and start Quorate on its data directory";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Program {
@@ -61,7 +61,7 @@ impl Programs {
             .read(&OsDisk, &member_dir)
             .map(Option::unwrap_or_default)
             .unwrap_or_else(|why| {
-                tracing::warn!(error = %why, "cannot read which programs the other members run");
+                tracing::warn!(error = %why, "cannot read the recorded peer implementations");
                 String::new()
             });
         let known = saved.lines().filter_map(|line| {
@@ -99,7 +99,7 @@ impl Programs {
         match Note::Peers.write(&OsDisk, &self.member_dir, &text) {
             Ok(()) => *saved = text,
             Err(why) => {
-                tracing::warn!(error = %why, "cannot note which programs the other members run");
+                tracing::warn!(error = %why, "cannot record the peer implementations");
             }
         }
     }
@@ -132,9 +132,7 @@ impl Programs {
             _ => return None,
         };
         let id = id_to_hex(id);
-        Some(format!(
-            "member {id} {runs}, which does not keep keys of the v2 API"
-        ))
+        Some(format!("member {id} {runs}, which does not store v2 keys"))
     }
 }
 

@@ -43,5 +43,5 @@ pub async fn beside<T: Send + 'static>(
         read()
     })
     .await;
-    outcome.map_err(|why| Error::internal(format!("a read ended early: {why}")))
+    outcome.map_err(|why| Error::internal(format!("read aborted: {why}")))
 }

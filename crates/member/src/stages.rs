@@ -134,21 +134,21 @@ impl Split {
         let longest = parts.into_iter().max().unwrap_or_default();
         let member = |id| format!("member {}", id_to_hex(id));
         if longest == self.disk {
-            "this member's disk: it was slow to write the log".into()
+            "this member's disk: the WAL write was slow".into()
         } else if longest == self.others && self.last_peer != 0 && self.leader == 0 {
             let peer = member(self.last_peer);
-            format!("{peer}, its disk or the network to it: the majority had to wait for it")
+            format!("{peer}, its disk or the network to it: the quorum had to wait for it")
         } else if longest == self.others {
-            "other members, their disks or the network: the majority was late".into()
+            "other members, their disks or the network: the quorum was slow".into()
         } else if longest == self.queue && self.leader != 0 {
             let leader = member(self.leader);
-            format!("{leader}, the leader, or the network to it: it was slow to take the request")
+            format!("{leader}, the leader, or the network to it: it was slow to accept the request")
         } else if longest == self.queue {
-            "too many requests for this member: this one waited for its turn".into()
+            "this member is overloaded: the request was queued".into()
         } else if longest == self.apply {
             "this request, or one just before it: it changes or reads many keys".into()
         } else {
-            "too little processor time for this member: the result was ready long before".into()
+            "this member is short of CPU: the result was ready much earlier".into()
         }
     }
 }

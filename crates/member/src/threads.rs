@@ -329,7 +329,7 @@ impl Threads {
         // Our program aborts at such a panic. One that embeds a member may unwind.
         let watched = move || {
             if catch_unwind(AssertUnwindSafe(body)).is_err() {
-                let text = format!("the thread {name:?} of the member has panicked");
+                let text = format!("member thread {name:?} panicked");
                 alarm.raise(Fault::new(FaultKind::Panic, text));
             }
         };
@@ -414,9 +414,7 @@ impl Threads {
                     if self.alarm.ending.no_checkpoint.get().is_none() => {}
                 Err(_) => {
                     let why = self.alarm.ending.no_checkpoint.get();
-                    return Err(
-                        why.map_or_else(|| "the apply thread has ended".into(), String::clone)
-                    );
+                    return Err(why.map_or_else(|| "the apply thread exited".into(), String::clone));
                 }
             }
             let now = Instant::now();
@@ -424,16 +422,14 @@ impl Threads {
                 (finished, moved) = (self.disk.finished(), now);
             }
             if now - moved > DISK_TIMEOUT {
-                return Err(format!(
-                    "the disk has finished no write for {DISK_TIMEOUT:?}"
-                ));
+                return Err(format!("no disk write has completed for {DISK_TIMEOUT:?}"));
             }
             if now - begun > timeout {
-                return Err(format!("it was not finished after {timeout:?}"));
+                return Err(format!("timed out after {timeout:?}"));
             }
             if now > report {
                 tracing::info!(
-                    "writing the last checkpoint; a second signal ends the member at once, and nothing is lost by it"
+                    "writing the final checkpoint; a second signal stops the member immediately, without data loss"
                 );
                 report = now + REPORT_EVERY;
             }
@@ -523,7 +519,7 @@ impl LogThread {
                         if let Some(fault) = &fault {
                             spare_again = Instant::now() + NO_SPACE_RETRY;
                             if !lacks_spare {
-                                tracing::warn!(error = %fault, "no room for a spare log segment");
+                                tracing::warn!(error = %fault, "no space for a spare WAL segment");
                             }
                         }
                         lacks_spare = fault.is_some();
@@ -541,9 +537,7 @@ impl LogThread {
             self.count(metered::take_spent());
             match outcome {
                 None if !is_reported => {
-                    tracing::error!(
-                        "the disk is full: writes wait until there is room; reads go on"
-                    );
+                    tracing::error!("the disk is full: writes wait for free space; reads continue");
                     is_reported = true;
                 }
                 None => {}
@@ -635,7 +629,7 @@ fn run_store(
                 Err(StoreError::Fault(fault)) => return alarm.raise(fault),
                 Err(StoreError::NoSpace(again, fault)) => {
                     if !is_reported {
-                        tracing::error!(error = %fault, "the disk is full: the checkpoint waits until there is room");
+                        tracing::error!(error = %fault, "the disk is full: the checkpoint waits for free space");
                         is_reported = true;
                         waits();
                     }
@@ -666,10 +660,10 @@ fn run_store(
                 .for_each(|damage| log_repair(member, damage)),
             StoreDone::RewriteAbandoned(fault) if fault.is_damage() => tracing::error!(
                 damage = fault.finding(),
-                "no other member has given a sound copy; asking again soon. A read of this record stops the member: if none has a copy, restore from a snapshot or with `quorate backup restore`"
+                "no other member has provided an intact copy; retrying soon. Reading this record stops the member. If no member has a copy, restore from a snapshot or with `quorate backup restore`"
             ),
             StoreDone::RewriteAbandoned(fault) => {
-                tracing::warn!(error = %fault, "no room to rewrite a segment; it stays as it is");
+                tracing::warn!(error = %fault, "no space to rewrite a segment; skipping it");
             }
         }
         apply.send(ApplyInput::Work(housekeeping::Input::Stored(done)));

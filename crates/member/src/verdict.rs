@@ -41,12 +41,12 @@ impl Verdict {
 /// The reason why a member gives no copy of its store to another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum NoCopy {
-    #[error("the data of this member differs from that of the others")]
+    #[error("this member's data differs from the other members'")]
     Differs,
     #[error(
-        "the data of this member differs from that of another one, and no majority shows which is \
-         right. Start the members that are down. If they are lost or corrupt, stop the member whose \
-         data is wrong, and restart the other one once with --feature-gates=InitialCorruptCheck=false"
+        "this member's data differs from another member's, and no majority shows which is right. \
+         Start the members that are down. If they are lost or corrupt, stop the member whose data \
+         is wrong, and restart the other one once with --feature-gates=InitialCorruptCheck=false"
     )]
     Disputed,
 }

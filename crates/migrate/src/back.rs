@@ -60,7 +60,7 @@ pub fn back(
     let obstacles = obstacles(&member, target);
     if !obstacles.is_empty() {
         return Err(refusal(format!(
-            "etcd {} can't go on with the member in {}, which is unchanged:\n- {}",
+            "cannot roll back to etcd {}; the member in {} is unchanged:\n- {}",
             short(target),
             layout.data_dir().display(),
             obstacles.join("\n- ")
@@ -135,7 +135,7 @@ fn obstacles(member: &Member, target: Version) -> Vec<String> {
         found.push("the member was removed from its cluster; add a new one".to_owned());
     }
     if view.alarms().is_quarantined(me) {
-        found.push("its data differs from that of the others; replace the member".to_owned());
+        found.push("its data differs from the other members'; replace the member".to_owned());
     }
     if let Some(version) = view.cluster_version().version
         && version.minor_only() > target
@@ -144,10 +144,10 @@ fn obstacles(member: &Member, target: Version) -> Vec<String> {
         let below = short(Version::new(version.major, version.minor - 1, 0));
         let (version, lowest) = (short(version), short(target));
         found.push(match is_before(4) {
-            true => format!("the cluster's version is {version}; go back to {version}, or remove the other members first"),
+            true => format!("the cluster version is {version}; roll back to {version}, or remove the other members first"),
             false => format!(
-                "the cluster's version is {version}; run `etcdctl downgrade enable {below}`, restart every member with \
-                 --version-for-peers={below}, and repeat that down to {lowest}"
+                "the cluster version is {version}; run `etcdctl downgrade enable {below}`, restart \
+                 every member with --version-for-peers={below}, and repeat that down to {lowest}"
             ),
         });
     }
@@ -156,7 +156,7 @@ fn obstacles(member: &Member, target: Version) -> Vec<String> {
         let path = view.v2().any_path().unwrap_or_default();
         let key = String::from_utf8_lossy(path.strip_prefix(b"/1").unwrap_or(&path));
         found.push(format!(
-            "it has keys or users of the v2 API ({count} nodes, such as {key:?}), which ends with 3.5; delete them, or go back to 3.5"
+            "it has v2 keys or users ({count} nodes, such as {key:?}), which etcd supports only up to 3.5; delete them, or roll back to 3.5"
         ));
     }
     if is_before(4) {
@@ -172,8 +172,8 @@ fn obstacles(member: &Member, target: Version) -> Vec<String> {
     if let Some(entry) = unknown.find(|entry| !is_known_to(target, entry)) {
         let index = entry.index();
         found.push(format!(
-            "entry {index} is not committed yet, and that release would not apply it as we do; start the member until the cluster has a \
-             leader, and stop it again. If the other members are gone for good, start it with --force-new-cluster"
+            "entry {index} is not committed yet, and that release would apply it differently; run the member until the cluster \
+             has a leader, and stop it again. If the other members are permanently lost, start it with --force-new-cluster"
         ));
     }
     found

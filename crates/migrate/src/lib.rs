@@ -48,7 +48,7 @@ pub fn need_space(disk: &dyn Disk, dir: &Path, bytes: u64) -> Result<(), Fault> 
     let [needed, more, free] = [bytes, bytes - free, free].map(human::size);
     let dir = dir.display();
     let text = format!(
-        "the new files need about {needed} beside the old ones, and {dir} has {free} free; free {more} more"
+        "the new files need about {needed} in addition to the old ones, but {dir} has {free} free; free {more} more"
     );
     Err(Fault::new(FaultKind::NoSpace, text))
 }

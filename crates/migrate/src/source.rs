@@ -104,8 +104,8 @@ impl Source {
     #[must_use]
     pub fn warning(&self) -> Option<&'static str> {
         (self.is_auth_enabled && !self.committed.v2().is_empty()).then_some(
-            "there are keys of the v2 API, and authentication of v3 is enabled. Quorate keeps these keys, but serves the v2 API \
-             only while that is off",
+            "there are v2 keys, and v3 authentication is enabled. Quorate keeps these keys, but \
+             serves the v2 API only while v3 authentication is disabled",
         )
     }
 
@@ -192,15 +192,15 @@ pub(crate) fn explained(layout: &Layout, fault: &Fault) -> Fault {
     let why = why.unwrap_or_default().trim_end_matches('.');
     let advice = match fault.kind() {
         FaultKind::Corrupted | FaultKind::Gap => format!(
-            " If the cluster has a quorum without this member: `etcdctl member remove`, `etcdctl member add`, and start it with an empty \
-             directory. Otherwise: `etcdutl snapshot restore` of a backup, or with --skip-hash-check of {} if that is sound.",
+            " If the cluster has a quorum without this member: `etcdctl member remove`, `etcdctl member add`, and start it with an \
+             empty directory. Otherwise: `etcdutl snapshot restore` of a backup, or with --skip-hash-check of {} if that file is intact.",
             backend.display()
         ),
         FaultKind::Permission => " Run as the user that owns etcd's files.".to_owned(),
         _ => String::new(),
     };
     let text = format!(
-        "cannot take over the data of etcd in {dir}: {why}. etcd's files are unchanged.{advice}"
+        "cannot migrate the etcd data in {dir}: {why}. etcd's files are unchanged.{advice}"
     );
     Fault::new(fault.kind(), text)
 }
@@ -215,7 +215,7 @@ fn read(disk: &dyn Disk, layout: &Layout) -> Result<Option<Source>, Fault> {
         }
         let dir = layout.wal_dir();
         return Err(refusal(format!(
-            "there is no log in {}; if etcd was started with --wal-dir, give the same",
+            "there is no WAL in {}; if etcd was started with --wal-dir, pass the same value",
             dir.display()
         )));
     };
@@ -466,8 +466,8 @@ impl Backend {
             Some(found) if found.minor_only() > own => {
                 let [found, own] = [found, own].map(|v| format!("{}.{}", v.major, v.minor));
                 Err(refusal(format!(
-                    "it is that of etcd {found}, and this program reads up to {own}; use a newer Quorate, or lower the cluster with \
-                     `etcdctl downgrade enable {own}` first"
+                    "it was written by etcd {found}, but this release supports up to {own}; use a newer \
+                     Quorate, or downgrade the cluster with `etcdctl downgrade enable {own}` first"
                 )))
             }
             _ => Ok(()),

@@ -339,12 +339,7 @@ fn the_way_back_names_what_a_release_cannot_hold() {
     });
     for (version, more, minor, text) in [
         ("3.7.0", vec![put("a")], 5, "etcdctl downgrade enable 3.6"),
-        (
-            "3.5.0",
-            vec![v2_put(), put("a")],
-            6,
-            "keys or users of the v2 API",
-        ),
+        ("3.5.0", vec![v2_put(), put("a")], 6, "v2 keys or users"),
         ("3.5.0", vec![v2_put()], 6, "entry 4 is not committed"),
         (
             "3.3.0",

@@ -380,7 +380,7 @@ fn refuse_removed(params: &Params, state: &State) -> Result<(), Fault> {
         FaultKind::Identity,
         format!(
             "the member has been permanently removed from the cluster (member {me:x}, data directory {}); add a new \
-             member (member add) and start it with another data directory, which is empty, and --initial-cluster-state=existing.",
+             member (member add) and start it with an empty data directory and --initial-cluster-state=existing.",
             params.layout.data_dir().display()
         ),
     ))

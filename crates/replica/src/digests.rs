@@ -43,11 +43,11 @@ impl Part {
         match self {
             Part::Revision => "revision",
             Part::Keys => "keys",
-            Part::V2Keys => "keys of the v2 API",
+            Part::V2Keys => "v2 keys",
             Part::Users => "users and roles",
             Part::Passwords => "passwords",
             Part::Leases => "leases",
-            Part::Members => "members, alarms or the cluster's version",
+            Part::Members => "members, alarms or the cluster version",
         }
     }
 }

@@ -74,9 +74,9 @@ pub fn lost(me: MemberId) -> Fault {
     Fault::new(
         FaultKind::Identity,
         format!(
-            "the cluster knows this member ({:x}) as one that has started before, but its data directory is empty: its log is lost, and \
-             with an empty one it could vote twice. Run `quorate rejoin --set-aside` with the options of this member, and then start it \
-             as usual. {WITHOUT_QUORUM}",
+            "this member ({:x}) has started before, but its data directory is empty: its log is \
+             lost, so it could vote twice. Run `quorate rejoin --set-aside` with this member's \
+             options, then start it as usual. {WITHOUT_QUORUM}",
             me.0
         ),
     )
@@ -87,9 +87,9 @@ pub(crate) fn restored_alone(me: MemberId) -> Fault {
     Fault::new(
         FaultKind::Gap,
         format!(
-            "this member ({:x}) was restored from a snapshot, but other members still run with the data from before the restore, and \
-             know it as one that has started before. To restore the cluster, stop and restore all members, and then start them. To \
-             keep the cluster's data instead, run `quorate rejoin --set-aside` with the options of this member.",
+            "this member ({:x}) was restored from a snapshot, but other members still run with the data from before the \
+             restore, in which it has started before. To restore the cluster, stop and restore all members, and then \
+             start them. To keep the cluster's data instead, run `quorate rejoin --set-aside` with this member's options.",
             me.0
         ),
     )
@@ -101,9 +101,9 @@ pub fn diverged(me: MemberId, index: u64) -> Fault {
     Fault::new(
         FaultKind::Identity,
         format!(
-            "this member ({:x}) has another history than its cluster, which does not have its committed entry {index}: the other \
-             members were restored from a snapshot or from older files, and this one was not. Run `quorate rejoin --set-aside` with \
-             the options of this member, and then start it as usual.",
+            "this member ({:x}) has diverged from its cluster, which does not have its committed entry \
+             {index}: the other members were restored from a snapshot or from older files, and this one \
+             was not. Run `quorate rejoin --set-aside` with this member's options, then start it as usual.",
             me.0
         ),
     )

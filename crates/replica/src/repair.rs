@@ -176,7 +176,7 @@ impl Repair {
         if matches!(self.need, Need::From(least) if index < least) || index == 0 {
             self.importer.abandon()?;
             let text = format!(
-                "the other member's state of entry {index} is older than this member's log"
+                "the other member's state at entry {index} is older than this member's log"
             );
             return Err(Fault::new(FaultKind::Gap, text));
         }

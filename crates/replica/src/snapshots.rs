@@ -184,11 +184,11 @@ impl Incoming {
         let promised = position(&self.message);
         let announced = self.message.snapshot.clone().unwrap_or_default();
         if let Err(error) = self.importer.complete(&announced) {
-            return self.refuse(&format!("its list of members is invalid: {error}"));
+            return self.refuse(&format!("its member list is invalid: {error}"));
         }
         let applied = self.importer.applied();
         if applied != promised || promised.0 == 0 {
-            return self.refuse(&format!("it is of entry {applied:?}"));
+            return self.refuse(&format!("it is at entry {applied:?}"));
         }
         self.importer.flush()?;
         let (state, job) = self.importer.finish()?;

@@ -630,9 +630,9 @@ impl Replica {
     fn log_is_lost(&mut self, lost: LogLost, effects: &mut Vec<Effect>) {
         let LogLost { promised, last } = lost;
         let message = format!(
-            "this member ({:x}) has told the cluster that it holds the log up to entry {promised}, but its log ends at entry {last}: its \
-             data directory was emptied, replaced or set back. Run `quorate rejoin --set-aside` with the options of this member, \
-             and then start it as usual. {WITHOUT_QUORUM}",
+            "this member ({:x}) has acknowledged the log up to entry {promised}, but its log ends at \
+             entry {last}: its data directory was emptied, replaced or rolled back. Run `quorate \
+             rejoin --set-aside` with this member's options, then start it as usual. {WITHOUT_QUORUM}",
             self.config.member.0
         );
         self.stop(Fault::new(FaultKind::Identity, message), effects);

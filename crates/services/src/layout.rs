@@ -29,7 +29,7 @@ impl Prefixes {
     /// # Errors
     /// A prefix is empty, or there are too many.
     pub fn parse(text: &str) -> Result<Prefixes, String> {
-        let empty = || format!("the prefix is empty; the usual one is {PREFIX}");
+        let empty = || format!("the prefix is empty; the default is {PREFIX}");
         let (mut paths, mut first) = (BTreeSet::new(), None);
         for item in text
             .split(',')
@@ -129,7 +129,7 @@ impl Prefixes {
     pub(crate) fn split<'a>(&self, key: &'a [u8]) -> Option<Result<(&'a str, &'a str), String>> {
         let (name, id) = self.locate(key)?;
         Some(match (str::from_utf8(name), str::from_utf8(id)) {
-            (Ok(_), Ok("")) => Err("the key has no id: write PREFIX/NAME/ID".to_owned()),
+            (Ok(_), Ok("")) => Err("the key has no ID: expected PREFIX/NAME/ID".to_owned()),
             (Ok(name), Ok(id)) => names::check_service(name).map(|()| (name, id)),
             _ => Err("the key is not UTF-8".to_owned()),
         })

@@ -72,7 +72,7 @@ impl Listing {
     pub async fn turn() -> Result<SemaphorePermit<'static>, Status> {
         let turn = tokio::time::timeout(TURN_WAIT_MAX, TURN.acquire()).await;
         turn.ok().and_then(Result::ok).ok_or_else(|| {
-            let text = "too many listings of services are in progress; try again";
+            let text = "too many concurrent service listings; try again";
             Status::new(Code::ResourceExhausted, text)
         })
     }

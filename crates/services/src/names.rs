@@ -98,7 +98,7 @@ pub(crate) struct Address {
 impl Address {
     /// Reads `host:port`, a URL, or an IP address alone.
     pub(crate) fn parse(text: &str) -> Result<Address, String> {
-        let wrong = |cause: &str| format!("{} is no address: {cause}", quoted(text));
+        let wrong = |cause: &str| format!("invalid address {}: {cause}", quoted(text));
         let text = text.trim();
         let (usual_port, place) = match text.split_once("://") {
             None => (None, text),
@@ -114,19 +114,20 @@ impl Address {
         let is_ip = without_brackets(place).parse::<IpAddr>().is_ok();
         let (host, port) = match place.rsplit_once(':') {
             Some((host, _)) if !is_ip && host.contains(':') && !host.starts_with('[') => {
-                return Err(wrong("write an address of IPv6 as [host]:port"));
+                return Err(wrong("expected [host]:port for IPv6"));
             }
             Some((host, port)) if !is_ip => {
                 let port = port.parse().ok().filter(|port| *port != 0);
-                let port = port.ok_or_else(|| wrong("write host:port, with a port up to 65535"))?;
+                let port =
+                    port.ok_or_else(|| wrong("expected host:port, with a port up to 65535"))?;
                 (host, Some(port))
             }
             _ if is_ip || usual_port.is_some() => (place, usual_port),
-            _ => return Err(wrong("write host:port")),
+            _ => return Err(wrong("expected host:port")),
         };
         match Host::parse(without_brackets(host)) {
             Some(Host::Ip(ip)) if ip.is_unspecified() => {
-                Err(wrong("name the address at which others reach it"))
+                Err(wrong("use an address that other hosts can reach"))
             }
             Some(host) => Ok(Address { host, port }),
             None => Err(wrong("the host is neither an IP address nor a DNS name")),

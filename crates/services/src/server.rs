@@ -116,10 +116,7 @@ impl Server {
             );
         }
         if let Some(listener) = &catalog {
-            tracing::info!(
-                address = listener.address(),
-                "serving the catalog of services"
-            );
+            tracing::info!(address = listener.address(), "serving the service catalog");
         }
         let limits = transport::Options {
             threads: 1,

@@ -92,7 +92,7 @@ impl Settings {
             return wrong("enable-consul-catalog", why);
         }
         if !names::is_label(&datacenter) || ["service", "addr"].contains(&&*datacenter) {
-            return wrong("services-datacenter", "write one DNS label, such as dc1");
+            return wrong("services-datacenter", "expected one DNS label, such as dc1");
         }
         let recursors: Result<_, _> = filled(&given.dns_recursor).map(recursor).collect();
         let ttl_s = given.dns_ttl.as_secs().min(86_400) as u32;
@@ -139,7 +139,7 @@ fn recursor(text: &str) -> Result<SocketAddr, String> {
 fn zone(text: &str) -> Result<String, String> {
     // Room for the longest name that is made below it: an address of IPv6.
     let name = names::domain(text.trim().trim_start_matches('.')).filter(|name| name.len() <= 180);
-    name.ok_or_else(|| format!("{} is no domain name", names::quoted(text)))
+    name.ok_or_else(|| format!("invalid domain name {}", names::quoted(text)))
 }
 
 /// Reads `127.0.0.1:8600`, or `:8600` for all addresses.
@@ -157,7 +157,7 @@ fn listen_address(text: &str, usual_port: u16) -> Result<Url, String> {
         .ok_or_else(|| {
             let text = names::quoted(text);
             format!(
-                "{text} is no address to listen on: write host:port, such as 127.0.0.1:{usual_port}"
+                "invalid listen address {text}: expected host:port, such as 127.0.0.1:{usual_port}"
             )
         })
 }

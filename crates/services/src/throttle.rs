@@ -19,7 +19,7 @@ impl Throttle {
         }
         let lines = self.lines.replace(self.lines.get().saturating_add(1));
         if lines == LINES_MAX {
-            tracing::warn!("more is left out than the log names; `quorate service list` has all");
+            tracing::warn!("suppressing further warnings; see `quorate service list` for all");
         }
         lines < LINES_MAX
     }

@@ -255,7 +255,7 @@ pub(crate) struct SkyRecord {
 impl SkyRecord {
     pub(crate) fn parse(value: &[u8]) -> Result<SkyRecord, String> {
         let Value::Object(fields) = json_of(text_of(value)?)? else {
-            return Err("the value is no JSON object".to_owned());
+            return Err("the value is not a JSON object".to_owned());
         };
         let fields = Fields(&fields);
         let host = match fields.text("host")? {
@@ -333,16 +333,16 @@ impl<'a> Fields<'a> {
 
     fn text(self, name: &str) -> Result<&'a str, String> {
         let text = self.get(name).map_or(Some(""), Value::as_str);
-        text.ok_or_else(|| format!("the field {name} is no text"))
+        text.ok_or_else(|| format!("field {name} is not a string"))
     }
 
     fn number(self, name: &str) -> Result<i64, String> {
         let number = self.get(name).map_or(Some(0), number_of);
-        number.ok_or_else(|| format!("the field {name} is no whole number"))
+        number.ok_or_else(|| format!("field {name} is not an integer"))
     }
 
     fn bounded<T: TryFrom<i64>>(self, name: &str) -> Result<T, String> {
-        T::try_from(self.number(name)?).map_err(|_| format!("the field {name} is out of range"))
+        T::try_from(self.number(name)?).map_err(|_| format!("field {name} is out of range"))
     }
 
     fn endpoints(self) -> impl Iterator<Item = &'a str> {
@@ -423,9 +423,9 @@ mod tests {
     fn a_value_that_is_no_address_has_a_reason() {
         let large = " ".repeat(VALUE_BYTES_MAX) + "10.0.0.7:80";
         for (value, reason) in [
-            (&b"hello"[..], "write host:port"),
+            (&b"hello"[..], "expected host:port"),
             (b"{\"Addr\":", "not JSON"),
-            (b"{\"Addr\":7}", "addr is no text"),
+            (b"{\"Addr\":7}", "addr is not a string"),
             (b"{}", "has no Addr"),
             (b"{\"host\":\"a\",\"port\":70000}", "up to 65535"),
             (b"\xff\xfe1\0", "not UTF-8"),

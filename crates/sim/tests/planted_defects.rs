@@ -132,7 +132,7 @@ mod hunt {
                 "published revision",
             ],
             Defect::DamagedLogIsCut | Defect::RepairWithoutBarrier => {
-                &["something committed was lost", "has told the cluster"]
+                &["something committed was lost", "has acknowledged the log"]
             }
             // The crash tests of `storage` notice these, in every build.
             Defect::AckBeforeSync

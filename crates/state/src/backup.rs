@@ -78,8 +78,7 @@ pub(crate) fn row<'r>(key: &[u8], value: &'r [u8]) -> Result<Row<'r>, Fault> {
     };
     read().ok_or_else(|| {
         let key = key.escape_ascii();
-        let why =
-            format!("row \"{key}\" of the bucket {BUCKET} is cut short; the file is damaged.");
+        let why = format!("row \"{key}\" of bucket {BUCKET} is truncated; the file is corrupt.");
         Fault::new(FaultKind::Corrupted, why)
     })
 }

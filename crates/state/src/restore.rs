@@ -405,8 +405,8 @@ impl Importer {
         state.fault = excess.map(|bytes| {
             let size = storage::human::size(bytes);
             let text = format!(
-                "a snapshot from another member is stored, but its index of about {size} does not fit into memory beside the old \
-                 one; the member must start again. Nothing is lost."
+                "a snapshot from another member is stored, but its index of about {size} does not \
+                 fit into memory alongside the old one; the member must restart. Nothing is lost."
             );
             Fault::new(FaultKind::Reopen, text)
         });
@@ -470,7 +470,7 @@ pub(crate) fn revision_of(key: &[u8]) -> Result<(Revision, bool), Fault> {
         _ => Err(Fault::new(
             FaultKind::Corrupted,
             format!(
-                "the bucket key has a row \"{}\", which is no revision; the file is damaged or not etcd's.",
+                "bucket \"key\" has a row \"{}\" that is not a revision; the file is corrupt or not from etcd.",
                 key.escape_ascii()
             ),
         )),
@@ -480,7 +480,7 @@ pub(crate) fn revision_of(key: &[u8]) -> Result<(Revision, bool), Fault> {
 pub(crate) fn number(table: Table, key: &[u8], value: &[u8]) -> Result<u64, Fault> {
     let bytes = value
         .try_into()
-        .map_err(|_| damaged(table, key, "the value has not 8 bytes"))?;
+        .map_err(|_| damaged(table, key, "the value is not 8 bytes"))?;
     Ok(u64::from_be_bytes(bytes))
 }
 
@@ -513,7 +513,7 @@ pub(crate) fn leases_of(
         let lease =
             leasepb::Lease::decode(value).map_err(|error| damaged(Table::Lease, key, error))?;
         if key != lease::row_key(lease.id) {
-            return Err(damaged(Table::Lease, key, "the row is about another lease"));
+            return Err(damaged(Table::Lease, key, "lease ID mismatch"));
         }
         leases.restore(
             lease.id,
@@ -538,11 +538,7 @@ fn members_of(rows: &Rows) -> Result<Membership, Fault> {
         let member =
             Member::from_json(value).map_err(|error| damaged(Table::Members, key, error))?;
         if key != membership::id_to_hex(member.id).as_bytes() {
-            return Err(damaged(
-                Table::Members,
-                key,
-                "the row is about another member",
-            ));
+            return Err(damaged(Table::Members, key, "member ID mismatch"));
         }
         members.push(member);
     }
@@ -551,9 +547,7 @@ fn members_of(rows: &Rows) -> Result<Membership, Fault> {
         let id = std::str::from_utf8(key)
             .ok()
             .and_then(membership::id_from_hex);
-        removed.push(
-            id.ok_or_else(|| damaged(Table::MembersRemoved, key, "the key is no member id"))?,
-        );
+        removed.push(id.ok_or_else(|| damaged(Table::MembersRemoved, key, "invalid member ID"))?);
     }
     let key = tables::meta::CONF_STATE;
     let conf_state = match get(rows, Table::Meta, key) {
@@ -580,7 +574,7 @@ fn version_of(rows: &Rows) -> Result<ClusterVersion, Fault> {
     if let Some(text) = get(rows, Table::Cluster, key) {
         let parsed = std::str::from_utf8(text).ok().and_then(Version::parse);
         version.version =
-            Some(parsed.ok_or_else(|| damaged(Table::Cluster, key, "the value is no version"))?);
+            Some(parsed.ok_or_else(|| damaged(Table::Cluster, key, "invalid version"))?);
     }
     let key = tables::cluster::DOWNGRADE;
     if let Some(json) = get(rows, Table::Cluster, key) {
@@ -602,7 +596,7 @@ fn compacted_revision(rows: &Rows) -> Result<i64, Fault> {
             let main = value.first_chunk().map(|main| i64::from_be_bytes(*main));
             let main = main
                 .filter(|main| *main >= 0)
-                .ok_or_else(|| damaged(Table::Meta, key, "the value is no revision"))?;
+                .ok_or_else(|| damaged(Table::Meta, key, "invalid revision"))?;
             compacted = compacted.max(main);
         }
     }

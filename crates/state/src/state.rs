@@ -399,8 +399,8 @@ impl State {
         Err(Fault::new(
             FaultKind::Gap,
             format!(
-                "entry {} of term {} was to be applied after entry {index} of term {term}; the log and the applied state do not belong \
-                 together. Replace this member with `quorate rejoin --set-aside`, or restore from a snapshot.",
+                "entry {} of term {} cannot be applied after entry {index} of term {term}; the log and the applied state \
+                 are inconsistent. Replace this member with `quorate rejoin --set-aside`, or restore from a snapshot.",
                 entry.index(),
                 entry.term()
             ),
@@ -411,8 +411,8 @@ impl State {
 fn no_memory(needed: u64, limit: u64) -> Fault {
     let (needed, limit) = (needed.div_ceil(1 << 20), limit >> 20);
     let text = format!(
-        "the keys of this member need about {needed} MiB of memory, and it may have {limit} MiB; it does not start, and nothing is \
-         lost. Give it {} MiB, which leaves room for clients. If the system can swap, --memory-limit overrides this check.",
+        "this member's keys need about {needed} MiB of memory, but the limit is {limit} MiB; it cannot start, and nothing is \
+         lost. Give it {} MiB, which leaves headroom for clients. If the system can swap, --memory-limit overrides this check.",
         needed + needed / 2
     );
     Fault::new(FaultKind::NoMemory, text)

@@ -372,8 +372,8 @@ pub fn check_identity(layout: &Layout, found: Identity, expected: Identity) -> R
     Err(Fault::new(
         FaultKind::Identity,
         format!(
-            "data directory {}: belongs to {whose} (member {:x} of cluster {:x}; this is member {:x} of cluster {:x}); \
-             name the data directory of this member.",
+            "data directory {}: belongs to {whose} (member {:x} of cluster {:x}; this is member \
+             {:x} of cluster {:x}); use this member's data directory.",
             layout.data_dir.display(),
             found.member_id,
             found.cluster_id,
@@ -432,7 +432,7 @@ fn prepare_dir(
         return Err(Fault::new(
             FaultKind::Permission,
             format!(
-                "data directory {}: is not a directory; name another one or move the file away.",
+                "data directory {}: is not a directory; use another path or move the file away.",
                 dir.display()
             ),
         ));
@@ -487,7 +487,7 @@ fn check_foreign(
     }
     if has("proxy") {
         return foreign(format!(
-            "data directory {}: belongs to an etcd proxy; name another directory.",
+            "data directory {}: belongs to an etcd proxy; use another directory.",
             data_dir.display()
         ));
     }
@@ -495,19 +495,19 @@ fn check_foreign(
     let failed = |error: io::Error| no_access(&etcds_dir, &error);
     if switch::is_interrupted(disk, layout)? {
         return foreign(format!(
-            "data directory {}: a switch between etcd and Quorate was interrupted; start the member, or repeat `quorate migrate back`.",
+            "data directory {}: a migration between etcd and Quorate was interrupted; start the member, or repeat `quorate migrate back`.",
             data_dir.display()
         ));
     }
     if layout.is_etcds(disk).map_err(failed)? {
         return foreign(format!(
-            "data directory {}: holds the data of an etcd member; a start of Quorate takes it over.",
+            "data directory {}: holds the data of an etcd member; start Quorate to migrate it.",
             data_dir.display()
         ));
     }
     if disk.exists(&etcds_dir).map_err(failed)? {
         warnings.push(format!(
-            "{} is not used: etcd was started once with this directory; remove it when the member runs",
+            "{} is not used: etcd was started once with this directory; remove it once the member is running",
             etcds_dir.display()
         ));
     }
@@ -534,7 +534,7 @@ fn find_state(disk: &dyn Disk, layout: &Layout) -> Result<State, Fault> {
         }
         if !exists(&layout.store_dir())? {
             let detail = format!(
-                "there is a log, but no store in {}",
+                "there is a WAL, but no store in {}",
                 layout.store_dir().display()
             );
             return Err(Fault::gap(object, detail));
@@ -546,7 +546,7 @@ fn find_state(disk: &dyn Disk, layout: &Layout) -> Result<State, Fault> {
     }
     if has_log && !is_log_unfinished(disk, layout)? {
         let detail = format!(
-            "there is a log in {}, but no member",
+            "there is a WAL in {}, but no member",
             layout.wal_dir().display()
         );
         return Err(Fault::gap(object, detail));
@@ -566,7 +566,7 @@ fn is_removed_if_empty(disk: &dyn Disk, layout: &Layout) -> Result<bool, Fault> 
         return Err(Fault::new(
             FaultKind::Permission,
             format!(
-                "{}: is empty and can't be replaced, as a new member needs; if it is a link or a mount point, use one for {} instead.",
+                "{}: is empty and can't be replaced, which a new member requires; if it is a link or a mount point, use one for {} instead.",
                 dir.display(),
                 layout.data_dir.display()
             ),
@@ -599,7 +599,7 @@ pub fn check_log_owner(disk: &dyn Disk, layout: &Layout, found: Identity) -> Res
         Some(dir) => {
             let note = member.join(WAL_DIR_NAME);
             let advice = format!(
-                "use --wal-dir={}, or delete {} if the log was moved",
+                "use --wal-dir={}, or delete {} if the WAL was moved",
                 dir.display(),
                 note.display()
             );
@@ -611,7 +611,7 @@ pub fn check_log_owner(disk: &dyn Disk, layout: &Layout, found: Identity) -> Res
         Ok(own) if own != found => Err(Fault::new(
             FaultKind::Identity,
             format!(
-                "the log in {} belongs to another member ({:x}) than data directory {} ({:x}); {advice}.",
+                "the WAL in {} belongs to another member ({:x}) than data directory {} ({:x}); {advice}.",
                 layout.wal_dir().display(),
                 found.member_id,
                 layout.data_dir.display(),
@@ -632,27 +632,25 @@ fn log_elsewhere(disk: &dyn Disk, layout: &Layout, object: &str) -> Result<Fault
         return Ok(Fault::new(
             FaultKind::Gap,
             format!(
-                "{object}: the log of this member lies inside, in {}, and not in {expected}; start it without --wal-dir. \
-                 To move the log, stop the member and move the log's files to {expected}.",
+                "{object}: this member's WAL is in {}, not in {expected}; start it without \
+                 --wal-dir. To move the WAL, stop the member and move the WAL files to {expected}.",
                 inside.display(),
             ),
         ));
     }
     let Some(recorded) = recorded_wal_dir(disk, &layout.member_dir())? else {
-        let detail = format!("there is a member, but no log in {expected}");
+        let detail = format!("there is a member, but no WAL in {expected}");
         return Ok(Fault::gap(object, detail));
     };
     let path = recorded.display();
     if Wal::exists(disk, &recorded)? {
         return Ok(Fault::new(
             FaultKind::Gap,
-            format!(
-                "{object}: the log of this member lies in {path}; start it with --wal-dir={path}"
-            ),
+            format!("{object}: this member's WAL is in {path}; start it with --wal-dir={path}"),
         ));
     }
     let detail = format!(
-        "there is a member, but no log in {expected}, nor in {path}, where it was when the member was created"
+        "there is a member, but no WAL in {expected}, nor in {path}, where it was when the member was created"
     );
     Ok(Fault::gap(object, detail))
 }
@@ -756,26 +754,26 @@ fn no_access(dir: &Path, error: &io::Error) -> Fault {
     let (kind, advice) = match error.kind() {
         io::ErrorKind::ReadOnlyFilesystem => (
             FaultKind::ReadOnly,
-            "remount the file system writable, or name another directory",
+            "remount the file system read-write, or use another directory",
         ),
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
             (FaultKind::NoSpace, "free some space")
         }
         io::ErrorKind::PermissionDenied => (
             FaultKind::Permission,
-            "give the whole data directory to the user that runs this process, with `chown -R`",
+            "use `chown -R` to make this process's user the owner of the data directory",
         ),
         io::ErrorKind::NotADirectory => (
             FaultKind::Permission,
-            "a file stands where a directory should be; name another directory",
+            "part of the path is not a directory; use another path",
         ),
         _ => (
             FaultKind::ReadFailed,
-            "check the disk, or name another directory",
+            "check the disk, or use another directory",
         ),
     };
     let parent = parent_of(dir).display();
-    Fault::new(kind, format!("{why}; {advice} (it lies in {parent})."))
+    Fault::new(kind, format!("{why}; {advice} (parent: {parent})."))
 }
 
 /// Permission bits as letters, such as `rwxr-xr-x`.

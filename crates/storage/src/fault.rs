@@ -97,8 +97,8 @@ impl Fault {
         Fault::new(
             FaultKind::SyncFailed,
             format!(
-                "{object}: sync failed: {error}; what was written since the last sync may be lost, so this member stops and does not \
-                 try again. Check the disk, then start the member; it recovers from what the disk really holds."
+                "{object}: sync failed: {error}; writes since the last sync may be lost, so this member stops \
+                 without retrying. Check the disk, then start the member; it recovers from the data on disk."
             ),
         )
     }
@@ -111,7 +111,7 @@ impl Fault {
             io::ErrorKind::ReadOnlyFilesystem => Fault::new(
                 FaultKind::ReadOnly,
                 format!(
-                    "{object}: the file system is read-only: {error}; remount it writable and start the member again."
+                    "{object}: the file system is read-only: {error}; remount it read-write and start the member again."
                 ),
             ),
             _ => Fault::new(

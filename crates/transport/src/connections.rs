@@ -125,7 +125,7 @@ impl State {
             self.last_warning = Some(Instant::now());
             tracing::warn!(
                 open = self.limit,
-                "new connections wait until others close; raise the hard limit of open files"
+                "new connections wait until others close; raise the hard limit on open files"
             );
         }
     }
@@ -160,7 +160,7 @@ impl Callers {
     pub async fn review(&self, limit: &ConnectionLimit, threads: usize, handler: &impl Handler) {
         loop {
             let excess = limit.reserve(handler.store_files()).div_ceil(threads);
-            let reason = "the store needs their files; raise the hard limit of open files";
+            let reason = "the store needs file descriptors; raise the hard limit on open files";
             disconnect(self.0.borrow().values().rev().take(excess), reason);
             if handler.is_memory_tight() {
                 let stall = if handler.is_short_of_memory() {
@@ -172,7 +172,7 @@ impl Callers {
                 let stalled = callers
                     .values()
                     .filter(|caller| caller.stalled_for() >= stall);
-                disconnect(stalled, "memory is tight, and their clients read nothing");
+                disconnect(stalled, "memory is low, and their clients are not reading");
             }
             tokio::time::sleep(REVIEW_EVERY).await;
         }

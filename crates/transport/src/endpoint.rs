@@ -36,7 +36,7 @@ impl Endpoint {
         };
         let server = Url::parse(&format!("{scheme}://{host}"))?;
         if server.hostname().is_empty() {
-            return Err(wrong("the URL names no host"));
+            return Err(wrong("the URL has no host"));
         }
         Ok(Endpoint {
             server,

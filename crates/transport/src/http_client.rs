@@ -46,7 +46,7 @@ pub enum Error {
     Connection(#[from] hyper::Error),
     #[error("no answer within {0:?}")]
     Timeout(Duration),
-    #[error("the answer is larger than {0} bytes")]
+    #[error("the response is larger than {0} bytes")]
     TooLarge(usize),
 }
 

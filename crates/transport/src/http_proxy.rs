@@ -123,7 +123,7 @@ async fn tunnel(
     let line: String = line.collect();
     match line.split(' ').nth(1) {
         Some("200") => Ok(()),
-        _ => Err(format!("the proxy refuses to connect to {target}: {line}")),
+        _ => Err(format!("the proxy refused to connect to {target}: {line}")),
     }
 }
 

@@ -103,7 +103,7 @@ pub fn convert(text: &mut Vec<u8>, answer: &[u8], schema: &Message) -> Result<()
 
 /// The error for an answer that is no message of its method.
 pub fn not_written() -> Status {
-    Status::internal("failed to marshal the answer")
+    Status::internal("failed to marshal response")
 }
 
 /// The headers of a gRPC call that these headers stand for.

@@ -167,7 +167,7 @@ impl Listener {
             match self.accept().await {
                 Ok(accepted) => return accepted,
                 Err(why) => {
-                    tracing::warn!(error = %why, "a connection was not accepted");
+                    tracing::warn!(error = %why, "failed to accept a connection");
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
             }

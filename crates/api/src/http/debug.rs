@@ -38,10 +38,10 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 const INDEX: &str = "\
 Profiles of this member, for `go tool pprof`:
 
-profile    processor time during ?seconds=30
+profile    CPU time over ?seconds=30
 heap       memory in use
-allocs     all memory allocated since the start
-cmdline    the program's arguments
+allocs     all memory allocated since startup
+cmdline    command-line arguments
 ";
 
 /// Answers a request for [`LOG_LEVEL`] or a path below [`PROFILES`].
@@ -84,7 +84,7 @@ fn need_known(query: &Query) -> Result<(), String> {
         match name.as_str() {
             "seconds" | "gc" => {}
             "debug" if value == "0" => {}
-            "debug" => return Err("there is only the format of `go tool pprof`".into()),
+            "debug" => return Err("only the pprof format is supported".into()),
             _ => return Err(format!("unknown parameter: {name}")),
         }
     }
@@ -123,8 +123,7 @@ async fn take_profile(query: &Query) -> Response<Body> {
 /// Answers with a profile of the memory.
 async fn memory(shown: &'static str, query: &Query) -> Response<Body> {
     if !query.get("seconds").is_empty() {
-        let why =
-            "no profile of the memory has a duration: take two, and compare them with -diff_base";
+        let why = "heap profiles have no duration: take two, and compare them with -diff_base";
         return error(StatusCode::BAD_REQUEST, why);
     }
     match tokio::task::spawn_blocking(move || profile::memory(shown)).await {

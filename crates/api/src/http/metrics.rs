@@ -313,19 +313,19 @@ const TABLE: &[Row] = &[
             lines.put(&[("code", code)], count);
         }),
 
-    gauge("quorate_memory_limit_bytes", "Memory that this member may use.", |now| now.member.settings().memory.limit()),
-    gauge("quorate_memory_used_bytes", "Memory that counts against the limit.", |now| now.member.settings().memory.used()),
-    gauge("quorate_memory_short", "Whether this member refuses puts for lack of memory. 1 if it does, 0 if not.", |now| now.member.settings().memory.is_short().into()),
-    gauge("quorate_store_disk_bytes", "Size of the history on disk, with compression.", |now| now.view.segments().disk_bytes()),
-    counter("quorate_damaged_files_total", "Files in which damage was found since the start.", |now| now.metrics.damaged_files.get()),
-    counter("quorate_repaired_files_total", "Damaged files that were replaced since the start.", |now| now.metrics.repaired_files.get()),
-    counter("quorate_scrub_passes_total", "Times that the scrub has reached the end of the store.", |now| now.metrics.scrubs.get()),
-    counter("quorate_scrub_bytes_total", "Bytes of records that the scrub has checked.", |now| now.metrics.scrubbed_bytes.get()),
-    row("quorate_refused_requests_total", "counter", "Requests that a limit on clients has refused.",
+    gauge("quorate_memory_limit_bytes", "Memory limit of this member in bytes.", |now| now.member.settings().memory.limit()),
+    gauge("quorate_memory_used_bytes", "Memory usage in bytes that counts against the limit.", |now| now.member.settings().memory.used()),
+    gauge("quorate_memory_short", "Whether this member is rejecting puts because memory is low (1) or not (0).", |now| now.member.settings().memory.is_short().into()),
+    gauge("quorate_store_disk_bytes", "Size of the key history on disk in bytes, after compression.", |now| now.view.segments().disk_bytes()),
+    counter("quorate_damaged_files_total", "Total number of files found to be corrupt.", |now| now.metrics.damaged_files.get()),
+    counter("quorate_repaired_files_total", "Total number of corrupt files repaired.", |now| now.metrics.repaired_files.get()),
+    counter("quorate_scrub_passes_total", "Total number of completed scrub passes.", |now| now.metrics.scrubs.get()),
+    counter("quorate_scrub_bytes_total", "Total bytes of records verified by scrubbing.", |now| now.metrics.scrubbed_bytes.get()),
+    row("quorate_refused_requests_total", "counter", "Total number of requests rejected by admission control.",
         |lines, now| for why in member::Overload::ALL {
             lines.put(&[("reason", why.label())], now.metrics.refused[why as usize].get());
         }),
-    row("quorate_audit_log_dropped_lines_total", "counter", "Lines of the audit log that were not written, because the file was too slow or failed.",
+    row("quorate_audit_log_dropped_lines_total", "counter", "Total number of audit log entries dropped because writes were too slow or failed.",
         |lines, now| if let Some(audit) = &now.member.audit {
             lines.put(&[], audit.dropped.get());
         }),

@@ -180,9 +180,9 @@ impl Drop for Sending {
         let sending = took.saturating_sub(self.reading);
         // Even for a fast client, sending takes a few times as long as reading.
         let cause = if sending > 10 * self.reading {
-            "the client, or the network to it: it was slow to take the answer"
+            "the client, or the network to it: it was slow to read the response"
         } else {
-            "this query: its answer is large"
+            "this query: its response is large"
         };
         tracing::warn!(
             "time spent" = format!("{:?}", self.begun.elapsed()),
@@ -244,7 +244,7 @@ fn log_slow(call: &Call, code: Code, (begun, took): (Instant, Duration), receive
             .or(cause)
             .or_else(|| cause_of_read(call, took));
         let recent = &call.member().metrics.recent;
-        let failure = || (code != Code::Ok).then(|| format!("it ended with {}", code.name()));
+        let failure = || (code != Code::Ok).then(|| format!("it failed with {}", code.name()));
         recent.add_slow(
             call.method.info().path,
             took,
@@ -297,7 +297,7 @@ const KEYS_SLOW: usize = 10_000;
 const BYTES_SLOW: usize = 10 << 20;
 
 fn wait_for_memory(call: &Call) -> Option<String> {
-    let cause = "many large answers at once: this one waited for memory";
+    let cause = "many concurrent large responses: this one waited for memory";
     call.has_waited.get().then(|| cause.into())
 }
 
@@ -313,7 +313,7 @@ fn cause_of_read(call: &Call, took: Duration) -> Option<String> {
     Some(if waited > took / 2 {
         match call.member().raft.get().leader {
             leader if leader == call.member().member_id => {
-                "other members, or the network to them: this leader waited for a majority".into()
+                "other members, or the network to them: this leader waited for a quorum".into()
             }
             leader => {
                 let leader = id_to_hex(leader);
@@ -325,9 +325,8 @@ fn cause_of_read(call: &Call, took: Duration) -> Option<String> {
     } else if let Some(cause) = wait_for_memory(call) {
         cause
     } else if keys > KEYS_SLOW || bytes > BYTES_SLOW {
-        format!("this query: it reads {keys} keys, and the answer has {bytes} bytes")
+        format!("this query: it reads {keys} keys, and returns {bytes} bytes")
     } else {
-        "this query, if it sorts or filters many keys; or too little processor time for this member"
-            .into()
+        "this query, if it sorts or filters many keys; or this member is short of CPU".into()
     })
 }

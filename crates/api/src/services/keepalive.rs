@@ -100,7 +100,7 @@ impl Renewal {
                     }
                     Ok(other) => {
                         return Poll::Ready(Err(Error::internal(format!(
-                            "a renewal was answered with {other:?}"
+                            "unexpected renewal reply {other:?}"
                         ))));
                     }
                     Err(why) if forward::is_not_leading(why) => {

@@ -124,7 +124,7 @@ pub(crate) async fn compact(
 /// Error for a response of the log that does not match its request. This is a bug, not a mistake of
 /// the client.
 pub(crate) fn unexpected(response: &Response) -> Error {
-    Error::internal(format!("the log answered with {response:?}"))
+    Error::internal(format!("unexpected apply result {response:?}"))
 }
 
 #[cfg(test)]

@@ -24,7 +24,7 @@ use crate::message::{Encoded, Encoder, Hold, Responses};
 
 /// Ends the stream as `Unavailable`, so that clients of etcd resume their watchers. They then get
 /// the revision without previous versions, or learn that it is compacted.
-const OVERTAKEN: &str = "quorate: a compaction overtook a large watch response; watch again";
+const OVERTAKEN: &str = "quorate: a compaction interrupted a large watch response; watch again";
 
 /// The messages for one response. `head` has its other fields. `hold` lasts until the last piece has
 /// left.

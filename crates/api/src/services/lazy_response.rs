@@ -245,7 +245,8 @@ impl<'a> ResponseEncoder<'a> {
             return Ok(());
         }
         if self.list_bytes_left == 0 && unread.list_bytes() > 0 {
-            let why = "quorate: the answer has too many large sorted ranges; ask for them singly";
+            let why =
+                "quorate: the response has too many large sorted ranges; request them separately";
             return Err(Error::new(Code::ResourceExhausted, why));
         }
         self.list_bytes_left = self.list_bytes_left.saturating_sub(unread.list_bytes());

@@ -180,7 +180,7 @@ pub(crate) async fn move_leader(
             header: call.member().header(call.member().view.load().revision()),
         }),
         other => Err(Error::internal(format!(
-            "a transfer was answered with {other:?}"
+            "unexpected transfer reply {other:?}"
         ))),
     }
 }

@@ -43,7 +43,7 @@ const SHARED_BYTES: usize = 16 << 10;
 const READING_REPORTED: Duration = Duration::from_millis(500);
 
 /// Message for watchers without a user when authentication is enabled.
-const AUTH_WAS_ENABLED: &str = "quorate: authentication was enabled; watch again, as a user";
+const AUTH_WAS_ENABLED: &str = "quorate: authentication was enabled; watch again with credentials";
 
 /// Serves a watch stream.
 pub(crate) fn watch(call: Rc<Call>, requests: Requests) -> Responses {

@@ -32,11 +32,11 @@ const UNSUPPORTED: [(&[&str], &str); 6] = [
             "services",
             "ignore_configured_endpoint_urls",
         ],
-        "put the address into AWS_ENDPOINT_URL_S3",
+        "set the endpoint in AWS_ENDPOINT_URL_S3",
     ),
     (
         &["allow_invalid_certificates", "disable_system_certificates"],
-        "add the server's CA to the system's, or for S3 set AWS_CA_BUNDLE",
+        "add the server's CA to the system trust store, or for S3 set AWS_CA_BUNDLE",
     ),
     (&["proxy_*"], "use HTTPS_PROXY and NO_PROXY"),
     (

@@ -39,8 +39,8 @@ impl Uploader {
                 self.enter(State::Listing(leadership));
                 self.behind_since.get_or_insert(now.mono_ms);
                 return Err(format!(
-                    "this place has the backups of cluster {owner:x}, and this is cluster {:x}; nothing is uploaded. Give each \
-                     cluster a folder of its own in --backup-url",
+                    "this repository has the backups of cluster {owner:x}, but this is cluster \
+                     {:x}; nothing is uploaded. Give each cluster its own --backup-url",
                     self.options.cluster_id
                 ));
             }
@@ -103,7 +103,7 @@ impl Uploader {
             let cursor = self.state.cursor_mut().expect("it has a timeline");
             cursor.lost(None, self.tail.last.index);
         } else if good.map(|p| p.index) < self.schedule.expected.map(|p| p.index) {
-            let what = "objects have vanished from the store".to_owned();
+            let what = "the repository has lost objects".to_owned();
             let problem = history.problems().into_iter().find(|p| p.good == good);
             self.damaged(problem.unwrap_or(Problem { what, good }), now);
         }

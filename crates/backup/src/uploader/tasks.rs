@@ -219,7 +219,7 @@ impl Uploader {
                 self.damaged(problem, now);
             }
             Err(why) => {
-                let why = format!("the backups can't be proven now: {why}");
+                let why = format!("cannot run the restore test: {why}");
                 schedule.proof_not_before = now.mono_ms + PROOF_PAUSE_MS;
                 schedule.unprovable = Some(why.clone());
                 self.counts.failures += 1;

@@ -9,37 +9,37 @@ const LONG_AGO: &str = "it has had no effect since etcd 2";
 
 #[rustfmt::skip]
 pub(super) const ACCEPTED: &[Row] = &[
-    Row::new("enable-v2", Bool, "true", "25", Works,
-        "Serve the v2 API under /v2, while authentication of v3 is off."),
+    Row::new("enable-v2", Bool, "true", "2345", Works,
+        "Serve the v2 API under /v2 while v3 authentication is disabled."),
     Row::new("v2-deprecation", Choice(&["not-yet", "write-only", "write-only-skip-check", "write-only-drop-data", "gone"]),
-        "write-only", "567", Ignored("the stage of the v2 API's removal does not matter to a new store"),
-        "Stage of the removal of the v2 API."),
-    Row::new("discovery", Text, "", "256", Works,
-        "v2 discovery URL of the cluster to found."),
-    Row::new("discovery-proxy", Text, "", "256", Works,
+        "write-only", "567", Ignored("the v2 deprecation stage does not affect Quorate's store"),
+        "Deprecation stage of the v2 API."),
+    Row::new("discovery", Text, "", "23456", Works,
+        "v2 discovery URL used to bootstrap the cluster."),
+    Row::new("discovery-proxy", Text, "", "23456", Works,
         "HTTP proxy for v2 discovery: [user:password@]host:port.").secret(),
-    Row::new("proxy", Choice(&["off", "readonly", "on"]), "off", "25", Works,
-        "Run as a proxy for the v2 API instead of as a member: off, readonly or on."),
-    Row::new("proxy-failure-wait", Uint, "5000", "25", Works,
-        "v2 proxy: milliseconds for which an endpoint stays marked as failed."),
-    Row::new("proxy-refresh-interval", Uint, "30000", "25", Works,
-        "v2 proxy: milliseconds between refreshes of the endpoints."),
-    Row::new("proxy-dial-timeout", Uint, "1000", "25", Works,
-        "v2 proxy: milliseconds to connect, 0 for no limit."),
-    Row::new("proxy-write-timeout", Uint, "5000", "25", Works,
-        "v2 proxy: milliseconds for a write, 0 for no limit."),
-    Row::new("proxy-read-timeout", Uint, "0", "25", Works,
-        "v2 proxy: milliseconds for a read, 0 for no limit."),
-    Row::new("ca-file", Text, "", "2", Works,
-        "Old name of --trusted-ca-file together with --client-cert-auth.").yaml("client-transport-security.ca-file"),
-    Row::new("peer-ca-file", Text, "", "2", Works,
-        "Old name of --peer-trusted-ca-file together with --peer-client-cert-auth.").yaml("peer-transport-security.ca-file"),
-    Row::new("debug", Bool, "false", "2", Works,
-        "Same as --log-level=debug, if that is not given."),
-    Row::new("log-package-levels", Text, "", "2", Ignored("packages have no levels of their own; use --log-level"),
-        "Log levels by package of etcd."),
-    Row::new("log-output", Choice(&["default", "stdout", "stderr"]), "default", "2", Works,
-        "Same as --log-outputs, if that is not given."),
+    Row::new("proxy", Choice(&["off", "readonly", "on"]), "off", "2345", Works,
+        "Run as a v2 proxy instead of a member: off, readonly or on."),
+    Row::new("proxy-failure-wait", Uint, "5000", "2345", Works,
+        "v2 proxy: time in milliseconds that an endpoint stays marked as failed."),
+    Row::new("proxy-refresh-interval", Uint, "30000", "2345", Works,
+        "v2 proxy: endpoint refresh interval in milliseconds."),
+    Row::new("proxy-dial-timeout", Uint, "1000", "2345", Works,
+        "v2 proxy: dial timeout in milliseconds; 0 disables it."),
+    Row::new("proxy-write-timeout", Uint, "5000", "2345", Works,
+        "v2 proxy: write timeout in milliseconds; 0 disables it."),
+    Row::new("proxy-read-timeout", Uint, "0", "2345", Works,
+        "v2 proxy: read timeout in milliseconds; 0 disables it."),
+    Row::new("ca-file", Text, "", "23", Works,
+        "Deprecated. Same as --trusted-ca-file with --client-cert-auth.").yaml("client-transport-security.ca-file"),
+    Row::new("peer-ca-file", Text, "", "23", Works,
+        "Deprecated. Same as --peer-trusted-ca-file with --peer-client-cert-auth.").yaml("peer-transport-security.ca-file"),
+    Row::new("debug", Bool, "false", "234", Works,
+        "Same as --log-level=debug, unless --log-level is set."),
+    Row::new("log-package-levels", Text, "", "234", Ignored("there are no per-package log levels; use --log-level"),
+        "Log level for each etcd package."),
+    Row::new("log-output", Choice(&["default", "stdout", "stderr"]), "default", "234", Works,
+        "Same as --log-outputs, which takes precedence."),
 ];
 
 #[rustfmt::skip]
@@ -69,8 +69,8 @@ pub(super) const EXPERIMENTAL: &[Row] = &[
     renamed("experimental-enable-distributed-tracing", Bool, "false", "56", "enable-distributed-tracing"),
     gate("experimental-enable-lease-checkpoint", "456", "LeaseCheckpoint"),
     gate("experimental-enable-lease-checkpoint-persist", "456", "LeaseCheckpointPersist"),
-    Row::new("experimental-enable-v2v3", Text, "", "345", Ignored("keys of the v2 API have a store of their own"),
-        "Prefix under which the v2 API keeps its keys in the v3 store."),
+    Row::new("experimental-enable-v2v3", Text, "", "345", Ignored("v2 keys are kept in a separate store"),
+        "Prefix for v2 keys in the v3 store."),
     gate("experimental-initial-corrupt-check", "3456", "InitialCorruptCheck"),
     renamed("experimental-memory-mlock", Bool, "false", "56", "memory-mlock"),
     renamed("experimental-peer-skip-client-san-verification", Bool, "false", "23456", "peer-skip-client-san-verification"),
@@ -87,7 +87,7 @@ const fn ignored(name: &'static str) -> Row {
         name,
         Any,
         "",
-        "2567",
+        "234567",
         Ignored(LONG_AGO),
         "Accepted and ignored.",
     )
@@ -102,9 +102,9 @@ const fn renamed(
     releases: &'static str,
     to: &'static str,
 ) -> Row {
-    Row::new(name, kind, default, releases, Renamed(to), "Old name.")
+    Row::new(name, kind, default, releases, Renamed(to), "Deprecated.")
 }
 
 const fn gate(name: &'static str, releases: &'static str, gate: &'static str) -> Row {
-    Row::new(name, Bool, "false", releases, Gate(gate), "Old name.")
+    Row::new(name, Bool, "false", releases, Gate(gate), "Deprecated.")
 }

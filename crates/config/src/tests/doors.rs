@@ -88,7 +88,7 @@ fn a_misspelled_or_misplaced_key_that_would_close_a_door_stops_the_start() {
         ),
         (
             "PeerTLSInfo: {AllowedCN: a}\nPEER: {allowed-cn: []}",
-            "this replaces it",
+            "this overrides it",
         ),
         ("cros: 'https://a'", "did you mean cors?"),
         ("host-white-list: a", "did you mean host-whitelist?"),

@@ -64,12 +64,12 @@ fn the_line_of_a_mistake_is_named() {
         (
             "# name\nETCD_NAME=\"etcd1\" ##the name\n",
             true,
-            "check the value of ETCD_NAME (line 2 of /etc/etcd/etcd.conf, character 19: the text behind the value became part of it",
+            "check the value of ETCD_NAME (line 2 of /etc/etcd/etcd.conf, character 19: the text after the value became part of it",
         ),
         (
             "ETCD_LISTEN_PEER_URLS=http://h:2380 # peers\n",
             false,
-            "(line 1 of /etc/etcd/etcd.conf, character 37: the text behind",
+            "(line 1 of /etc/etcd/etcd.conf, character 37: the text after",
         ),
         (
             "ETCD_NAME=\"a\nETCD_DATA_DIR=\"/d\"\n",
@@ -84,17 +84,17 @@ fn the_line_of_a_mistake_is_named() {
         (
             "ETCD_NAME=a\nexport ETCD_DATA_DIR=/d\n",
             true,
-            "line 2 of /etc/etcd/etcd.conf, character 1: not NAME=value, so it sets nothing",
+            "line 2 of /etc/etcd/etcd.conf, character 1: not NAME=value, so the line is ignored",
         ),
         (
             "ETCD_NAME=a\nETC_PROXY=on\n",
             true,
-            "line 2 of /etc/etcd/etcd.conf, character 1: ETC_PROXY sets no option; did you mean ETCD_PROXY?",
+            "line 2 of /etc/etcd/etcd.conf, character 1: ETC_PROXY is not an option; did you mean ETCD_PROXY?",
         ),
         (
             "ETCD_MAX_WALS=five\n",
             false,
-            "parse error (line 1 of /etc/etcd/etcd.conf, character 15: must be a whole number",
+            "parse error (line 1 of /etc/etcd/etcd.conf, character 15: must be an integer",
         ),
         (
             "ETCD_NAME=a\nexport ETCD_CLIENT_CERT_AUTH=true\n",
@@ -231,27 +231,27 @@ fn assert_named(file: &[u8], (line, character): (usize, usize), cause: &str) {
 fn a_slip_is_named_with_its_line_and_character() {
     #[rustfmt::skip]
     let slips = [
-        ("\n\u{a0}ETCD_DATA_DIR=/x", (2, 1), "a no-break space (U+00A0) is in the name"),
+        ("\n\u{a0}ETCD_DATA_DIR=/x", (2, 1), "the name contains a no-break space (U+00A0)"),
         ("ETCD_DATA_DIR\u{200b}=/x", (1, 14), "an invisible character (U+200B)"),
         ("\u{feff}ETCD_DATA_DIR=/x", (1, 1), "a byte order mark"),
         ("ETCD_DATA_DIR＝/x", (1, 14), "a full-width equals sign"),
-        ("ETCD_DATA-DIR=/x", (1, 10), "\"-\" is in the name"),
+        ("ETCD_DATA-DIR=/x", (1, 10), "the name contains \"-\""),
         ("ETCD_DATA_DIR=/é\u{a0}", (1, 17), "a no-break space"),
         ("ETCD_DATA_DIR=“/x”", (1, 15), "a typographic quote"),
         ("# a \\\nETCD_DATA_DIR=/x", (1, 5), "systemd before 254"),
-        ("ETCD_DATA_DIR=/x#remark", (1, 17), "the text behind the value"),
-        ("ETCD_DATA_DIR=\"/x\";", (1, 19), "the text behind the value"),
-        ("ETCD_DATA_DIR=/x // remark", (1, 18), "the text behind the value"),
+        ("ETCD_DATA_DIR=/x#remark", (1, 17), "the text after the value"),
+        ("ETCD_DATA_DIR=\"/x\";", (1, 19), "the text after the value"),
+        ("ETCD_DATA_DIR=/x // remark", (1, 18), "the text after the value"),
         ("ETCD_DATA_DIR=/x ETCD_NAME=a", (1, 17), "the second variable"),
         ("ETCD_DATA_DIR={{ dir }}", (1, 15), "the template"),
-        ("Environment=ETCD_DATA_DIR=/x", (1, 1), "belongs into a unit"),
-        ("Environment=\"ETCD_CLIENT_CERT_AUTH=true\"", (1, 1), "belongs into a unit"),
+        ("Environment=ETCD_DATA_DIR=/x", (1, 1), "belongs in a unit"),
+        ("Environment=\"ETCD_CLIENT_CERT_AUTH=true\"", (1, 1), "belongs in a unit"),
         ("ETCD_DATA_DIR=/x\"", (1, 17), "a quote is missing, so the other"),
-        ("ETCD_DATA_DIR=\"/x/${ETCD_NAME}\"", (1, 19), "replaces no $NAME"),
-        ("ETCD_NAME=$(hostname)", (1, 11), "replaces no $NAME"),
-        ("ETCD_NAME=`hostname`", (1, 11), "replaces no $NAME"),
-        ("ETCD_NAME=%H", (1, 11), "replaces no $NAME"),
-        ("ETCD_DATA_DIR=~/x", (1, 15), "replaces no $NAME"),
+        ("ETCD_DATA_DIR=\"/x/${ETCD_NAME}\"", (1, 19), "not expand $NAME"),
+        ("ETCD_NAME=$(hostname)", (1, 11), "not expand $NAME"),
+        ("ETCD_NAME=`hostname`", (1, 11), "not expand $NAME"),
+        ("ETCD_NAME=%H", (1, 11), "not expand $NAME"),
+        ("ETCD_DATA_DIR=~/x", (1, 15), "not expand $NAME"),
         ("ETCD_NAME=\"a\n", (1, 11), "the next lines"),
         ("ETCD_NAME='a\n# it's\n", (1, 11), "the next lines"),
         ("ARGS=\"a\nETCD_DATA_DIR=\"/x\"", (1, 6), "the next lines"),
@@ -260,15 +260,15 @@ fn a_slip_is_named_with_its_line_and_character() {
         ("ETCD_CORS=\"http://a:1,\\\r\nhttp://b:1\"\r\n", (1, 23), "does not continue"),
         ("ETCD_CORS='http://a:1,\\\nhttp://b:1'", (1, 23), "does not continue"),
         ("ETCD_INITIAL_CLUSTER=default=http://localhost:2380,\nb=http://b:1", (1, 51), "with a backslash"),
-        ("ETCD_LISTEN_METRICS_URLS=http://0.0.0.0:1,http://127.0.0.1:1", (1, 43), "http://0.0.0.0:1 of"),
+        ("ETCD_LISTEN_METRICS_URLS=http://0.0.0.0:1,http://127.0.0.1:1", (1, 43), "http://0.0.0.0:1 in"),
         ("ETCD_LISTEN_METRICS_URLS=http://127.0.0.1:2380", (1, 26), "--listen-peer-urls takes"),
-        ("name: a\ndata-dir: /x/${NAME}", (2, 14), "no variable is replaced"),
+        ("name: a\ndata-dir: /x/${NAME}", (2, 14), "variables are not expanded"),
         ("name: “a”", (1, 7), "a typographic quote"),
     ];
     for (file, place, cause) in slips {
         assert_named(file.as_bytes(), place, cause);
     }
-    assert_named(b"\nETCD_NAME=a # f\xfcr", (2, 16), "not UTF-8");
+    assert_named(b"\nETCD_NAME=a # f\xfcr", (2, 16), "invalid UTF-8");
     assert_named(b"\xff\xfe#\0\n\0", (1, 4), "UTF-16");
     assert_named(&b"x\n".repeat(3000), (2001, 1), "is this the right file?");
 }
@@ -281,11 +281,11 @@ fn a_wrong_list_is_named_with_its_cause() {
         ("INITIAL_CLUSTER=a=http://a:1,b", 35, "has no =URL"),
         ("INITIAL_CLUSTER=a=10.0.0.1:1", 24, "has no scheme"),
         ("INITIAL_CLUSTER=a=http://a", 24, "has no port"),
-        ("INITIAL_CLUSTER=a=http://a:1 b=http://b:1", 34, "a space separates nothing"),
+        ("INITIAL_CLUSTER=a=http://a:1 b=http://b:1", 34, "a space is not a separator"),
         ("INITIAL_CLUSTER=a=http://a:1, default=http://b:1", 35, "a space is part of the name"),
         ("INITIAL_CLUSTER=default =http://b:1", 29, "a space is part of the name"),
         ("INITIAL_CLUSTER=a=http://a:1，b=http://b:1", 34, "a full-width comma"),
-        ("INITIAL_CLUSTER=a=http://a:1;b=http://b:1", 34, "separates nothing"),
+        ("INITIAL_CLUSTER=a=http://a:1;b=http://b:1", 34, "is not a separator"),
         ("INITIAL_CLUSTER=a=http://a:1,b=http://b:1", 22, "--name must be one of: \"a\", \"b\""),
         ("LISTEN_PEER_URLS=http://a:1,", 33, "an item is empty"),
         ("LISTEN_PEER_URLS=[http://a:1]", 23, "without brackets"),
@@ -293,7 +293,7 @@ fn a_wrong_list_is_named_with_its_cause() {
         ("ADVERTISE_CLIENT_URLS=http://a:1,b:1", 39, "has no scheme"),
         ("CORS=a.test", 11, "has no scheme"),
         ("HOST_WHITELIST=a, b", 23, "the space is part of the item"),
-        ("PEER_CERT_ALLOWED_CN=a b;c", 30, "separates nothing"),
+        ("PEER_CERT_ALLOWED_CN=a b;c", 30, "is not a separator"),
         ("LOG_OUTPUTS=stderr, stdout", 25, "the space is part of the item"),
         ("CIPHER_SUITES=TLS_AES_128_GCM_SHA256:a", 20, "must be one of: TLS_"),
         ("CIPHER_SUITES=TLS_AES_128_GCM_SHA256, a", 43, "the space is part of the item"),

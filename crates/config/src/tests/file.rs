@@ -90,7 +90,7 @@ fn a_file_of_variables_is_recognized_where_yaml_is_expected() {
         let exit = exit(&["--config-file=/c.yml"], &[], Some(text));
         let mistakes = mistakes(&exit);
         assert!(
-            mistakes[0].contains("the file has variables"),
+            mistakes[0].contains("contains environment variables"),
             "{mistakes:?}"
         );
     }
@@ -103,11 +103,11 @@ fn mistakes_in_a_file_are_reported_together() {
     assert_words(
         &mistakes(&exit(&["--config-file=/c.yml"], &[], Some(text))),
         &[
-            "snapshot-count: expected an integer that is not negative, found \"many\"",
+            "snapshot-count: expected a non-negative integer, found \"many\"",
             "unexpected error setting up listen-peer-urls: URL scheme must be http, https, unix, or unixs: h:1",
             "unexpected clusterState \"old\"",
             "invalid client-transport-security",
-            "max-txn-ops: expected an integer that is not negative, found \"-1\"",
+            "max-txn-ops: expected a non-negative integer, found \"-1\"",
             "unrecognized feature gate: X",
             "corrupt-check-time: time: unknown unit \"q\" in duration \"5q\"",
         ],

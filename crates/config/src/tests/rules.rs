@@ -329,7 +329,7 @@ fn certificates_belong_to_keys_and_to_urls() {
     }
     let unsigned = ["--peer-auto-tls", "--peer-trusted-ca-file=f"];
     let exit = exit(&unsigned, &[], None);
-    assert!(mistakes(&exit)[0].starts_with("--peer-auto-tls generates certificates"));
+    assert!(mistakes(&exit)[0].starts_with("--peer-auto-tls generates self-signed certificates"));
 
     let (config, notes) = run_in(&["--ca-file=f", "--peer-ca-file=g"], &[], None);
     for (tls, file) in [(config.client_tls, "f"), (config.peer_tls, "g")] {
@@ -345,7 +345,7 @@ fn certificates_belong_to_keys_and_to_urls() {
     assert!(has_note(&notes, ignored, "http://localhost:2380"));
     let unchecked = notes
         .iter()
-        .find(|note| note.message.contains("none is checked"));
+        .find(|note| note.message.contains("nor verified"));
     let unchecked = unchecked.expect("the note");
     assert_eq!(unchecked.fields[0].1, "client-crl-file");
 }

@@ -86,11 +86,7 @@ fn rows_are_well_formed() {
     for row in table::rows() {
         // Panics if the default is not a value of the row's kind.
         let _ = Given::default().value(row.name);
-        assert!(
-            row.releases.chars().all(|digit| "234567".contains(digit)),
-            "{}",
-            row.name
-        );
+        assert!("234567".contains(row.releases), "{}", row.name);
         assert_eq!(
             row.releases.is_empty(),
             OURS.contains(&row.name),
@@ -156,11 +152,11 @@ fn help_lists_sections_with_defaults() {
         assert_eq!((exit.code, exit.stderr.as_str()), (0, ""));
         for part in [
             "Usage:\n\n  quorate [flags]\n    Start a member.\n",
-            "\nMember:\n  --name 'default'\n    Name of this member for people; must appear in --initial-cluster.\n  --data-dir ''\n",
+            "\nMember:\n  --name 'default'\n    Human-readable name of this member; must appear in --initial-cluster.\n  --data-dir ''\n",
             "\nClustering:\n  --initial-advertise-peer-urls 'http://localhost:2380'\n",
             "    FastLeaseKeepAlive=true|false (BETA - default=true)\n",
-            "  --auto-tls 'false'\n    Serve clients with a generated certificate.\n",
-            "  --memory-mlock 'false'\n    Keep the program's memory from being swapped out.\n    No effect yet: ",
+            "  --auto-tls 'false'\n    Generate a self-signed certificate for the client URLs.\n",
+            "  --memory-mlock 'false'\n    Lock the process's memory to prevent swapping.\n    No effect yet: ",
         ] {
             assert!(
                 exit.stdout.contains(part),

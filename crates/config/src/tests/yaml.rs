@@ -133,7 +133,7 @@ fn the_line_and_the_character_of_a_mistake_are_named() {
         ),
         (
             "name: 'a\nx: b\n",
-            "while scanning a quoted scalar that begins in line 1",
+            "while scanning a quoted scalar that begins on line 1",
         ),
         (
             "name：a\n",
@@ -153,7 +153,7 @@ fn the_line_and_the_character_of_a_mistake_are_named() {
         ),
         (
             "cors: 'http://a:1;http://b:1'",
-            "line 1 of /c.yml, character 18: \";\" separates nothing",
+            "line 1 of /c.yml, character 18: \";\" is not a separator",
         ),
         (
             "listen-peer-urls:\n- http://127.0.0.1:1\n- http://b:1\n",

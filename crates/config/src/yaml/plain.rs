@@ -30,7 +30,7 @@ fn value_of(path: &str, node: &Node) -> Result<Value, String> {
             for entry in entries {
                 if !entry.is_merged && !own.insert(&entry.key) {
                     let (key, place) = (go::quote(&entry.key), entry.place.in_file(path));
-                    return Err(format!("{key} is there twice ({place}); write a list"));
+                    return Err(format!("duplicate key {key} ({place}); use a list"));
                 }
                 fields.insert(entry.key.clone(), value_of(path, &entry.value)?);
             }

@@ -28,7 +28,7 @@ pub(super) fn convert(row: &'static Row, node: &Node) -> Result<Value, Finding> 
         Kind::Int => signed.map(Value::Int).ok_or_else(|| wrong("an integer")),
         Kind::Uint => unsigned
             .map(Value::Uint)
-            .ok_or_else(|| wrong("an integer that is not negative")),
+            .ok_or_else(|| wrong("a non-negative integer")),
         Kind::Uint32 => unsigned
             .filter(|number| u32::try_from(*number).is_ok())
             .map(Value::Uint)
@@ -42,11 +42,11 @@ pub(super) fn convert(row: &'static Row, node: &Node) -> Result<Value, Finding> 
                 .ok_or_else(|| wrong("nanoseconds or a duration such as 10m")),
         },
         Kind::Urls | Kind::Origins | Kind::Strings | Kind::List => {
-            let items = items(node).ok_or_else(|| wrong("a text or a list of texts"))?;
+            let items = items(node).ok_or_else(|| wrong("a string or a list of strings"))?;
             list(row, items)
         }
         Kind::Text | Kind::Choice(_) | Kind::Gates | Kind::Any => {
-            word(row, &node.scalar().ok_or_else(|| wrong("a text"))?.text)
+            word(row, &node.scalar().ok_or_else(|| wrong("a string"))?.text)
         }
     }
 }
@@ -157,7 +157,7 @@ pub(super) fn source(path: &str, key: &str, row: &Row, node: &Node) -> Source {
     let variable = variable.map(|at| {
         (
             at,
-            "no variable is replaced in this file; write the value itself".to_owned(),
+            "variables are not expanded in this file; write the value itself".to_owned(),
         )
     });
     let slip = causes::strange_character(&text)

@@ -41,7 +41,7 @@ fn a_full_disk_loses_nothing_that_was_acknowledged() {
         // A member that continues to run must still answer reads.
         block_on(check(&server, &acknowledged));
         // It tries again twice a second, and must not fill the disk of its log with that.
-        let lines = || server.log().matches("no room for a spare").count();
+        let lines = || server.log().matches("no space for a spare").count();
         let before = lines();
         std::thread::sleep(Duration::from_secs(3));
         assert!(lines() <= before + 1, "{}", server.log());

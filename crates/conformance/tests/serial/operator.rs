@@ -74,7 +74,7 @@ fn a_member_that_fails_to_start_removes_its_sockets() {
     let (launch, sockets) = on_sockets(&program, folder.path(), &[]);
     let ended = launch.run_to_end();
     assert_eq!(ended.shell_status(), 1, "{}", ended.output);
-    assert!(ended.output.contains("there is no log"), "{}", ended.output);
+    assert!(ended.output.contains("there is no WAL"), "{}", ended.output);
     for socket in &sockets {
         assert!(!socket.exists(), "{socket:?}");
     }
@@ -136,7 +136,7 @@ fn a_member_that_cannot_write_its_last_checkpoint_ends_all_the_same_and_says_so(
     let took = begun.elapsed();
     assert_eq!(shell_status(ended), 143, "{}", server.log());
     assert!(took < TWO_SECONDS, "{took:?}: {}", server.log());
-    let said = server.log().contains("left out the last checkpoint");
+    let said = server.log().contains("skipped the final checkpoint");
     assert!(said, "{}", server.log());
 }
 
@@ -382,7 +382,7 @@ fn check_config_refuses_what_a_start_refuses_and_names_the_line() {
         ("LOG_OUTPUTS=@none/log", "cannot open the log file"),
         ("AUDIT_LOG=@none/log", "No such file"),
         ("DATA_DIR=@ca.pem", "is not a directory"),
-        ("DATA_DIR=@of-etcd", "there is no log"),
+        ("DATA_DIR=@of-etcd", "there is no WAL"),
         ("WAL_DIR=@ca.pem/wal", "ca.pem/wal"),
         ("FORCE_NEW_CLUSTER=true", "needs the data of a member"),
         ("INITIAL_CLUSTER_STATE=existing", "cannot fetch cluster info"),

@@ -76,11 +76,7 @@ fn changed_files_count_at_once_and_open_connections_go_on() {
     let issued = new.issue(&Ask::default());
     world.folder.put("server.pem", &issued.certificate);
     client(old, old, 6).is_in(at).expect("the old pair is kept");
-    assert!(
-        server
-            .log()
-            .contains("TLS files have changed and cannot be used")
-    );
+    assert!(server.log().contains("cannot reload the TLS files"));
     assert!(
         server
             .log()

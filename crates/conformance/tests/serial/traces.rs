@@ -242,7 +242,7 @@ fn collectors_that_hang_or_are_not_there_hold_up_nobody() {
         assert!(begun.elapsed() < TIMEOUT, "{:?}", begun.elapsed());
         if address == closed {
             let log = server.log();
-            let lines = log.matches("cannot send traces; they are lost").count();
+            let lines = log.matches("cannot send traces; dropping them").count();
             assert_eq!(lines, 1, "once for an outage: {log}");
         }
         let begun = Instant::now();

@@ -231,7 +231,7 @@ fn a_member_with_other_v2_keys_users_or_leases_goes_out_of_service() {
     let ctl = need!(SUITE, programs::peer("etcd-3.5.1", "etcdctl"));
     let cases: [(&str, [Calls<'_>; 2]); 3] = [
         (
-            "keys of the v2 API",
+            "v2 keys",
             [&["PUT /v2/keys/a?value=1"], &["PUT /v2/keys/a?value=2"]],
         ),
         ("users and roles", [&["user add a:x"], &["user add b:x"]]),

@@ -110,7 +110,7 @@ fn a_mistake_in_the_file_is_named_and_no_command_runs() {
             "invalid value for ETCDCTL_DIAL_TIMEOUT",
         ),
         ("ETCDCTL_API=v2", "ETCDCTL_API must be 2 or 3"),
-        ("ETCDCTL_USER=\"a", "a quote is missing"),
+        ("ETCDCTL_USER=\"a", "the value has no closing quote"),
         ("--endpoints=a", "not NAME=value"),
     ] {
         user.save(&format!("# Defaults\n{line}\n"));

@@ -13,7 +13,7 @@ use conformance::tls::{Client, World};
 use conformance::{need, wait};
 
 const SUITE: &str = "peer_access";
-const SHARED: &str = "the peer port accepts the certificates of clients";
+const SHARED: &str = "the peer port accepts client certificates";
 
 /// The routes that only Quorate has. `SELF` is the id of the member that is asked.
 const OURS: [&str; 7] = [

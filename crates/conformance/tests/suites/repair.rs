@@ -238,7 +238,7 @@ fn a_member_that_has_lost_entries_waits_for_a_quorum_of_the_others() {
     // These two would be a quorum that has forgotten acknowledged puts.
     scene.start(1);
     scene.start(2);
-    scene.cluster.wait_log(2, "asking the other members");
+    scene.cluster.wait_log(2, "requesting a copy of the store");
     assert!(admin::revision(scene.cluster.members[1].socket()).is_err());
     scene.start(0);
     for member in 0..3 {

@@ -179,7 +179,7 @@ fn keys_of_both_apis_are_found_beside_bad_ones_and_clients_that_never_finish() {
     });
     let list = output(&quorate, &format!("service list --endpoints {at}"));
     assert!(
-        list.contains("ignored: services/web/\\u{1b}[2J: \"hello\" is no address"),
+        list.contains("ignored: services/web/\\u{1b}[2J: invalid address \"hello\""),
         "{list}"
     );
     let route = http_with(

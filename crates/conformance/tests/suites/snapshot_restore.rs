@@ -248,6 +248,6 @@ fn a_restored_member_starts_without_the_flags_it_was_restored_with() {
     other.start_again().expect("it starts");
     let ctl = Ctl::new(&etcdctl, other.address());
     assert_eq!(ctl.run(&["get", "a"]).out, "a\n1\n");
-    let warned = "the data directory was not founded with this name";
+    let warned = "the data directory was not bootstrapped with this name";
     assert!(other.log().contains(warned), "{}", other.log());
 }

@@ -406,7 +406,7 @@ fn a_member_that_missed_a_restore_never_serves() {
         } else {
             (0..2).for_each(|member| scene.cluster.wait_ready(member).expect("ready"));
         }
-        scene.never_serves(2, &[], "has another history than its cluster");
+        scene.never_serves(2, &[], "has diverged from its cluster");
         scene.never_serves(2, &[], "an earlier start has fenced this member");
         assert_eq!(scene.ctl(0, "get k"), "k\nold\n");
         if !starts_together {

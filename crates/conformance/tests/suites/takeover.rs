@@ -215,7 +215,7 @@ fn there_and_back(folder: &'static str, has_snapshots: bool, has_wal_dir: bool) 
         "check changes nothing"
     );
     again(&mut server, &programs.ours, &picture);
-    assert!(server.log().contains("took over the data of etcd"));
+    assert!(server.log().contains("migrated etcd data"));
     programs.fill(address, 1);
 
     let picture = programs.kill_after_a_write(&mut server);
@@ -365,7 +365,7 @@ fn a_cluster_of_3_3_is_stopped_first_and_its_auth_revision_is_settled() {
     wait::until(LIMIT, "it says why it waits", || {
         cluster
             .log(0)
-            .contains("waiting until ALL members of etcd are stopped")
+            .contains("waiting until ALL etcd members are stopped")
     });
     assert!(cluster.data_dir(0).join("member/snap/db").exists());
     cluster.kill(1);
@@ -384,7 +384,9 @@ fn a_cluster_of_3_3_is_stopped_first_and_its_auth_revision_is_settled() {
     let log = log_of(&cluster.data_dir(2));
     ok(cluster.start(2));
     wait::until(LIMIT, "both refuse each other", || {
-        cluster.log(0).contains("Quorate takes no part beside them")
+        cluster
+            .log(0)
+            .contains("Quorate cannot run in a cluster with them")
             && cluster.log(2).contains("request version incompatibility")
     });
     programs.ctl(first, "--user=user0:word put own/while-away x");
@@ -406,7 +408,7 @@ fn a_cluster_of_3_3_is_stopped_first_and_its_auth_revision_is_settled() {
     );
     // Each member of 3.3 has salted the passwords by itself. Nothing else may differ.
     wait::until(LIMIT, "the members have compared their data", || {
-        cluster.log(2).contains("different hashes of a password")
+        cluster.log(2).contains("different password hashes")
     });
     assert!(!cluster.log(2).contains("members have different data"));
 
@@ -443,7 +445,7 @@ fn a_member_that_quorate_has_founded_goes_to_etcd_3_4() {
         refused.code == 1 && refused.err.contains("nodes, such as \"/"),
         "{refused:?}"
     );
-    assert!(refused.err.contains("keys or users of the v2 API"));
+    assert!(refused.err.contains("v2 keys or users"));
     assert_eq!(back("2.3").code, 2);
     done(&back("v3.4.23"), "etcd 3.4");
     done(&back("3.4"), "is already in etcd's format");

@@ -676,7 +676,11 @@ fn no_v2_key_expires_while_a_member_may_be_etcd_3_6() {
     // Nothing must happen, so there is nothing to wait for.
     std::thread::sleep(Duration::from_secs(6));
     assert_eq!(ask("GET", "/v2/keys/a").status, 200);
-    assert!(server.log().contains("do not expire"), "{}", server.log());
+    assert!(
+        server.log().contains("v2 keys is suspended"),
+        "{}",
+        server.log()
+    );
     let members = admin::member_list(server.socket()).expect("the members");
     let learner = members.iter().find(|member| member.is_learner);
     admin::member_remove(server.socket(), learner.expect("the learner").id).expect("removed");

@@ -224,7 +224,7 @@ fn a_mistake_in_the_file_is_named(machine: &Machine) {
         "grep -n '{listen}' /etc/etcd/etcd.conf | cut -d: -f1"
     ));
     let expected = format!(
-        "(line {} of /etc/etcd/etcd.conf, character 53: the text behind the value",
+        "(line {} of /etc/etcd/etcd.conf, character 53: the text after the value",
         line.trim()
     );
     let check = machine.run("quorate check-config");

@@ -199,13 +199,13 @@ fn structure_that_contradicts_itself_is_named_by_its_page() {
     s.all_refuse(
         &changed("cycle", branch_at + 16 + 8, &own_page),
         skip,
-        "pointed to twice",
+        "referenced twice",
     );
     let far = u64::MAX.to_le_bytes();
     s.all_refuse(
         &changed("outside", branch_at + 16 + 8, &far),
         skip,
-        "is pointed to, but there are",
+        "is referenced, but there are",
     );
     s.all_refuse(
         &changed("overflow", leaf_at + 12, &[0xff; 4]),
@@ -248,7 +248,7 @@ fn structure_that_contradicts_itself_is_named_by_its_page() {
     s.all_refuse(
         &s.write("half", &sound[..sound.len() / 2 / PAGE * PAGE]),
         skip,
-        "bytes are there",
+        "bytes are present",
     );
 }
 

@@ -203,10 +203,10 @@ impl Guard {
                 let endpoints: Vec<_> =
                     others.flat_map(|other| other.client_urls.clone()).collect();
                 format!(
-                    "this member ({}) has started alone, but it belongs to a cluster of {} members: \
-                     its data directory was emptied, replaced or set back. Run \
-                     `quorate rejoin --set-aside --endpoints={}` with the options of this member, and \
-                     then start it as usual. {}",
+                    "this member ({}) has started alone, but it belongs to a cluster of {} \
+                     members: its data directory was emptied, replaced or rolled back. Run \
+                     `quorate rejoin --set-aside --endpoints={}` with this member's options, then \
+                     start it as usual. {}",
                     id_to_hex(member.member_id),
                     self.former.len() + 1,
                     endpoints.join(","),

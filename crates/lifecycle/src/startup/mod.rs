@@ -174,8 +174,8 @@ impl Starter<'_> {
         let why = match config.bootstrap.existing {
             true => lost_log::lost(MemberId(me)).to_string(),
             false => format!(
-                "member {} has already been bootstrapped (the other members know it, and the data directory {} is empty). If its data is \
-                 lost, run `quorate rejoin` with the options of this member, and then start it as usual",
+                "member {} has already been bootstrapped (the other members know it, and the data directory {} is \
+                 empty). If its data is lost, run `quorate rejoin` with this member's options, then start it as usual",
                 id_to_hex(me),
                 config.data_dir.display()
             ),

@@ -84,7 +84,7 @@ impl LogFile {
         });
         if let (Err(error), false) = (&written, self.has_failed) {
             let path = self.path.display();
-            tracing::error!(%path, %error, "cannot write the audit log; its lines are lost");
+            tracing::error!(%path, %error, "cannot write the audit log; dropping entries");
         }
         self.has_failed = written.is_err();
         written.is_ok()

@@ -34,7 +34,7 @@ impl Es512 {
     /// # Errors
     /// A key is of another kind, or there is none.
     pub(crate) fn read(public: Option<&[u8]>, private: Option<&[u8]>) -> Result<Self, String> {
-        let bad = "auth: ES512 needs keys of its kind (P-521), as PEM without a password";
+        let bad = "auth: ES512 requires P-521 keys in unencrypted PEM format";
         let signs = private.map(|pem| {
             let labels = ["EC PRIVATE KEY", "PRIVATE KEY"];
             let der = labels.iter().find_map(|label| in_pem(pem, label));

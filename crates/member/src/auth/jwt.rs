@@ -146,7 +146,7 @@ impl Jwt {
         private: Option<&[u8]>,
     ) -> Result<Self, String> {
         let bad_key = |why| {
-            format!("auth: {method:?} needs keys of its kind, as PEM without a password: {why}")
+            format!("auth: {method:?} requires a matching key type in unencrypted PEM: {why}")
         };
         let signs = private.map(|key| signing_key(method, key)).transpose();
         let signs = signs.map_err(bad_key)?;

@@ -42,7 +42,7 @@ impl Keys {
                 files.look(&keys);
             }
         });
-        let thread = thread.map_err(|why| format!("auth: cannot follow the key files: {why}"))?;
+        let thread = thread.map_err(|why| format!("auth: cannot watch the key files: {why}"))?;
         let follower = Some((stop, thread));
         Ok(Keys { current, follower })
     }
@@ -101,11 +101,11 @@ impl KeyFiles {
         match Jwt::read_with(&self.option, |path| self.seen[path].clone()) {
             Ok(new) => {
                 keys.store(Arc::new(new));
-                tracing::info!("reloaded the keys of --auth-token; clients must log in again");
+                tracing::info!("reloaded the --auth-token keys; clients must authenticate again");
             }
             Err(error) => tracing::warn!(
                 error,
-                "cannot use the changed keys of --auth-token; the old ones stay until the files are fixed"
+                "cannot reload the --auth-token keys; using the old keys until the files are fixed"
             ),
         }
     }

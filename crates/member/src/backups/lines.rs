@@ -11,32 +11,32 @@ pub(super) fn time(time_ms: u64) -> String {
 pub(super) fn log(note: &Note) {
     let elapsed = |ms: &u64| go::show_elapsed(Duration::from_millis(*ms));
     match note {
-        Note::Began(line) => tracing::info!(folder = %line, "began a new line of backups"),
-        Note::Continued(line) => tracing::info!(folder = %line, "continues the backups"),
+        Note::Began(line) => tracing::info!(folder = %line, "started a new backup timeline"),
+        Note::Continued(line) => tracing::info!(folder = %line, "resumed backups"),
         Note::Suspect(finding) => tracing::warn!(
             %finding,
-            "the newest base of the backups is older than a corruption alarm; a new base follows"
+            "the latest full backup predates a corruption alarm; taking a new one"
         ),
         Note::Based(at) => {
             tracing::info!(
                 index = at.index,
                 revision = at.revision,
-                "stored a base of the backups"
+                "uploaded a full backup"
             );
         }
-        Note::Proven => tracing::info!("restored the newest backup, and found it right"),
-        Note::Recovered => tracing::info!("backups work again"),
+        Note::Proven => tracing::info!("restore test of the latest backup passed"),
+        Note::Recovered => tracing::info!("backups have recovered"),
         Note::Gap(good) => tracing::warn!(
             "last-good-point" = good.map_or("none".to_owned(), |good| good.text(&time)),
-            "the backups have a gap; a new base follows, and the moments between can't be restored"
+            "the backups have a gap, which cannot be restored; taking a new full backup"
         ),
         Note::Damaged(problem) => tracing::error!(
             damage = problem.text(&time),
-            "found damage in the backups; a new base follows. Check the store, and what else writes to it"
+            "found corruption in the backups; taking a new full backup. Check the repository and anything else that writes to it"
         ),
         Note::Failed(why) => tracing::warn!(
             error = why,
-            "backups fail; the cluster goes on, and this member keeps trying"
+            "backups are failing and will be retried; the cluster keeps running"
         ),
         Note::Unusable(why) => tracing::warn!(
             error = why,
@@ -61,11 +61,11 @@ pub(super) fn log(note: &Note) {
         ),
         Note::Slow(ms) => tracing::warn!(
             behind = elapsed(ms),
-            "backups are behind; the store is slow or does not answer"
+            "backups are lagging; the repository is slow or not responding"
         ),
         Note::ClockWentBack(ms) => tracing::warn!(
             by = elapsed(ms),
-            "the clock went back; a restore to a time that occurs twice will ask which one is meant"
+            "the clock went backwards; restoring to a time that occurs twice requires --occurrence"
         ),
     }
 }

@@ -229,8 +229,7 @@ impl Streams {
                 Delivery::Stalled => {
                     tracing::warn!(
                         remote = queue.caller.address(),
-                        reason =
-                            "its client does not read a watch, and others wait for that memory",
+                        reason = "the client is not reading its watch, and other watches need the memory",
                         "closed a connection"
                     );
                     queue.caller.disconnect();

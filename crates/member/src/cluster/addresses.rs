@@ -33,10 +33,10 @@ pub fn warn_if_outdated(config: &Config, me: u64, members: &[ClusterMember]) {
         tracing::warn!(
             "listed-peer-urls" = own.peer_urls().join(","),
             "initial-advertise-peer-urls" = advertised,
-            "the other members dial this one at other peer URLs than it advertises. If its address \
-             has changed, run `etcdctl member update {id} --peer-urls={advertised}`. If the cluster \
-             has no quorum to do so, start one member once with --force-new-cluster, and run \
-             `quorate rejoin --set-aside` for the others"
+            "the other members dial this member at peer URLs that it does not advertise. If its \
+             address has changed, run `etcdctl member update {id} --peer-urls={advertised}`. If \
+             the cluster has no quorum to do so, start one member once with --force-new-cluster, \
+             and run `quorate rejoin --set-aside` for the others"
         );
     }
 }

@@ -171,8 +171,8 @@ fn log_difference(config: &Config, stored: Identity) {
         name = config.name,
         "initial-cluster" = urls.join(","),
         "initial-cluster-token" = bootstrap.token,
-        "the data directory was not founded with this name, --initial-cluster and --initial-cluster-token; they are ignored, and its \
-         member goes on. After a restore or a change of addresses that is right; otherwise look whether --data-dir is"
+        "the data directory was not bootstrapped with this name, --initial-cluster and --initial-cluster-token; ignoring them \
+         and starting the stored member. This is expected after a restore or an address change; otherwise check --data-dir"
     );
 }
 
@@ -480,8 +480,8 @@ fn are_versions_compatible(reported: &[(u64, Versions)], is_downgrading: bool) -
             tracing::warn!(
                 "remote-member-id" = id,
                 "remote-member-server-version" = versions.server,
-                "this member would stop the remote member, which is older than {SERVER_VERSION_MIN}: \
-                 stop all members of etcd, and start Quorate on their data directories"
+                "this member would crash the remote member, which is older than {SERVER_VERSION_MIN}: \
+                 stop all etcd members, and start Quorate on their data directories"
             );
             return false;
         }

@@ -104,7 +104,7 @@ pub async fn promote(
                         if let Some(refusal) = refusal_in(&why) {
                             return Err(refusal);
                         }
-                        tracing::warn!(url, error = %why, "the leader could not be asked to promote a member");
+                        tracing::warn!(url, error = %why, "failed to forward a promotion to the leader");
                     }
                 }
             }
@@ -188,7 +188,7 @@ async fn change(
                 "requested-member-id" = id_to_hex(id),
                 change = kind.as_str_name(),
                 error = why.text,
-                "rejecting a change of the members that would put the quorum at risk"
+                "rejecting a membership change that would put the quorum at risk"
             );
         })?;
     }

@@ -64,7 +64,7 @@ pub async fn before_serving(member: &Member) {
         verdict => verdict == Verdict::Disputed,
     };
     if member.verdict() == Verdict::Disputed {
-        tracing::error!("serving no clients: {}", NoCopy::Disputed);
+        tracing::error!("not serving clients: {}", NoCopy::Disputed);
     }
     if member.view.load().alarms().is_quarantined(member.member_id) {
         tracing::error!(
@@ -211,8 +211,8 @@ impl Comparer<'_> {
                 if !std::mem::replace(&mut self.has_warned, true) {
                     tracing::warn!(
                         "peer-ids" = ids,
-                        "members have different hashes of a password. Members of etcd up to 3.4 leave that \
-                         behind; `etcdctl user passwd` for each user ends it"
+                        "members have different password hashes, as left by etcd 3.4 and older; \
+                         run `etcdctl user passwd` for each user to fix this"
                     );
                 }
                 continue;
@@ -340,8 +340,8 @@ async fn renumber(member: &Member, request: V2RenumberRequest) {
     match member.propose(request).await {
         Ok(_) => tracing::info!(
             index = member.view.load().v2().index(),
-            "all members count the index of the v2 API from the same number"
+            "synchronized the v2 index across all members"
         ),
-        Err(why) => tracing::warn!(error = why.text, "the v2 index could not be settled"),
+        Err(why) => tracing::warn!(error = why.text, "failed to synchronize the v2 index"),
     }
 }

@@ -90,9 +90,9 @@ pub async fn check_start(member: &Arc<Member>) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "{me} found data inconsistency with peers: up to revision {} its data is not that of {}; {same} other members have the same. Who \
-         differs from most is damaged: stop that member, run `quorate rejoin --set-aside` with its options, and start it \
-         again. If it is not this one, start this one without the feature gate InitialCorruptCheck",
+        "{me} found data inconsistency with peers: up to revision {} its data differs from that of {}; {same} other members have \
+         the same data. The member that differs from the majority is corrupt: stop it, run `quorate rejoin --set-aside` with its \
+         options, and start it again. If that is another member, start this one without the InitialCorruptCheck feature gate",
         own.hash_revision,
         show(&differing)
     ))
@@ -289,7 +289,7 @@ pub(super) async fn blame(member: &Member, corrupt: MemberId) -> bool {
         ..Default::default()
     };
     let raised = member.propose(request).await.inspect_err(|why| {
-        tracing::warn!(error = why.text, "the CORRUPT alarm could not be raised");
+        tracing::warn!(error = why.text, "failed to raise the CORRUPT alarm");
     });
     raised.is_ok()
 }

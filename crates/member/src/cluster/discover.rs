@@ -97,12 +97,12 @@ async fn join(config: &Config, list: &impl registry::Service) -> Result<Members,
 fn explain(why: &Error) -> String {
     let advice = match why {
         Error::DuplicateId => {
-            "; this member has registered before, but its data directory is empty: check --data-dir if it ran already, otherwise use a \
-             new discovery token"
+            "; this member has registered before, but its data directory is empty: check \
+             --data-dir if it has run before, otherwise use a new discovery token"
         }
         Error::FullCluster => "; add the member to the running cluster (member add)",
         Error::DuplicateName | Error::InvalidUrl(_) => {
-            "; look at what the members have registered, and use a new discovery token"
+            "; check what the members have registered, and use a new discovery token"
         }
         Error::SizeNotFound => "; the token does not exist: create it with the size of the cluster",
         _ => "",

@@ -113,7 +113,7 @@ fn is_downgraded(reported: &[Option<Version>], target: Version) -> bool {
 /// Proposes a decision. If that fails, the next check decides again.
 async fn propose(member: &Member, request: InternalRaftRequest) {
     if let Err(why) = member.propose(request).await {
-        tracing::warn!(error = why.text, "the cluster version could not be set");
+        tracing::warn!(error = why.text, "failed to set the cluster version");
     }
 }
 

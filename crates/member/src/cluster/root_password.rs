@@ -63,7 +63,7 @@ pub async fn enable_authentication(member: &Member, password: &str) {
             Err(why) if !is_enabled() => {
                 tracing::warn!(
                     error = why,
-                    "cannot enable authentication yet; no client is served"
+                    "cannot enable authentication yet; not serving clients"
                 );
                 tokio::time::sleep(PAUSE).await;
             }

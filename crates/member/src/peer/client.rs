@@ -125,7 +125,7 @@ impl PeerClient {
     ) -> Result<(), RequestError> {
         let path = proof::path(id, number).ok_or_else(|| RequestError::Refused {
             status: StatusCode::FORBIDDEN,
-            text: "the request has no proof of its sender".to_owned(),
+            text: "the request has no proof of identity".to_owned(),
         })?;
         let response = self
             .first(urls, build(Request::get(&path), ""), timeout)
@@ -133,7 +133,7 @@ impl PeerClient {
         // Not any server that responds with 200.
         match response.body() == path.as_bytes() {
             true => Ok(()),
-            false => Err(refused(&response, "the response is no proof")),
+            false => Err(refused(&response, "invalid proof of identity")),
         }
     }
 
@@ -220,7 +220,7 @@ impl PeerClient {
         match &response.body()[..] {
             b"true" => Ok(true),
             b"false" => Ok(false),
-            _ => Err(refused(&response, "neither true nor false")),
+            _ => Err(refused(&response, "expected true or false")),
         }
     }
 
@@ -305,7 +305,7 @@ impl PeerClient {
             return Err(refused(&response, "cluster ID mismatch"));
         }
         read_hash(response.body(), revision)
-            .ok_or_else(|| refused(&response, "the answer contains no hash"))
+            .ok_or_else(|| refused(&response, "the response has no hash"))
     }
 
     /// `GET /members/digest/<mark>` of a member: its digest at this entry of the log.
@@ -337,7 +337,7 @@ impl PeerClient {
         let (request, _proof) = self.as_member(me, head);
         let response = self.send(url, request, RECORDS_MAX, timeout).await?;
         Records::decode(response.body().clone())
-            .ok_or_else(|| refused(&response, "these are no records"))
+            .ok_or_else(|| refused(&response, "malformed records"))
     }
 
     /// All rows of a member, as they arrive. They end when the connection is dropped. The caller limits the

@@ -73,7 +73,7 @@ pub(crate) enum Malformed {
     TooLarge,
     #[error("the length of a frame does not match its content")]
     Content,
-    #[error("entries do not follow each other")]
+    #[error("entries are not consecutive")]
     Gap,
 }
 

@@ -286,7 +286,7 @@ where
         Ok(Reply::LeaseRenewed { ttl_s: None }) => {
             Err(refuse(StatusCode::NOT_FOUND, LEASE_NOT_FOUND))
         }
-        Ok(_) => Err(refuse(StatusCode::INTERNAL_SERVER_ERROR, "no renewal")),
+        Ok(_) => Err(refuse(StatusCode::INTERNAL_SERVER_ERROR, "not renewed")),
         Err(why) => Err(refuse(StatusCode::BAD_REQUEST, lease_refusal(why))),
     }
 }

@@ -123,7 +123,7 @@ pub(crate) async fn accept_for_ever(
                 tokio::task::spawn_local(async move { port.serve(accepted).await });
             }
             Err(why) => {
-                tracing::warn!(error = %why, "a connection of a peer was not accepted");
+                tracing::warn!(error = %why, "failed to accept a peer connection");
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         }

@@ -411,7 +411,7 @@ impl Outlets {
             let cause = if changes > CHANGES_SLOW {
                 "these requests: they change many keys"
             } else {
-                "too little processor time or memory for this member: the requests are small"
+                "this member is short of CPU or memory: the requests are small"
             };
             tracing::warn!(
                 took = format!("{took:?}"),

@@ -218,7 +218,7 @@ impl ReplicaHandle {
             && member.view.load().v2().expiring() > 0
         {
             let reason = String::from_utf8_lossy(&refusal.cause);
-            tracing::warn!(%reason, "keys of the v2 API do not expire for the time being");
+            tracing::warn!(%reason, "expiry of v2 keys is suspended");
         }
         Some(Input::V2Entries { are_allowed })
     }
@@ -355,7 +355,7 @@ impl ReplicaDriver {
                 // Only for the log: raft has already begun the transfer.
                 Effect::HandsOver(successor) => tracing::warn!(
                     "transferee-member-id" = id_to_hex(successor.0),
-                    "the disk has completed no write while the other members commit: handing over the leadership"
+                    "the disk is stalled while other members are committing: transferring leadership"
                 ),
                 Effect::Send(_, message) => {
                     if message.r#type() == MessageType::MsgHeartbeat {

@@ -28,9 +28,9 @@ use super::{Alarm, ReplicaHandle};
 /// Reasons why a snapshot was not taken. The sender gets an error, and its raft sends another one.
 #[derive(Debug, thiserror::Error)]
 pub enum NotTaken {
-    #[error("another snapshot is being put in place")]
+    #[error("another snapshot is being installed")]
     Busy,
-    #[error("the member stops")]
+    #[error("member stopping")]
     Stopping,
     /// The snapshot is not as announced, or the disk has no room for it.
     #[error("{0}")]

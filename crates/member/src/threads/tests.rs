@@ -163,10 +163,7 @@ async fn a_panic_of_a_thread_is_a_fault_and_the_member_is_freed() {
         .spawn("log", || panic!("on purpose"))
         .expect("a thread");
     let fault = running.threads.fault().await;
-    assert_eq!(
-        fault.message(),
-        "the thread \"log\" of the member has panicked"
-    );
+    assert_eq!(fault.message(), "member thread \"log\" panicked");
     drop(running.threads);
     assert_eq!(Arc::strong_count(&running.member), 1);
 }

@@ -64,13 +64,13 @@ impl Collector {
         match outcome {
             Err(error) => {
                 if *lost == 0 {
-                    tracing::warn!(address, error, "cannot send traces; they are lost");
+                    tracing::warn!(address, error, "cannot send traces; dropping them");
                 }
                 *lost += spans;
             }
             Ok(()) => {
                 if *lost > 0 {
-                    tracing::info!(address, lost = *lost, "the collector takes traces again");
+                    tracing::info!(address, lost = *lost, "resumed sending traces");
                 }
                 *lost = 0;
             }

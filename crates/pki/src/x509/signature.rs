@@ -79,7 +79,7 @@ impl<'a> PublicKey<'a> {
     ) -> Result<(), String> {
         if let Some(bits @ ..RSA_BITS_MIN) = self.rsa_bits {
             return Err(format!(
-                "crypto/rsa: {bits}-bit keys are insecure: make one of at least {RSA_BITS_MIN} bits"
+                "crypto/rsa: {bits}-bit keys are insecure: use at least {RSA_BITS_MIN} bits"
             ));
         }
         let algorithm = candidates

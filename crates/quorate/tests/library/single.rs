@@ -187,13 +187,17 @@ fn a_start_that_fails_names_the_kind_of_the_mistake() {
         (local().set("heartbeat-interval", "0"), wrong, "must be >0"),
         (local().set("name", not_text), wrong, "not UTF-8"),
         (local().set("proxy", "on"), wrong, "v2 proxy"),
-        (local().set("config-file", "a.yml"), wrong, "cannot replace"),
+        (local().set("config-file", "a.yml"), wrong, "as an override"),
         (
             local().set("audit-log", used.join("no/such")),
             wrong,
             "--audit-log",
         ),
-        (Config::from_flags(["--help"]), wrong, "start no member"),
+        (
+            Config::from_flags(["--help"]),
+            wrong,
+            "do not start a member",
+        ),
         (Config::from_flags(["stray"]), wrong, "not a valid flag"),
         (Config::from_file(used.join("none")), wrong, "no such file"),
         (

@@ -74,8 +74,8 @@ impl Replica {
                 && let Err(why) = self.core.apply_change(change)
             {
                 let message = format!(
-                    "raft can't take the committed membership change {change:?} ({why}); this member no longer agrees \
-                         with its cluster. Replace it with `quorate rejoin --set-aside`."
+                    "raft cannot apply the committed membership change {change:?} ({why}); this member \
+                         has diverged from its cluster. Replace it with `quorate rejoin --set-aside`."
                 );
                 self.stop(Fault::new(FaultKind::Corrupted, message), effects);
                 return;

@@ -120,8 +120,8 @@ impl Replica {
         let (of_raft, of_state) = (self.core.conf_state(), view.members().conf_state());
         if of_raft != of_state {
             let message = format!(
-                "the snapshot of entry {} has the members {of_state:?}, but was announced with {of_raft:?}; this member no longer \
-                 agrees with its cluster. Replace it with `quorate rejoin --set-aside`.",
+                "the snapshot of entry {} has the members {of_state:?}, but was announced with {of_raft:?}; \
+                 this member has diverged from its cluster. Replace it with `quorate rejoin --set-aside`.",
                 installing.position.0
             );
             return self.stop(Fault::new(FaultKind::Corrupted, message), effects);

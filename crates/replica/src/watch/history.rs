@@ -56,8 +56,8 @@ impl History for ReadView {
             Err(ReadError::Rejected(rejected)) => Err(Fault::new(
                 FaultKind::Gap,
                 format!(
-                    "watch history from revision {from} to {to}: the view that is compacted at {} refused it: {}; \
-                     this member stops. Start it again, and report this.",
+                    "watch history from revision {from} to {to}: the view compacted at {} refused \
+                     it: {}; this member stops. Restart it, and report this bug.",
                     ReadView::compact_revision(self),
                     rejected.0
                 ),

@@ -504,7 +504,7 @@ fn a_member_with_an_empty_log_asks_before_it_answers_anybody_with_a_past() {
 }
 
 #[test]
-#[should_panic(expected = "the cluster knows this member (3) as one that has started before")]
+#[should_panic(expected = "this member (3) has started before")]
 fn a_member_that_has_lost_its_disk_stops_when_it_hears_of_its_past() {
     let (mut cluster, _) = with_a_late_one();
     let node = cluster.nodes.get_mut(&3).expect("a member");

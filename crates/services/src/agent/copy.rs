@@ -46,7 +46,7 @@ impl CopyFile {
             .create(folder)?;
         let lock = create(&folder.join("agent.lock"))?;
         lock.try_lock()
-            .map_err(|_| io::Error::other("another agent uses it"))?;
+            .map_err(|_| io::Error::other("in use by another agent"))?;
         Ok(CopyFile {
             folder: folder.to_owned(),
             user,
@@ -70,15 +70,15 @@ impl CopyFile {
             unused => {
                 let reason = unused
                     .err()
-                    .unwrap_or_else(|| "it is that of another user".to_owned());
+                    .unwrap_or_else(|| "it belongs to another user".to_owned());
                 return tracing::warn!(
                     path,
                     reason,
-                    "the last copy is not used; answers wait for the cluster"
+                    "ignoring the service cache; queries wait for the cluster"
                 );
             }
         };
-        tracing::info!(path, keys = copy.keys.len(), "answering from the last copy");
+        tracing::info!(path, keys = copy.keys.len(), "serving from the disk cache");
         mirror.change(|directory| {
             for (key, value, life) in copy.keys {
                 directory.put(key.api, &key.bytes, &value, life);
@@ -161,7 +161,7 @@ impl Keeper<'_> {
             Err(_) if self.has_failed => {}
             Err(why) => {
                 let path = self.file.folder.join(NAME).display().to_string();
-                tracing::warn!(path, error = %why, "the copy was not written; a restart would find an older one");
+                tracing::warn!(path, error = %why, "failed to write the service cache; a restart would load stale data");
             }
         }
         self.has_failed = outcome.is_err();
@@ -224,9 +224,9 @@ fn decode(bytes: &[u8]) -> Result<Copy, String> {
         .ok()
         .and_then(|line| line.split_once(' '))
     {
-        Some((MAGIC, VERSION)) => decode_lines(bytes).ok_or_else(|| "it is damaged".to_owned()),
-        Some((MAGIC, _)) => Err("another version of Quorate has written it".to_owned()),
-        _ => Err("it is no copy of services".to_owned()),
+        Some((MAGIC, VERSION)) => decode_lines(bytes).ok_or_else(|| "it is corrupt".to_owned()),
+        Some((MAGIC, _)) => Err("it was written by another Quorate version".to_owned()),
+        _ => Err("it is not a service cache".to_owned()),
     }
 }
 

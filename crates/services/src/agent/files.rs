@@ -139,10 +139,10 @@ impl Files {
                     tracing::warn!(
                         file,
                         reason,
-                        "left a file of services out; its last version stays registered"
+                        "skipped a service file; its previous version stays registered"
                     );
                 }
-                Err(reason) => tracing::warn!(file, reason, "left a file of services out"),
+                Err(reason) => tracing::warn!(file, reason, "skipped a service file"),
             }
         }
         self.contents = contents;
@@ -162,11 +162,7 @@ impl Files {
             }
         }
         for (file, key) in twice {
-            tracing::warn!(
-                file,
-                key,
-                "left a service out, because an earlier one has its name and id"
-            );
+            tracing::warn!(file, key, "skipped a service with a duplicate name and ID");
         }
         wanted
     }
@@ -244,7 +240,7 @@ fn services_in(
 fn pairs_of(service: &Value) -> Result<Pairs, String> {
     let fields = service
         .as_object()
-        .ok_or("write `name: NAME` and `address: HOST:PORT`")?;
+        .ok_or("expected `name: NAME` and `address: HOST:PORT`")?;
     let mut pairs = Pairs::new();
     for (name, value) in fields {
         let name = name.to_ascii_lowercase().replace('_', "-");
@@ -257,7 +253,7 @@ fn pairs_of(service: &Value) -> Result<Pairs, String> {
         let text = |value: &Value| {
             let wrong = || {
                 format!(
-                    "{} has a text or a list of texts",
+                    "{} must be a string or a list of strings",
                     crate::names::quoted(name)
                 )
             };

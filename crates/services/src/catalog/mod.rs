@@ -27,7 +27,7 @@ const BUSY_MAX: Duration = Duration::from_secs(5);
 /// A blocking query looks this often whether the data was found to be wrong.
 const VERDICT_EVERY: Duration = Duration::from_secs(2);
 
-const PATHS: &str = "the catalog has /services and /prometheus, and with --enable-consul-catalog \
+const PATHS: &str = "the catalog serves /services and /prometheus, and with --enable-consul-catalog \
     /v1/agent/self, /v1/catalog/services, /v1/health/service/NAME and /v1/health/state/STATE";
 
 pub(crate) struct Catalog {
@@ -106,7 +106,7 @@ impl Catalog {
     async fn answer(&self, head: &Parts) -> Result<Response<Body>, Refusal> {
         refuse_rebinding(head)?;
         if !matches!(head.method, Method::GET | Method::HEAD) {
-            let text = "the catalog only reads; register with `quorate service register`";
+            let text = "the catalog is read-only; register with `quorate service register`";
             return Err((StatusCode::METHOD_NOT_ALLOWED, text.to_owned()));
         }
         let (path, query) = (
@@ -168,7 +168,7 @@ impl Catalog {
     fn directory(&self) -> Result<Ref<'_, Directory>, Refusal> {
         self.mirror.served().ok_or_else(|| match (self.mirror.host.is_wrong)() {
             true => unavailable("this member's data may be corrupt; ask another member, and see `etcdctl alarm list`"),
-            false => unavailable("the services have not been read yet"),
+            false => unavailable("the services are not loaded yet"),
         })
     }
 
@@ -205,7 +205,7 @@ impl Catalog {
         };
         match tokio::time::timeout(BUSY_MAX, making).await {
             Ok(body) => Ok(respond(StatusCode::OK, "application/json", body?)),
-            Err(_) => Err(unavailable("too many answers wait for their clients")),
+            Err(_) => Err(unavailable("too many unread responses are pending")),
         }
     }
 }
@@ -231,7 +231,7 @@ fn refuse_rebinding(head: &Parts) -> Result<(), Refusal> {
     let sender = origins::sender(&request, false);
     let (host, _) = origins::split_port(str::from_utf8(sender.host).unwrap_or_default());
     if sender.may_be_page() && host != "localhost" && host.parse::<IpAddr>().is_err() {
-        let text = "a browser must name the catalog by its IP address";
+        let text = "browsers must access the catalog by IP address";
         return Err((StatusCode::MISDIRECTED_REQUEST, text.to_owned()));
     }
     Ok(())

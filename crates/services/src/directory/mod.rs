@@ -190,7 +190,7 @@ impl Directory {
     /// The reason for [`Directory::overflow`].
     pub(crate) fn no_room(&self) -> String {
         format!(
-            "the keys need more than their share of the memory, {} KiB; raise the memory limit, or store fewer or smaller ones",
+            "the keys exceed their memory budget of {} KiB; raise the memory limit, or store fewer or smaller keys",
             self.bytes_max >> 10
         )
     }

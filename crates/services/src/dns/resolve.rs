@@ -298,11 +298,11 @@ impl Search<'_> {
     /// The records of `target`, in any zone, to which `name` refers.
     fn resolve(&mut self, name: &str, target: &str, kind: RecordType) -> Found {
         if name == target || self.chain.iter().any(|earlier| earlier == target) {
-            return self.abandon(format!("{name}: the CNAME to {target} closes a loop"));
+            return self.abandon(format!("{name}: the CNAME to {target} forms a loop"));
         }
         if self.chain.len() >= ALIASES_MAX {
             return self.abandon(format!(
-                "{name}: more than {ALIASES_MAX} CNAMEs follow each other"
+                "{name}: the CNAME chain is longer than {ALIASES_MAX}"
             ));
         }
         if zone_of(self.zones, target).is_none() {

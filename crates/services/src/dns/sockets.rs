@@ -151,7 +151,7 @@ impl Dns {
         if let Some(note) = responder.note.take()
             && self.notes.allows(ms)
         {
-            tracing::warn!(reason = note, "a DNS answer has left records out");
+            tracing::warn!(reason = note, "omitted records from a DNS answer");
         }
         std::mem::take(&mut responder.missing)
     }

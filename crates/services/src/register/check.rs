@@ -40,8 +40,8 @@ enum Kind {
 impl Check {
     /// Reads a URL. `tcp`, `grpc` and `/path` stand for one with the instance's own address.
     pub(super) fn parse(text: &str, own: &Address, tls: &TlsOptions) -> Result<Check, String> {
-        let wrong = |cause: &str| format!("the check {}: {cause}", quoted(text));
-        let usage = "write http://HOST:PORT/PATH, tcp://HOST:PORT or grpc://HOST:PORT; no check runs a command";
+        let wrong = |cause: &str| format!("invalid check {}: {cause}", quoted(text));
+        let usage = "expected http://HOST:PORT/PATH, tcp://HOST:PORT or grpc://HOST:PORT; script checks are not supported";
         let url = match text.trim() {
             scheme @ ("http" | "https" | "tcp" | "grpc" | "grpcs") => format!("{scheme}://{own}"),
             path if path.starts_with('/') && !path.contains(' ') => format!("http://{own}{path}"),
@@ -52,7 +52,7 @@ impl Check {
             return Err(wrong(usage));
         };
         if place.as_str().contains('@') {
-            return Err("the URL of a check can't have a user or a password".to_owned());
+            return Err("a check URL cannot contain a user or password".to_owned());
         }
         let scheme = scheme.to_ascii_lowercase();
         let tls = Some(tls).filter(|_| scheme.ends_with('s'));
@@ -70,7 +70,7 @@ impl Check {
                 }
             }
             "tcp" | "grpc" | "grpcs" if place.port().is_none() => {
-                return Err(wrong("it needs a port"));
+                return Err(wrong("missing port"));
             }
             "tcp" => Kind::Tcp(http()?),
             "grpc" | "grpcs" => {

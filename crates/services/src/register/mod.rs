@@ -112,7 +112,7 @@ impl<'a> Registrar<'a> {
                 tracing::warn!(
                     key = self.key,
                     error = reason(&why),
-                    "the instance stays until its lease ends"
+                    "the instance stays until its lease expires"
                 );
             }
             _ => tracing::info!(key = self.key, "the instance is no longer registered"),
@@ -135,7 +135,7 @@ impl<'a> Registrar<'a> {
                 tracing::info!(
                     key = self.key,
                     reason,
-                    "the instance waits for its checks to pass"
+                    "waiting for the instance's checks to pass"
                 );
             }
             Some(reason) => tracing::warn!(key = self.key, reason, "the instance fails its checks"),

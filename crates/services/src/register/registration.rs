@@ -36,18 +36,18 @@ const fn field(
 /// All fields besides `name` and `address`.
 #[rustfmt::skip]
 pub const FIELDS: &[Field] = &[
-    field("id", "string", "", "the last part of the key (default: the address)"),
-    field("tag", "stringArray", "", "a tag to find the instance by; may be repeated"),
+    field("id", "string", "", "instance ID, the last part of the key (default: the address)"),
+    field("tag", "stringArray", "", "instance tag; may be repeated"),
     field("meta", "stringArray", "", "metadata as NAME=VALUE; may be repeated"),
-    field("weight", "uint", "1", "the weight in SRV records, up to 65535"),
-    field("ttl", "string", "10s", "time after which the instance is gone if this process is"),
+    field("weight", "uint", "1", "weight in SRV records, up to 65535"),
+    field("ttl", "string", "10s", "time until the instance expires if this process dies"),
     field("check", "stringArray", "", "http[s]://HOST:PORT/PATH, tcp://HOST:PORT or grpc[s]://HOST:PORT[/SERVICE]; all must pass"),
-    field("check-interval", "string", "2s", "time between two checks"),
-    field("check-timeout", "string", "2s", "time after which a check has failed"),
-    field("check-failures", "uint", "3", "failures in a row after which the instance leaves the answers"),
-    field("check-passes", "uint", "2", "passes in a row after which it comes back"),
-    field("check-cacert", "string", "", "file with the authorities for https and grpcs (default: the system's)"),
-    field("check-skip-tls-verify", "bool", "false", "accept any certificate of the service"),
+    field("check-interval", "string", "2s", "health check interval"),
+    field("check-timeout", "string", "2s", "health check timeout"),
+    field("check-failures", "uint", "3", "consecutive failures before the instance is marked unhealthy"),
+    field("check-passes", "uint", "2", "consecutive successes before the instance is marked healthy"),
+    field("check-cacert", "string", "", "CA file for https and grpcs checks (default: the system CAs)"),
+    field("check-skip-tls-verify", "bool", "false", "do not verify the service's certificate"),
 ];
 
 /// One instance, and how it is checked.
@@ -81,7 +81,7 @@ impl Registration {
             .find(|(name, _)| !known().any(|known| known == name))
         {
             let known = known().collect::<Vec<_>>().join(", ");
-            return Err(format!("{} is not known; there are {known}", quoted(name)));
+            return Err(format!("unknown field {}; expected {known}", quoted(name)));
         }
         let name = given.one("name")?;
         if !names::is_dns_name(name) {
@@ -93,7 +93,7 @@ impl Registration {
         let address = Address::parse(given.one("address")?)?;
         if address.port.is_none() {
             return Err(format!(
-                "the address {address} has no port: write host:port"
+                "the address {address} has no port: expected host:port"
             ));
         }
         let tls = TlsOptions {
@@ -101,7 +101,7 @@ impl Registration {
                 .filter(|path| !path.is_empty())
                 .map(Into::into),
             skips_verification: go::read_bool(given.one("check-skip-tls-verify")?)
-                .ok_or("check-skip-tls-verify is true or false")?,
+                .ok_or("check-skip-tls-verify must be true or false")?,
             ..TlsOptions::default()
         };
         let checks = given
@@ -150,7 +150,7 @@ impl<'a> Pairs<'a> {
         let number = text.parse().ok().filter(|number| *number >= least);
         number.ok_or_else(|| {
             format!(
-                "{name}: {} is no number from {least} to 65535",
+                "{name}: {} is not a number from {least} to 65535",
                 quoted(text)
             )
         })
@@ -168,7 +168,7 @@ impl<'a> Pairs<'a> {
         let duration = duration.filter(|duration| allowed.contains(duration));
         duration.ok_or_else(|| {
             format!(
-                "{name}: {} is no time from 10ms to 24h, such as 10s",
+                "{name}: {} is not a duration from 10ms to 24h, such as 10s",
                 quoted(text)
             )
         })
@@ -200,9 +200,7 @@ impl<'a> Pairs<'a> {
         // With room for the reason of a failure.
         let bytes_max = VALUE_BYTES_MAX - (2 << 10);
         if instance.to_value().len() > bytes_max {
-            return Err(format!(
-                "the tags and the metadata take more than {bytes_max} bytes"
-            ));
+            return Err(format!("tags and metadata exceed {bytes_max} bytes"));
         }
         Ok(instance)
     }
@@ -247,11 +245,11 @@ mod tests {
         for (name, value, part) in [
             ("name", "my web", "expected DNS labels"),
             ("address", "10.0.0.7", "has no port"),
-            ("weight", "70000", "weight: \"70000\" is no number"),
-            ("ttl", "0", "ttl: \"0\" is no time"),
+            ("weight", "70000", "weight: \"70000\" is not a number"),
+            ("ttl", "0", "ttl: \"0\" is not a duration"),
             ("check-failures", "0", "from 1 to"),
             ("meta", "a", "not NAME=VALUE"),
-            ("script", "true", "\"script\" is not known"),
+            ("script", "true", "unknown field \"script\""),
         ] {
             let why = read(&[(name, value)]).expect_err(name);
             assert!(why.contains(part), "{why}");

@@ -207,7 +207,7 @@ fn assert_found_early(damage: impl Fn(&Cluster, Object, Piece), finding: &str) {
 #[test]
 fn a_hole_is_found_before_the_day_of_the_restore() {
     let remove = |cluster: &Cluster, object, _| cluster.store.remove(&object).unwrap();
-    assert_found_early(remove, "hole");
+    assert_found_early(remove, "a gap");
 }
 
 #[test]
@@ -234,7 +234,7 @@ fn a_log_that_leads_to_another_revision_is_found_before_the_day_of_the_restore()
             .put(object.line, Kind::Log(piece), bytes)
             .unwrap();
     };
-    assert_found_early(rename, "leads to revision");
+    assert_found_early(rename, "restores revision");
 }
 
 /// Two days, and so two bases with a log after each.
@@ -430,8 +430,8 @@ fn a_store_that_is_gone_for_long_costs_a_gap_and_a_new_base() {
             .any(|note| matches!(note, Note::Gap(_)))
     );
     let refusal = index_of(&cluster, wish(Target::Index(50))).unwrap_err();
-    assert!(refusal.contains("between two that are kept"), "{refusal}");
-    assert!(!refusal.contains("damage"), "{refusal}");
+    assert!(refusal.contains("between two retained points"), "{refusal}");
+    assert!(!refusal.contains("corruption"), "{refusal}");
 }
 
 #[test]

@@ -135,7 +135,7 @@ fn roles(
             roles,
         }))
     } else {
-        Err(not_understood(entry, "it holds no request that this version knows").into())
+        Err(not_understood(entry, "unknown request type").into())
     }
 }
 

@@ -68,7 +68,7 @@ pub(crate) fn entry(state: &mut State, entry: &Entry) -> Result<Applied, Fault> 
             // decode as a request of today, because their second field is not a message.
             None => match V2Request::decode(data) {
                 Ok(request) if request.method().is_empty() => {
-                    return Err(not_understood(entry, "its content is no request"));
+                    return Err(not_understood(entry, "it is not a request"));
                 }
                 Ok(request) => (
                     request.id(),
@@ -77,7 +77,7 @@ pub(crate) fn entry(state: &mut State, entry: &Entry) -> Result<Applied, Fault> 
                 Err(error) => {
                     return Err(not_understood(
                         entry,
-                        &format!("its content does not decode ({error})"),
+                        &format!("cannot decode its content ({error})"),
                     ));
                 }
             },
@@ -87,7 +87,7 @@ pub(crate) fn entry(state: &mut State, entry: &Entry) -> Result<Applied, Fault> 
             Err(error) => {
                 return Err(not_understood(
                     entry,
-                    &format!("its configuration change does not decode ({error})"),
+                    &format!("cannot decode its configuration change ({error})"),
                 ));
             }
         },
@@ -100,10 +100,7 @@ pub(crate) fn entry(state: &mut State, entry: &Entry) -> Result<Applied, Fault> 
         Err(_) => {
             return Err(not_understood(
                 entry,
-                &format!(
-                    "entries of type {} are unknown",
-                    entry.r#type.unwrap_or_default()
-                ),
+                &format!("unknown entry type {}", entry.r#type.unwrap_or_default()),
             ));
         }
     };
@@ -247,8 +244,8 @@ fn not_understood(entry: &Entry, why: &str) -> Fault {
     Fault::new(
         FaultKind::Format,
         format!(
-            "this member does not understand log entry {} of term {}: {why}; it cannot know what the other members do with it, and stops. \
-             Upgrade this member, or remove it from the cluster.",
+            "this member does not understand log entry {} of term {}: {why}; it stops to avoid \
+             diverging from the other members. Upgrade this member, or remove it from the cluster.",
             entry.index(),
             entry.term()
         ),

@@ -70,7 +70,7 @@ fn own(state: &mut State, request: &Request, entry: &Entry, outputs: &mut Output
             return membership::publish(state, id, member.name, member.client_urls, outputs);
         }
     }
-    let why = format!("it writes \"{path}\" through the v2 API, where only members write");
+    let why = format!("it is a v2 write to the reserved path \"{path}\"");
     Err(not_understood(entry, &why).into())
 }
 

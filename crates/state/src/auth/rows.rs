@@ -44,11 +44,7 @@ pub(crate) fn restore(rows: &Rows, is_3_7: bool) -> Result<(Store, MissingRevisi
         let role =
             authpb::Role::decode(value).map_err(|error| damaged(Table::AuthRoles, key, error))?;
         if role.name != key {
-            return Err(damaged(
-                Table::AuthRoles,
-                key,
-                "the row is about another role",
-            ));
+            return Err(damaged(Table::AuthRoles, key, "role name mismatch"));
         }
         store.roles.insert(key.to_vec(), Arc::new(Role::new(role)));
     }
@@ -56,11 +52,7 @@ pub(crate) fn restore(rows: &Rows, is_3_7: bool) -> Result<(Store, MissingRevisi
         let record =
             authpb::User::decode(value).map_err(|error| damaged(Table::AuthUsers, key, error))?;
         if record.name != key {
-            return Err(damaged(
-                Table::AuthUsers,
-                key,
-                "the row is about another user",
-            ));
+            return Err(damaged(Table::AuthUsers, key, "user name mismatch"));
         }
         store.users.insert(key.to_vec(), Arc::new(User { record }));
     }

@@ -158,7 +158,7 @@ fn read_member((name, member): (String, Node<MemberDir>)) -> Result<Member, Stri
 }
 
 fn id(name: &str) -> Result<u64, String> {
-    id_from_hex(name).ok_or_else(|| format!("\"{name}\" is no member id"))
+    id_from_hex(name).ok_or_else(|| format!("invalid member ID \"{name}\""))
 }
 
 fn children<T>(dir: Option<Node<BTreeMap<String, T>>>) -> BTreeMap<String, T> {

@@ -204,8 +204,8 @@ fn contradiction(revision: Revision, before: Revision) -> Fault {
     Fault::new(
         FaultKind::Corrupted,
         format!(
-            "the segments describe revision {revision} after {before}, which cannot be; the member cannot start. \
-             Replace it with `quorate rejoin --set-aside`, or restore from a snapshot."
+            "the segments describe revision {revision} after {before}, which is out of order; the member \
+             cannot start. Replace it with `quorate rejoin --set-aside`, or restore from a snapshot."
         ),
     )
 }

@@ -336,8 +336,8 @@ pub(super) fn missing_record(revision: Revision) -> Fault {
     Fault::new(
         FaultKind::Gap,
         format!(
-            "revision {main}.{sub} is in the key index, but no segment holds it; the member cannot go on. \
-             Replace it with `quorate rejoin --set-aside`, or restore from a snapshot."
+            "revision {main}.{sub} is in the key index, but no segment holds it; the member cannot \
+             continue. Replace it with `quorate rejoin --set-aside`, or restore from a snapshot."
         ),
     )
 }

@@ -88,8 +88,8 @@ pub(crate) fn decode(revision: Revision, kv: Bytes) -> Result<KeyValue, Fault> {
         Fault::new(
             FaultKind::Corrupted,
             format!(
-                "the record of revision {}.{} is not a key-value pair ({error}), though its checksum is right; \
-                 the member cannot go on. Replace it with `quorate rejoin --set-aside`, or restore from a snapshot.",
+                "the record of revision {}.{} is not a key-value pair ({error}), though its checksum is valid; the \
+                 member cannot continue. Replace it with `quorate rejoin --set-aside`, or restore from a snapshot.",
                 revision.main, revision.sub
             ),
         )

@@ -24,7 +24,9 @@ pub fn bump_rows(revision: i64, bump: u64) -> Result<Vec<(&'static str, Bytes, B
         return Ok(Vec::new());
     }
     let main = revision.checked_add_unsigned(bump).ok_or_else(|| {
-        let why = format!("--bump-revision {bump}: revision {revision} and this are beyond the largest revision there is");
+        let why = format!(
+            "--bump-revision {bump}: adding it to revision {revision} exceeds the maximum revision"
+        );
         Fault::new(FaultKind::Format, why)
     })?;
     let bumped = Bytes::copy_from_slice(&revision_key(Revision { main, sub: 0 }));

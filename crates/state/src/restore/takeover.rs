@@ -29,7 +29,7 @@ impl ClusterPart {
         let mut importer = in_memory()?;
         if let Some(snapshot) = snapshot {
             let damaged = |why| {
-                let text = format!("the v2 store in the snapshot is damaged: {why}");
+                let text = format!("the v2 store in the snapshot is corrupt: {why}");
                 Fault::new(FaultKind::Corrupted, text)
             };
             importer.complete(snapshot).map_err(damaged)?;

@@ -206,7 +206,10 @@ fn read_nodes(reader: &mut Reader<'_>) -> Result<BTreeMap<Vec<u8>, Stored>, Stri
                     node.expiration_ns = if time == NEVER {
                         None
                     } else {
-                        Some(rfc3339::read(&time).ok_or_else(|| format!("\"{time}\" is no time"))?)
+                        Some(
+                            rfc3339::read(&time)
+                                .ok_or_else(|| format!("invalid time \"{time}\""))?,
+                        )
                     };
                 }
                 "Children" if !reader.skip_null() => {
@@ -228,7 +231,7 @@ fn keep(node: Partial, nodes: &mut BTreeMap<Vec<u8>, Stored>) -> Result<(), Stri
     }
     if path::clean(&node.path) != node.path {
         let path = String::from_utf8_lossy(&node.path);
-        return Err(format!("\"{path}\" is no path of a node"));
+        return Err(format!("invalid node path \"{path}\""));
     }
     let stored = Stored {
         value: (!node.is_dir).then(|| node.value.as_bytes().into()),
@@ -327,7 +330,7 @@ impl TheirEvent {
         let before = self.prev_node.map(node).transpose()?;
         let (prev_node, earlier) = before.unzip();
         Ok(Event {
-            action: action.ok_or_else(|| format!("\"{}\" is no action", self.action))?,
+            action: action.ok_or_else(|| format!("invalid action \"{}\"", self.action))?,
             index: node_after.modified,
             node: node_after,
             below: Vec::new(),

@@ -74,7 +74,7 @@ impl<'d> Reader<'d> {
             at += 1;
         }
         if is_text || depth > 0 || at == 0 || at > self.rest.len() {
-            return Err("the document breaks off".to_owned());
+            return Err("truncated document".to_owned());
         }
         let (value, rest) = self.rest.split_at(at);
         self.rest = rest;
@@ -90,7 +90,7 @@ impl<'d> Reader<'d> {
         if self.peek() != Some(byte) {
             let found = self.rest.first().map_or(0, |found| *found);
             return Err(format!(
-                "'{}' is missing, there is '{}'",
+                "expected '{}', found '{}'",
                 byte.escape_ascii(),
                 found.escape_ascii()
             ));

@@ -265,7 +265,7 @@ fn restore_row(
         TOTALS => {
             let row = TotalsRow::decode(value).map_err(text)?;
             if i64::try_from(row.index).is_err() {
-                return Err(format!("no store reaches the index {}", row.index));
+                return Err(format!("index {} is out of range", row.index));
             }
             view.index = row.index;
             view.counters = counters_of(&row.counters)?;
@@ -282,7 +282,7 @@ fn restore_row(
                 values.0.insert(node.modified, node.value.clone());
             }
             if index != event.node.modified.to_be_bytes() {
-                return Err("the row is about another event".to_owned());
+                return Err("event index mismatch".to_owned());
             }
             view.history.restore(event)?;
         }
@@ -306,7 +306,7 @@ fn restore_row(
             });
             nodes.push(slot, stored);
         }
-        _ => return Err("the row is of an unknown kind".to_owned()),
+        _ => return Err("unknown row type".to_owned()),
     }
     Ok(())
 }
@@ -372,7 +372,7 @@ fn event_of(row: EventRow) -> Result<Event, String> {
     let action = usize::try_from(row.action).ok();
     let action = action.and_then(|action| Action::ALL.get(action));
     Ok(Event {
-        action: *action.ok_or("the event is of an unknown kind")?,
+        action: *action.ok_or("unknown event type")?,
         index: row.node.modified,
         node: node(row.node),
         below: Vec::new(),

@@ -516,7 +516,7 @@ fn a_member_stops_at_what_it_cannot_ignore() {
     let cases = [
         (EntryType::EntryNormal, newer, "3.8.0"),
         (EntryType::EntryNormal, v2_put, "/0/key"),
-        (EntryType::EntryNormal, vec![0xff; 9], "does not decode"),
+        (EntryType::EntryNormal, vec![0xff; 9], "cannot decode"),
         // A request from a later version has only fields that are unknown here.
         (
             EntryType::EntryNormal,
@@ -524,7 +524,7 @@ fn a_member_stops_at_what_it_cannot_ignore() {
             "this member does not understand",
         ),
         (EntryType::EntryConfChangeV2, vec![], "joint"),
-        (EntryType::EntryConfChange, vec![0xff], "does not decode"),
+        (EntryType::EntryConfChange, vec![0xff], "cannot decode"),
     ];
     for (kind, data, text) in cases {
         let mut member = Member::new();

@@ -91,7 +91,7 @@ impl Meta {
             ));
         }
         if u64_at(bytes, 56) != fnv1a(&bytes[..56]) {
-            return Err("the checksum is wrong".into());
+            return Err("checksum mismatch".into());
         }
         Ok(Meta {
             page_bytes: u32_at(bytes, 8),

@@ -70,7 +70,7 @@ impl Reader {
             return Err(damaged(
                 &name,
                 format_args!(
-                    "it has {} pages of {} bytes, but only {len} bytes are there",
+                    "it has {} pages of {} bytes, but only {len} bytes are present",
                     meta.pages, meta.page_bytes
                 ),
             ));
@@ -173,9 +173,9 @@ impl<'a> Walk<'a> {
         let mut buckets = Vec::new();
         let _ = self.tree(reader.meta.root, &mut |page, flags, key, value| {
             if flags != ELEMENT_BUCKET {
-                return Err(reader.damaged(format_args!(
-                    "page {page}: the root has something that is not a bucket"
-                )));
+                return Err(
+                    reader.damaged(format_args!("page {page}: a root entry is not a bucket"))
+                );
             }
             if buckets.len() == BUCKETS_MAX {
                 return Err(reader.damaged(format_args!("it has more than {BUCKETS_MAX} buckets")));
@@ -197,7 +197,7 @@ impl<'a> Walk<'a> {
         let mut each = |page: u64, flags: u32, key: &[u8], value: &[u8]| match flags {
             0 => Ok(row(key, value)),
             _ => Err(reader.damaged(format_args!(
-                "page {page}: bucket \"{}\" holds a bucket, which etcd never has",
+                "page {page}: bucket \"{}\" has a nested bucket, which etcd never writes",
                 name.escape_ascii()
             ))),
         };
@@ -296,7 +296,7 @@ impl<'a> Walk<'a> {
     fn check_order(&mut self, page: u64, at: usize, key: &[u8]) -> Result<(), Fault> {
         match &mut self.last_key {
             Some(last) if key <= last.as_slice() => Err(self.reader.damaged(format_args!(
-                "page {page}: the key of element {at} is not above the one before it"
+                "page {page}: the key of element {at} is out of order"
             ))),
             Some(last) => {
                 last.clear();
@@ -316,7 +316,7 @@ impl<'a> Walk<'a> {
         let pages = reader.meta.pages;
         if !(2..pages).contains(&id) {
             return Err(reader.damaged(format_args!(
-                "page {id} is pointed to, but there are {pages} pages"
+                "page {id} is referenced, but there are {pages} pages"
             )));
         }
         let mut header = [0; HEADER_BYTES];
@@ -332,7 +332,7 @@ impl<'a> Walk<'a> {
         let size = span * page_bytes;
         if size > NODE_BYTES_MAX {
             return Err(reader.damaged(format_args!(
-                "page {id}: {size} bytes, and {NODE_BYTES_MAX} are read at most"
+                "page {id}: {size} bytes exceeds the limit of {NODE_BYTES_MAX}"
             )));
         }
         let mut bytes = vec![0; size as usize];
@@ -344,7 +344,7 @@ impl<'a> Walk<'a> {
     fn inline_node(&self, name: &[u8], bytes: &[u8]) -> Result<Node, Fault> {
         if bytes.len() < HEADER_BYTES || u16_at(bytes, 8) != FLAG_LEAF {
             return Err(self.reader.damaged(format_args!(
-                "bucket \"{}\" is neither a page nor a leaf of its own",
+                "bucket \"{}\" is neither a page nor an inline leaf",
                 name.escape_ascii()
             )));
         }
@@ -393,7 +393,7 @@ impl<'a> Walk<'a> {
             if *word & bit != 0 {
                 return Err(self
                     .reader
-                    .damaged(format_args!("page {page} is pointed to twice")));
+                    .damaged(format_args!("page {page} is referenced twice")));
             }
             *word |= bit;
         }
@@ -463,7 +463,7 @@ fn read_meta(
 fn damaged(name: &str, what: impl std::fmt::Display) -> Fault {
     Fault::new(
         FaultKind::Corrupted,
-        format!("{name}: {what}; the file is damaged, or it is not a bbolt file."),
+        format!("{name}: {what}; the file is corrupt, or it is not a bbolt file."),
     )
 }
 

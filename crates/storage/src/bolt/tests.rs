@@ -157,7 +157,7 @@ fn a_tree_that_points_to_itself_is_refused() {
     let child = branch * PAGE_BYTES + HEADER_BYTES + ELEMENT_BYTES + 8;
     bytes[child..child + 8].copy_from_slice(&(branch as u64).to_le_bytes());
     let fault = read(&bytes).expect_err("a cycle");
-    assert!(fault.message().contains("pointed to twice"), "{fault}");
+    assert!(fault.message().contains("referenced twice"), "{fault}");
 }
 
 #[test]

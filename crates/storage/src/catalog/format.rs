@@ -200,7 +200,7 @@ impl FrameWriter {
     /// Checks the header of an existing generation.
     pub(super) fn resume(header: &[u8], generation: u64) -> Result<FrameWriter, HeaderError> {
         if header.len() < HEADER_BYTES || header[..8] != MAGIC {
-            return Err(HeaderError::Damaged("it does not begin as a catalog does"));
+            return Err(HeaderError::Damaged("invalid catalog header"));
         }
         if crc32c::crc32c(&header[..28]) != u32_at(header, 28) {
             return Err(HeaderError::Damaged("header checksum mismatch"));
@@ -212,7 +212,7 @@ impl FrameWriter {
         let (expected, writer) = FrameWriter::of_version(generation, version);
         if header[..HEADER_BYTES] != expected {
             return Err(HeaderError::Damaged(
-                "it is the header of another generation",
+                "the header belongs to another generation",
             ));
         }
         Ok(writer)

@@ -237,7 +237,7 @@ impl Catalog {
         let Some(newest) = read::generations(disk, dir)?.newest else {
             return Err(Fault::gap(
                 format_args!("catalog in {}", dir.display()),
-                "there is none",
+                "not found",
             ));
         };
         let path = log_path(dir, newest);

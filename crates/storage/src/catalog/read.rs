@@ -62,9 +62,7 @@ pub(super) fn generations(disk: &dyn Disk, dir: &Path) -> Result<Generations, Fa
     {
         return Err(Fault::gap(
             format_args!("catalog in {}", dir.display()),
-            format_args!(
-                "there is none, but there are segments such as {segment}, which only a catalog makes valid"
-            ),
+            format_args!("not found, but segments such as {segment} exist and require it"),
         ));
     }
     let stray = |name: &String| {
@@ -130,7 +128,7 @@ pub(super) fn read_log(file: &dyn File, path: &Path, generation: u64) -> Result<
     while let Some((payload, writer)) = next_frame(file, &log).map_err(read_failed)? {
         let next = log.end + (HEAD_BYTES + payload.len()) as u64;
         let frame = Frame::decode(payload)
-            .map_err(|_| damaged(path, &log, "the frame has its checksum but does not decode"))?;
+            .map_err(|_| damaged(path, &log, "cannot decode a frame with a valid checksum"))?;
         if frame.clear {
             log.tables = Tables::default();
         }
@@ -155,7 +153,7 @@ pub(super) fn read_log(file: &dyn File, path: &Path, generation: u64) -> Result<
             return Err(damaged(
                 path,
                 &log,
-                "a frame without a commit stands behind commits",
+                "a frame without a commit follows a commit",
             ));
         }
     }
@@ -172,7 +170,7 @@ pub(super) fn read_log(file: &dyn File, path: &Path, generation: u64) -> Result<
         Some(number) => Err(damaged(
             path,
             &log,
-            &format!("checksum mismatch, and frame {number} behind it is sound"),
+            &format!("checksum mismatch, but the later frame {number} is intact"),
         )),
         None => {
             log.last = vec![0; (log.end - last) as usize];

@@ -31,7 +31,7 @@ impl DirLock {
             io::ErrorKind::WouldBlock => Fault::new(
                 FaultKind::Locked,
                 format!(
-                    "data directory {}: used by another process (it holds {}); stop that one, or name another directory.",
+                    "data directory {}: used by another process (it holds {}); stop that process, or use another directory.",
                     dir.display(),
                     path.display()
                 ),

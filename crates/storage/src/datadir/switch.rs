@@ -136,7 +136,7 @@ impl Switch {
         {
             let (data_dir, dir) = (switch.layout.data_dir.display(), dir.display());
             let text = format!(
-                "data directory {data_dir}: the log of this member lies in {dir}; add --wal-dir={dir}"
+                "data directory {data_dir}: this member's WAL is in {dir}; add --wal-dir={dir}"
             );
             return Err(Fault::new(FaultKind::Gap, text));
         }
@@ -244,7 +244,7 @@ impl Switch {
             Err(error) if error.kind() == io::ErrorKind::CrossesDevices => Err(Fault::new(
                 FaultKind::Permission,
                 format!(
-                    "{} lies on a file system of its own; mount that at {} instead, and move the files.",
+                    "{} is on a separate file system; mount that at {} instead, and move the files.",
                     dir.display(),
                     self.layout.data_dir.display()
                 ),

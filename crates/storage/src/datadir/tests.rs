@@ -220,7 +220,7 @@ fn a_member_that_lost_its_log_or_its_store_is_refused() {
     assert!(
         refused
             .to_string()
-            .contains("a log in log/wal, but no member"),
+            .contains("a WAL in log/wal, but no member"),
         "{refused}"
     );
 }
@@ -235,7 +235,7 @@ fn a_log_that_lies_elsewhere_is_found_and_the_flag_is_named() {
     create(&disk, outside.clone());
     for wrong in [&inside, &other] {
         let text = fault(&disk, wrong.clone()).to_string();
-        let wanted = "the log of this member lies in /log/wal; start it with --wal-dir=/log/wal";
+        let wanted = "this member's WAL is in /log/wal; start it with --wal-dir=/log/wal";
         assert!(text.ends_with(wanted), "{text}");
     }
     assert_eq!(acquire(&disk, outside).unwrap().state(), State::Member);
@@ -244,7 +244,7 @@ fn a_log_that_lies_elsewhere_is_found_and_the_flag_is_named() {
     create(&disk, inside.clone());
     let text = fault(&disk, other).to_string();
     assert!(
-        text.contains("lies inside, in /data/member/wal") && text.contains("without --wal-dir"),
+        text.contains("WAL is in /data/member/wal, not in") && text.contains("without --wal-dir"),
         "{text}"
     );
     assert_eq!(acquire(&disk, inside).unwrap().state(), State::Member);

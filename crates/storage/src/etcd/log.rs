@@ -86,7 +86,7 @@ impl Log {
             log.read_file(file, &mut crc)?;
         }
         if log.identity.member_id == 0 {
-            return Err(damaged(dir, "the log names no member"));
+            return Err(damaged(dir, "the WAL has no member ID"));
         }
         Ok(Some(log))
     }
@@ -99,7 +99,7 @@ impl Log {
         if self.base > index {
             let (dir, first) = (disk::parent_of(&self.files[0].0).display(), self.base + 1);
             let text = format!(
-                "the log in {dir} begins with entry {first}, and the newest snapshot that can be used ends at {index}"
+                "the WAL in {dir} begins with entry {first}, but the newest usable snapshot ends at {index}"
             );
             return Err(Fault::new(FaultKind::Gap, text));
         }
@@ -163,8 +163,8 @@ impl Log {
             let (bytes, padded) = match frames.next().map_err(failed)? {
                 Frame::End => return Ok(()),
                 Frame::Cut if is_last => break,
-                Frame::Cut => return Err(wrong("a record ends behind the file")),
-                Frame::TooLong => return Err(wrong("the length of a record is wrong")),
+                Frame::Cut => return Err(wrong("a record is truncated")),
+                Frame::TooLong => return Err(wrong("invalid record length")),
                 Frame::Whole { bytes, padded } => (bytes, padded),
             };
             let record = Record::decode(padded.slice(..bytes)).ok();
@@ -172,7 +172,7 @@ impl Log {
                 if is_last && has_empty_sector(offset + FRAME_HEAD_BYTES, &padded) {
                     break;
                 }
-                return Err(wrong("the checksum of a record is wrong"));
+                return Err(wrong("record checksum mismatch"));
             };
             let place = Place {
                 term: 0,
@@ -199,7 +199,7 @@ impl Log {
                     member_id: found.node_id(),
                 };
                 if self.identity.member_id != 0 && self.identity != found {
-                    return Err("the file belongs to another member than those before".to_owned());
+                    return Err("the member ID differs from that of the preceding files".to_owned());
                 }
                 self.identity = found;
             }
@@ -224,7 +224,7 @@ impl Log {
                 }
                 self.snapshots.push(snapshot);
             }
-            other => return Err(format!("records of type {other} are unknown")),
+            other => return Err(format!("unknown record type {other}")),
         }
         Ok(())
     }
@@ -258,7 +258,7 @@ fn files_in(disk: &dyn Disk, dir: &Path) -> Result<Vec<Opened>, Fault> {
         };
         let path = dir.join(name);
         if before.is_some_and(|before: u64| before.checked_add(1) != Some(sequence)) {
-            let text = format!("the file of the log before {} is missing", path.display());
+            let text = format!("the WAL file before {} is missing", path.display());
             return Err(Fault::new(FaultKind::Gap, text));
         }
         before = Some(sequence);

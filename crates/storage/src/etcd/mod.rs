@@ -96,6 +96,6 @@ fn unreadable(path: &Path, error: &io::Error) -> Fault {
 }
 
 fn damaged(path: &Path, what: impl Display) -> Fault {
-    let text = format!("{} is damaged: {what}", path.display());
+    let text = format!("{} is corrupt: {what}", path.display());
     Fault::new(FaultKind::Corrupted, text)
 }

@@ -55,7 +55,7 @@ pub(super) fn decode(bytes: Bytes) -> Result<Snapshot, String> {
     let file = snappb::Snapshot::decode(bytes).map_err(|why| why.to_string())?;
     let data = file.data.clone().unwrap_or_default();
     if data.is_empty() || crc32c::crc32c(&data) != file.crc() {
-        return Err("the checksum is wrong".to_owned());
+        return Err("checksum mismatch".to_owned());
     }
     Snapshot::decode(data).map_err(|why| why.to_string())
 }

@@ -405,5 +405,5 @@ pub(super) fn decode_meta(
     record: &super::Record,
 ) -> Result<KeyMeta, Fault> {
     KeyMeta::decode(record.kv.clone())
-        .map_err(|_| segment.damaged(offset, record.revision, "the record is no key-value"))
+        .map_err(|_| segment.damaged(offset, record.revision, "invalid key-value record"))
 }

@@ -124,7 +124,7 @@ pub(super) fn decode_header(bytes: &[u8], expected: SegmentId) -> Result<Header,
         return Err(HeaderError::Damaged("the file is shorter than a header"));
     }
     if bytes[..8] != HEADER_MAGIC {
-        return Err(HeaderError::Damaged("it does not begin as a segment does"));
+        return Err(HeaderError::Damaged("invalid segment header"));
     }
     let seed = crc32c::crc32c(&bytes[..28]);
     if u32_at(bytes, 28) != seed {
@@ -198,11 +198,11 @@ pub(super) fn decode_record(
     offset: u64,
 ) -> Result<RecordHead, &'static str> {
     if bytes.len() < RECORD_HEADER_BYTES {
-        return Err("a record header is cut short");
+        return Err("a record header is truncated");
     }
     let payload_bytes = u32_at(bytes, 4) as usize;
     if payload_bytes > PAYLOAD_BYTES_MAX || bytes.len() - RECORD_HEADER_BYTES < payload_bytes {
-        return Err("a record claims more bytes than there are");
+        return Err("a record length exceeds the available data");
     }
     let checksum = record_crc(seed, offset, &bytes[4..RECORD_HEADER_BYTES + payload_bytes]);
     planted!(DamageIsServed: checksum = u32_at(bytes, 0));
@@ -389,7 +389,7 @@ pub(super) fn decode_footer(
 ) -> Result<Frames, &'static str> {
     let is_first = header.version == VERSION_FIRST;
     if footer_bytes(bytes) != Some(bytes.len() as u64) {
-        return Err("there is no whole footer where one must be");
+        return Err("the footer is missing or truncated");
     }
     if footer_crc(header.seed, bytes) != u32_at(bytes, 12) {
         return Err("footer checksum mismatch");
@@ -454,7 +454,7 @@ pub(super) fn decode_footer(
     let mut frames = Vec::new();
     while at.at < bytes.len() {
         if is_first {
-            return Err("the footer has bytes behind its last entry");
+            return Err("the footer has trailing bytes");
         }
         frames.push((at.varint()?, at.varint()?));
     }
@@ -475,7 +475,7 @@ impl<'a> Cursor<'a> {
         let byte = *self
             .bytes
             .get(self.at)
-            .ok_or("a footer entry is cut short")?;
+            .ok_or("a footer entry is truncated")?;
         self.at += 1;
         Ok(byte)
     }
@@ -484,8 +484,8 @@ impl<'a> Cursor<'a> {
         let mut rest = &self.bytes[self.at..];
         // A number has at most ten bytes.
         let why = match rest.len() {
-            ..10 => "a footer entry is cut short",
-            _ => "a footer entry has an endless number",
+            ..10 => "a footer entry is truncated",
+            _ => "a footer entry has an overlong varint",
         };
         let value = decode_varint(&mut rest).map_err(|_| why)?;
         self.at = self.bytes.len() - rest.len();
@@ -495,7 +495,7 @@ impl<'a> Cursor<'a> {
     fn take(&mut self, count: u64) -> Result<&'a [u8], &'static str> {
         let rest = &self.bytes[self.at..];
         if count > rest.len() as u64 {
-            return Err("a footer entry is cut short");
+            return Err("a footer entry is truncated");
         }
         self.at += count as usize;
         Ok(&rest[..count as usize])

@@ -167,8 +167,8 @@ pub(super) fn check_salt(segment: &Segment, salt: u32) -> Result<(), Fault> {
     Err(Fault::new(
         FaultKind::Identity,
         format!(
-            "segment {}: belongs to a member whose id ends in {:08x}, the log to one whose id ends in {salt:08x}; name the data directory \
-             and the log directory (--wal-dir) of one member.",
+            "segment {}: belongs to a member whose ID ends in {:08x}, the WAL to one whose ID \
+             ends in {salt:08x}; use the data directory and --wal-dir of the same member.",
             segment.path().display(),
             segment.header.salt,
         ),
@@ -193,7 +193,7 @@ fn check_ends(dir: &Path, ends: &[SegmentEnd]) -> Result<(), Fault> {
     }
     Err(Fault::corrupted(
         format_args!("catalog of {}", dir.display()),
-        "the list of segments contradicts itself",
+        "the segment list is inconsistent",
     ))
 }
 
@@ -250,7 +250,7 @@ impl Reader {
         }
         let mut reader = Reader::of(&segment.shared, segment.file.clone(), &end)?;
         if reader.segment.header != segment.header {
-            return Err(segment.damaged(0, Revision::default(), "it has another header"));
+            return Err(segment.damaged(0, Revision::default(), "header mismatch"));
         }
         match end.sealed {
             true => reader.read_sealed(None, &mut |_, _| {}),
@@ -264,7 +264,7 @@ impl Reader {
             std::io::ErrorKind::NotFound => Fault::gap(
                 format_args!("segment {}", path.display()),
                 format_args!(
-                    "the catalog names it with {} records in {} bytes, but there is no such file",
+                    "the catalog lists it with {} records in {} bytes, but there is no such file",
                     end.records, end.end
                 ),
             ),
@@ -285,7 +285,7 @@ impl Reader {
             }
             HeaderError::Other(other) => Fault::corrupted(
                 &object,
-                format_args!("the file is in truth {}", other.file_name()),
+                format_args!("the file is actually {}", other.file_name()),
             ),
         })?;
         let length = file.len().map_err(read_failed)?;
@@ -293,7 +293,7 @@ impl Reader {
             return Err(Fault::corrupted(
                 &object,
                 format_args!(
-                    "the file has {length} bytes where the catalog names {} records in {}",
+                    "the file has {length} bytes where the catalog lists {} records in {}",
                     end.records, end.end
                 ),
             ));
@@ -322,7 +322,7 @@ impl Reader {
             .saturating_sub(self.end.end);
         let bytes = format::footer_bytes(&header[..got]).filter(|bytes| *bytes <= room);
         let Some(bytes) = bytes else {
-            return Err(self.damaged_footer("there is no whole footer where one must be"));
+            return Err(self.damaged_footer("the footer is missing or truncated"));
         };
         let mut footer = vec![0; bytes as usize];
         disk::read_exact_at(&**file, self.end.end, &mut footer).map_err(read_failed)?;
@@ -352,7 +352,7 @@ impl Reader {
         let ends = frames.end().unwrap_or((self.end.end, self.end.end));
         let records = builder.next_ordinal();
         if !ordered || records != self.end.records || ends != (builder.end(), self.end.end) {
-            return Err(self.damaged_footer("it describes other records than the catalog names"));
+            return Err(self.damaged_footer("its records do not match the catalog"));
         }
         blocks.extend((!builder.is_empty()).then(|| builder.finish(None)));
         (self.segment.blocks, self.segment.frames) = (blocks, frames);
@@ -401,7 +401,7 @@ impl Reader {
             return Err(Fault::corrupted(
                 format_args!("segment {}", segment.path().display()),
                 format_args!(
-                    "{records} records in {} bytes where the catalog names {}",
+                    "{records} records in {} bytes where the catalog lists {}",
                     self.end.end, self.end.records
                 ),
             ));

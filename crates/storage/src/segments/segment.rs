@@ -188,11 +188,7 @@ impl Segment {
                 || head.tombstone != tombstone
                 || head.record_bytes() != end - start
             {
-                return Err(self.damaged(
-                    offset,
-                    revision,
-                    "the record is not the one the footer names",
-                ));
+                return Err(self.damaged(offset, revision, "the record does not match the footer"));
             }
         }
         Ok(Record {
@@ -235,9 +231,9 @@ impl Segment {
             Err(error) => error,
         };
         let what = match error.kind() {
-            ErrorKind::UnexpectedEof => "the file ends before the record does",
-            ErrorKind::InvalidData => "a compressed frame does not unpack",
-            ErrorKind::NotFound => "the file is gone, with the record",
+            ErrorKind::UnexpectedEof => "the record is truncated",
+            ErrorKind::InvalidData => "cannot decompress a frame",
+            ErrorKind::NotFound => "the file is missing for the record",
             _ => {
                 let path = self.path().display();
                 let object = format_args!("segment {path} at byte {offset} (revision {revision})");
@@ -252,9 +248,9 @@ impl Segment {
         Fault::new(
             FaultKind::Corrupted,
             format!(
-                "segment {}: {what} at byte {offset} (revision {revision}); nothing of it was served and the member stops. If other members \
-                 are down, start them and then this one: it repairs itself. Otherwise replace it with `quorate rejoin --set-aside`, or \
-                 restore from a snapshot or with `quorate backup restore`.",
+                "segment {}: {what} at byte {offset} (revision {revision}); no corrupt data was served, and the member \
+                 stops. If other members are down, start them and then this one: it repairs itself. Otherwise replace \
+                 it with `quorate rejoin --set-aside`, or restore from a snapshot or with `quorate backup restore`.",
                 self.path().display()
             ),
         )

@@ -585,7 +585,7 @@ fn missing_short_and_foreign_files_are_named() {
     assert!(
         swapped
             .message()
-            .contains("the file is in truth seg-0000000000000002"),
+            .contains("the file is actually seg-0000000000000002"),
         "{swapped}"
     );
     let twice: Vec<SegmentEnd> = ends.iter().chain(&ends).copied().collect();

@@ -125,7 +125,7 @@ fn verify_by_walking(reader: &Reader, verified: &mut Verified) {
         }
         if offset == begin {
             return verified.damage.push(reader.damaged_record(
-                "a record claims more bytes than there are",
+                "a record length exceeds the available data",
                 offset,
                 ordinal,
                 last,

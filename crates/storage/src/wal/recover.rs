@@ -138,7 +138,7 @@ pub(super) fn identity(disk: &dyn Disk, dir: &Path) -> Result<Identity, Fault> {
         Ok(Scanner::new(name, file)?.first_record()?.identity)
     });
     match openings.next() {
-        None => Err(Fault::gap(dir.display(), "the log has no segment")),
+        None => Err(Fault::gap(dir.display(), "the WAL has no segment")),
         // A repair needs the identity of a damaged log.
         Some(Err(fault)) if Fault::is_damage(&fault) => openings.find_map(Result::ok).ok_or(fault),
         Some(newest) => newest,
@@ -173,7 +173,7 @@ pub(super) fn scan(disk: &dyn Disk, dir: &Path) -> Result<Scanned, Fault> {
         segments.push(segment);
     }
     let Some(first) = segments.first() else {
-        return Err(Fault::gap(dir.display(), "the log has no segment"));
+        return Err(Fault::gap(dir.display(), "the WAL has no segment"));
     };
     let identity = first.opening.identity;
     let recovered = log.finish(&display(&first.name), identity, tail, files.ignored)?;
@@ -214,7 +214,7 @@ fn list(disk: &dyn Disk, dir: &Path) -> Result<Files, Fault> {
         if before == after {
             return Err(Fault::corrupted(
                 dir.display(),
-                format!("{before_name} and {after_name} claim the same place in the log"),
+                format!("{before_name} and {after_name} claim the same WAL position"),
             ));
         }
         if before.checked_add(1) != Some(*after) {
@@ -222,7 +222,7 @@ fn list(disk: &dyn Disk, dir: &Path) -> Result<Files, Fault> {
             return Err(Fault::gap(
                 dir.display(),
                 format!(
-                    "the log segment {missing}-*.wal between {before_name} and {after_name} is missing"
+                    "WAL segment {missing}-*.wal between {before_name} and {after_name} is missing"
                 ),
             ));
         }
@@ -245,7 +245,7 @@ fn check_opening(
         let says = super::segment::segment_name(opening.sequence, opening.first_index);
         return Err(Fault::corrupted(
             display(name),
-            format!("the file says it is {says}; it was renamed or copied"),
+            format!("its header identifies it as {says}; it was renamed or copied"),
         ));
     }
     let (Some(first), Some(before)) = (first, before) else {
@@ -371,8 +371,8 @@ impl<'a> Scanner<'a> {
             return Fault::new(
                 FaultKind::Format,
                 format!(
-                    "{}: looks like a log of etcd, which is not read here; start this member with an empty data directory and let \
-                     it join the cluster, or restore from a snapshot.",
+                    "{}: looks like an etcd WAL, which cannot be used here; start this member with \
+                     an empty data directory and let it join the cluster, or restore from a snapshot.",
                     display(self.name)
                 ),
             );
@@ -396,7 +396,7 @@ impl<'a> Scanner<'a> {
                 (_, Some(Kind::HardState)) => log.hard_state(payload),
                 (_, Some(Kind::Marker)) => log.marker(payload),
                 (_, Some(Kind::Entries)) => log.entries(payload),
-                _ => Err("a header in the middle".to_string()),
+                _ => Err("unexpected header".to_string()),
             };
             if let Err(why) = fits {
                 let detail = format!("{why} {}", place(at, records, log.last_index));
@@ -476,7 +476,7 @@ impl<'a> Scanner<'a> {
         let header_bytes = HEADER_BYTES as u64;
         match bad.filter(|bad| bad.is_plausible(tag) && bad.previous == segment.chain.previous) {
             Some(bad) if in_one_sector(bad.record_bytes()) => {
-                return damage("the record lies in one sector and cannot be torn");
+                return damage("the record is within one sector and cannot be torn");
             }
             Some(bad)
                 if segment.opening.zeroed
@@ -490,7 +490,7 @@ impl<'a> Scanner<'a> {
                 return damage("the record's header was written and is not readable");
             }
             None if bad.is_some_and(|bad| bad.tag == tag) && in_one_sector(header_bytes) => {
-                return damage("the record's header lies in one sector and cannot be torn");
+                return damage("the record's header is within one sector and cannot be torn");
             }
             _ => {}
         }
@@ -498,7 +498,7 @@ impl<'a> Scanner<'a> {
             Found::Proof(at) => damage(&format!(
                 "the record at byte {at} says that this one had been synced"
             )),
-            Found::TooMuch => damage("what follows cannot be told apart from records"),
+            Found::TooMuch => damage("the following bytes may contain records"),
             Found::Remains => Ok(Tail::Torn {
                 segment: segment.name.clone(),
                 byte: segment.end,
@@ -635,7 +635,7 @@ impl Log {
         let state = record::decode_hard_state(payload).ok_or("unreadable hard state")?;
         if state.term() < self.hard_state.term() {
             return Err(format!(
-                "term falls from {} to {}",
+                "term drops from {} to {}",
                 self.hard_state.term(),
                 state.term()
             ));

@@ -109,7 +109,7 @@ impl Wal {
                     return Err(Fault::new(
                         FaultKind::Identity,
                         format!(
-                            "{}: holds a log already ({name}); a new one needs an empty directory.",
+                            "{}: already has a WAL ({name}); a new one needs an empty directory.",
                             dir.display()
                         ),
                     ));

@@ -123,8 +123,8 @@ impl Contents {
         }
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|why| match why {
             _ if is_encrypted(key) => format!(
-                "{0}: the key is encrypted, and a server that starts by itself has no password for it: write it without \
-                 one (openssl pkey -in {0} -out NEW_FILE) and protect the file by its permissions",
+                "{0}: the key is encrypted, which is not supported: decrypt it (openssl pkey -in \
+                 {0} -out NEW_FILE) and restrict the file's permissions",
                 key_path.display()
             ),
             pem::Error::NoItemsFound => missing(key_path, key, "key"),
@@ -141,7 +141,7 @@ impl Contents {
         let found = certificates(path, bytes)?;
         if found.is_empty() {
             return Err(format!(
-                "{}: the file contains no certificate; it must contain the certificates of the authorities as PEM",
+                "{}: the file contains no certificate; expected CA certificates in PEM format",
                 path.display()
             ));
         }
@@ -201,15 +201,15 @@ fn has(bytes: &[u8], text: &str) -> bool {
 fn missing(path: &Path, bytes: &[u8], wanted: &str) -> String {
     let path = path.display();
     let why = if has(bytes, "-----BEGIN CERTIFICATE-----") {
-        "it holds a certificate: are the files of certificate and key swapped?"
+        "it contains a certificate: are the certificate and key files swapped?"
     } else if has(bytes, "PRIVATE KEY-----") {
-        "it holds a key: are the files of certificate and key swapped?"
+        "it contains a key: are the certificate and key files swapped?"
     } else if bytes.is_empty() {
         "the file is empty"
     } else if bytes[0] == 0x30 {
         "it looks like DER: convert it (openssl x509 or openssl pkey, with -inform DER)"
     } else {
-        "the file needs a section that begins with -----BEGIN"
+        "expected a PEM block starting with -----BEGIN"
     };
     format!("{path}: tls: failed to find any PEM data in {wanted} input: {why}")
 }
@@ -227,7 +227,7 @@ fn damaged(path: &Path, why: &pem::Error) -> String {
     let path = path.display();
     match why {
         pem::Error::MissingSectionEnd { .. } => {
-            format!("{path}: a section has no line -----END: is the file cut short?")
+            format!("{path}: a PEM block has no -----END line: is the file truncated?")
         }
         why => format!("{path}: {why}"),
     }

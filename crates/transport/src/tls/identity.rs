@@ -262,7 +262,7 @@ impl TlsIdentity {
                 self.counts.reloads.inc();
                 tracing::info!(
                     side = self.terms.role.name(),
-                    "TLS files have changed; new connections use what they hold now"
+                    "reloaded the TLS files; new connections use them"
                 );
             }
             Err(why) => {
@@ -292,8 +292,8 @@ impl TlsIdentity {
         tracing::warn!(
             side = self.terms.role.name(),
             error = why,
-            "TLS files have changed and cannot be used; connections go on with the old ones until the files are repaired, \
-             which needs no restart"
+            "cannot reload the TLS files; using the old ones until the files are fixed (no \
+             restart needed)"
         );
     }
 
@@ -324,13 +324,13 @@ impl TlsIdentity {
     fn about_end(&self, kind: Kind, is_past: bool) -> &'static str {
         match (kind, is_past) {
             (Kind::Revoked, _) => {
-                "the revocation list should have been replaced by now; it still counts: put the next one in its place"
+                "the revocation list is past its next update, but still enforced: replace it"
             }
             (Kind::Authorities, false) => {
-                "a trusted CA certificate expires soon: add its successor to the file, which needs no restart"
+                "a trusted CA certificate expires soon: add its successor to the file (no restart needed)"
             }
             (Kind::Authorities, true) => {
-                "a trusted CA certificate has expired, and what it signed is refused: put its successor into the file"
+                "a trusted CA certificate has expired, and certificates signed by it are rejected: add its successor to the file"
             }
             (_, false) if self.terms.is_self_signed => {
                 "the generated certificate expires soon: remove it and its key, and restart"
@@ -338,11 +338,9 @@ impl TlsIdentity {
             (_, true) if self.terms.is_self_signed => {
                 "the generated certificate has expired: remove it and its key, and restart"
             }
-            (_, false) => {
-                "a certificate expires soon: replace it and its key, which needs no restart"
-            }
+            (_, false) => "a certificate expires soon: replace it and its key (no restart needed)",
             (_, true) => {
-                "a certificate has expired, and others refuse it: replace it and its key, which needs no restart"
+                "a certificate has expired and will be rejected: replace it and its key (no restart needed)"
             }
         }
     }

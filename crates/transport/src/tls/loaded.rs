@@ -209,8 +209,8 @@ fn certified(
             _ => Kind::Key,
         };
         format!(
-            "{}: the key is of a kind that is not supported: make one with RSA (2048 to 8192 bits), ECDSA (P-256, P-384, \
-             P-521) or Ed25519",
+            "{}: unsupported key type: use RSA (2048 to 8192 bits), ECDSA (P-256, P-384, P-521) \
+             or Ed25519",
             contents.path(key)
         )
     })?;

@@ -61,7 +61,7 @@ impl Offer {
         };
         if !provider.cipher_suites.iter().any(is_usable) {
             return Err(format!(
-                "none of --cipher-suites {} is offered here, and --tls-max-version leaves nothing else: add one of {}",
+                "none of --cipher-suites {} is supported, and --tls-max-version rules out TLS 1.3: add one of {}",
                 suites.join(","),
                 offered().join(", ")
             ));

@@ -428,12 +428,12 @@ fn what_is_wrong_with_a_file_is_told_with_its_name() {
         (
             "cert",
             good[1].1.clone(),
-            "files of certificate and key swapped",
+            "certificate and key files swapped",
         ),
         (
             "key",
             good[0].1.clone(),
-            "files of certificate and key swapped",
+            "certificate and key files swapped",
         ),
         (
             "key",
@@ -449,7 +449,11 @@ fn what_is_wrong_with_a_file_is_told_with_its_name() {
         ),
         ("cert", cut(&good[0].1), "cert: "),
         ("key", cut(&good[1].1), "key: "),
-        ("ca", cut(&good[2].1), "ca: a section has no line -----END"),
+        (
+            "ca",
+            cut(&good[2].1),
+            "ca: a PEM block has no -----END line",
+        ),
         (
             "ca",
             "remark".to_owned(),

@@ -166,7 +166,7 @@ pub fn of_this_system() -> Result<Roots, String> {
     if roots.subjects().is_empty() {
         let why: Vec<_> = found.errors.iter().map(ToString::to_string).collect();
         return Err(format!(
-            "no trusted CA is given, and this system has none ({})",
+            "no trusted CA is set, and this system has none ({})",
             why.join("; ")
         ));
     }

@@ -19,6 +19,6 @@ fn panics(lines: &mut Lines, now: &Now) {
 
 #[rustfmt::skip]
 pub(super) const TABLE: &[Row] = &[
-    row("quorate_feature_panics_total", "counter", "Panics in backups, the console, services (DNS and the catalog) or tracing. The member has kept running.",
+    row("quorate_feature_panics_total", "counter", "Total number of recovered panics in backups, the console, service discovery or tracing.",
         panics),
 ];

@@ -6,14 +6,14 @@ use super::{Lines, Now, Row, row};
 
 #[rustfmt::skip]
 pub(super) const TABLE: &[Row] = &[
-    row("etcd_network_tls_files_stale", "gauge", "Whether older TLS files are in use because those on disk cannot be used.",
+    row("etcd_network_tls_files_stale", "gauge", "Whether previously loaded TLS files are still in use because reloading failed (1) or not (0).",
         |lines, now| each(now, |side| lines.put(&[("side", side.role().name())], side.counts.is_stale.get()))),
-    row("etcd_network_tls_handshakes_total", "counter", "Incoming TLS connections, by the result of their handshake.", handshakes),
-    row("etcd_network_tls_not_after_timestamp_seconds", "gauge", "When a certificate expires, or a revocation list should be replaced; of several in a file the first.",
+    row("etcd_network_tls_handshakes_total", "counter", "Total number of incoming TLS handshakes, by result.", handshakes),
+    row("etcd_network_tls_not_after_timestamp_seconds", "gauge", "Unix time at which a certificate expires or a CRL is due for update; the earliest in each file.",
         |lines, now| each(now, |side| for (kind, end) in side.ends() {
             lines.put(&[("side", side.role().name()), ("kind", kind)], end);
         })),
-    row("etcd_network_tls_reloads_total", "counter", "Changes of TLS files, by whether the new ones can be used.", reloads),
+    row("etcd_network_tls_reloads_total", "counter", "Total number of TLS file reloads, by result.", reloads),
 ];
 
 fn each(now: &Now, mut write: impl FnMut(&TlsIdentity)) {

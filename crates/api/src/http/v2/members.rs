@@ -211,7 +211,7 @@ fn read_urls(context: &RequestContext<'_>) -> Result<Vec<String>, Box<Response<B
 fn urls_in(body: &Bytes) -> Result<Vec<String>, String> {
     let object: Map<String, Value> =
         serde_json::from_slice(body).map_err(|error| error.to_string())?;
-    let wrong = |_| "\"peerURLs\" is not a list of texts".to_owned();
+    let wrong = |_| "\"peerURLs\" is not a string array".to_owned();
     let urls = list(&object, "peerURLs")
         .map_err(wrong)?
         .unwrap_or_default();

@@ -119,11 +119,11 @@ fn need_known(method: &HttpMethod, query: &Query) -> Result<(), Error> {
             }
             (&HttpMethod::GET | &HttpMethod::HEAD, "rev") | (&HttpMethod::PUT, "lease") => continue,
             (_, "prefix") | (&HttpMethod::GET, "watch") => {
-                format!("{name} stands alone, or is true")
+                format!("{name} must have no value, or be true")
             }
-            (_, "watch") => "only GET watches".to_owned(),
+            (_, "watch") => "watch requires GET".to_owned(),
             (&HttpMethod::PUT, "ttl") => {
-                "a key ends with its lease: grant one, and give its id as ?lease=".to_owned()
+                "keys expire through leases: grant one, and pass its ID as ?lease=".to_owned()
             }
             _ => format!("unknown parameter: {name}"),
         };
@@ -194,14 +194,14 @@ impl TextRequest<'_> {
         body: &mut Option<Incoming>,
     ) -> Result<Response<Body>, Error> {
         if !self.range_end.is_empty() {
-            let why = "a value is for one key, and not for a prefix";
+            let why = "PUT takes a single key, not a prefix";
             return Err(Error::new(Code::InvalidArgument, why));
         }
         let lease = match query.get("lease") {
             "" => 0,
             id => lease(id).ok_or_else(|| {
                 let why = format!(
-                    "{id:?} is no id of a lease, as /v3/lease/grant shows it; put 0x before one of etcdctl"
+                    "invalid lease ID {id:?}: use the ID from /v3/lease/grant, or prefix one from etcdctl with 0x"
                 );
                 Error::new(Code::InvalidArgument, why)
             })?,
@@ -354,7 +354,7 @@ fn revision(text: &str) -> Result<i64, Error> {
         return Ok(0);
     }
     let number = text.parse().ok().filter(|number| *number >= 0);
-    let wrong = || Error::new(Code::InvalidArgument, format!("{text:?} is no revision"));
+    let wrong = || Error::new(Code::InvalidArgument, format!("invalid revision {text:?}"));
     number.ok_or_else(wrong)
 }
 

@@ -133,7 +133,7 @@ async fn a_thread_that_cannot_be_started_is_an_error_whichever_it_is() {
         stream_with(one, source(), Default::default(), permit().await).expect("the first thread");
     let (messages, failed) = read(pieces).await;
     assert_eq!(messages, []);
-    assert!(failed.is_some_and(|status| status.message().contains("no thread")));
+    assert!(failed.is_some_and(|status| status.message().contains("cannot spawn")));
 }
 
 #[tokio::test]

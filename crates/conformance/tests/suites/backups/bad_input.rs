@@ -69,7 +69,7 @@ fn a_restored_cluster_that_has_lost_its_base_is_not_passed_over() {
     );
     place.refuses(
         &["restore", "--dry-run"],
-        "--line 1 takes the history before",
+        "--line 1 restores the earlier history",
     );
     assert_eq!(place.restored_keys(&["--line", "1"]), "a 1 b 1 c 1 d 1");
 }
@@ -95,7 +95,7 @@ fn damage_is_named_with_the_last_good_point_and_a_copy_makes_up_for_it() {
     for (content, cause) in [
         (Some(&bytes[..9]), "9 bytes instead of"),
         (Some(&flipped), "checksum"),
-        (None, "hole"),
+        (None, "a gap"),
     ] {
         content
             .map_or_else(|| fs::remove_file(&piece), |bytes| fs::write(&piece, bytes))
@@ -124,7 +124,7 @@ fn damage_is_named_with_the_last_good_point_and_a_copy_makes_up_for_it() {
     place.refuses(&["list"], "CORRUPT");
     place.refuses(
         &["list", "--from", &copy],
-        "backups is corrupt: the log has a hole",
+        "backups is corrupt: the log has a gap",
     );
     assert_eq!(place.restored_keys(&["--from", &copy]), "a 1 b 1 c 1 d 1");
     place.refuses(&["verify", "--from", &place.url], "no copy makes up for it");
@@ -146,7 +146,7 @@ fn a_point_that_is_not_there_and_a_directory_in_use_are_refused() {
         ("--at", "2026-03-29 02:30", "does not exist"),
         ("--at", "lunch", "invalid time"),
         ("--revision", "6", "the newest is"),
-        ("--line", "2", "no line 2"),
+        ("--line", "2", "no timeline 2"),
         ("--snapshot", "-", "standard output"),
         ("--data-dir", "~/data", "$HOME"),
     ] {
@@ -155,7 +155,7 @@ fn a_point_that_is_not_there_and_a_directory_in_use_are_refused() {
     fs::create_dir_all(place.path("disk/lost+found")).expect("a new disk");
     place.ok(&["restore", "--data-dir", &place.path("disk")]);
     let (stranger, files) = (place.launch().start(), place.files(""));
-    until_logged(&stranger, "this place has the backups of cluster");
+    until_logged(&stranger, "this repository has the backups of cluster");
     ok(place.ctl(&stranger).run(&["put", "own", "1"]));
     place.refuses(
         &["restore", "--data-dir", text(stranger.data_dir())],
@@ -169,7 +169,7 @@ fn a_point_that_is_not_there_and_a_directory_in_use_are_refused() {
     until_stored(other.launch().start().socket());
     place.refuses(&["list", "--from", &other.url], "two clusters");
     place.url = text(place.dir.path()).to_owned();
-    place.refuses(&["list"], "in its folder \"backups\"");
+    place.refuses(&["list"], "one under \"backups\"");
 }
 
 #[test]
@@ -181,7 +181,7 @@ fn mistakes_in_the_options_stop_the_start_and_show_no_secret() {
             "s3://id:TOP-SECRET@bucket",
             "AWS_ACCESS_KEY_ID",
         ),
-        ("ETCD_BACKUP_URL", "backups", "whole path"),
+        ("ETCD_BACKUP_URL", "backups", "absolute path"),
         (
             "ETCD_BACKUP_RECIPIENTS",
             "AGE-SECRET-KEY-1TOP-SECRET",
@@ -204,10 +204,10 @@ fn a_store_that_comes_back_gets_what_it_has_missed() {
     let (mount, away) = (place.path("mount"), place.path("away"));
     place.url = format!("{mount}/backups");
     let server = place.launch().start();
-    until_logged(&server, "create or mount the folder above it");
+    until_logged(&server, "create or mount its parent directory");
     fs::create_dir(&mount).expect("a folder");
     put(&place, &server, "a", "1");
-    until_logged(&server, "found it right");
+    until_logged(&server, "latest backup passed");
     fs::rename(&mount, &away).expect("it goes");
     fs::create_dir(&mount).expect("what is left of a mount");
     let failures = || metric(server.socket(), "quorate_backup_failures_total");
@@ -246,7 +246,7 @@ fn a_member_notices_at_its_next_upload_that_its_folder_was_emptied() {
         .with_file_name("");
     fs::rename(line, place.path("away")).expect("it goes");
     ok(place.ctl(&server).run(&["put", "b", "2"]));
-    until_logged(&server, "found damage in the backups");
+    until_logged(&server, "found corruption in the backups");
     until_stored(server.socket());
     assert_eq!(place.restored_keys(&[]), "a 1 b 2");
 }
@@ -255,10 +255,10 @@ fn a_member_notices_at_its_next_upload_that_its_folder_was_emptied() {
 fn a_member_finds_damage_and_stores_a_new_base() {
     let place = Place::folder();
     let server = place.launch().flags(["--backup-interval", "2s"]).start();
-    until_logged(&server, "found it right");
+    until_logged(&server, "latest backup passed");
     let part = place.files("part").pop().expect("a part");
     fs::write(&part, vec![0; fs::read(&part).expect("a file").len()]).expect("the damage");
-    until_logged(&server, "its checksum is wrong");
+    until_logged(&server, "checksum mismatch");
     wait::until(LIMIT, "sound backups", || place.run(&["verify"]).code == 0);
     assert_eq!(metric(server.socket(), "quorate_backup_damages_total"), 1);
     put(&place, &server, "a", "1");
@@ -291,7 +291,7 @@ fn a_restore_that_is_killed_or_meets_a_full_disk_leaves_no_member() {
     });
     let ended = Launch::new(&place.quorate).data_dir(&dir).run_to_end();
     assert!(
-        ended.output.contains("a restore into it has not ended"),
+        ended.output.contains("a restore into it has not finished"),
         "{}",
         ended.output
     );

@@ -248,7 +248,7 @@ fn check_config_finds_the_credentials_in_its_file_and_asks_no_server() {
             .output();
         Answer::from(done.expect("the tool starts"))
     };
-    assert!(format!("{:?}", check(&lines)).contains("there are no credentials"));
+    assert!(format!("{:?}", check(&lines)).contains("no credentials found"));
     lines.extend(
         place
             .variables

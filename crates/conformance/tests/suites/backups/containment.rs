@@ -72,7 +72,7 @@ fn credentials_that_make_the_library_panic_only_fail_the_backups() {
         wait::until(LIMIT, "a second attempt", || {
             metric(server.socket(), PANICS) >= 2
         });
-        until_logged(&server, "backups fail");
+        until_logged(&server, "backups are failing");
         ok(place.ctl(&server).run(&["put", "a", "1"]));
         assert!(server.is_running());
         let answer = place.run(&["list"]);
@@ -163,7 +163,7 @@ fn a_bucket_that_refuses_deletions_is_listed_in_little_memory() {
     is_full.get_or_init(|| ());
     server.start_again().expect("it starts");
     wait::until(3 * LIMIT, "a refused deletion", || {
-        server.log().contains("can't be removed")
+        server.log().contains("cannot delete old objects")
     });
     let grown_mib = server.peak_kib().saturating_sub(before) >> 10;
     assert!(grown_mib < 32, "{grown_mib} MiB");

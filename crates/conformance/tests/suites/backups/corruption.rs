@@ -106,7 +106,7 @@ fn a_corrupt_record_fails_the_base_but_neither_the_member_nor_the_log() {
 
     wait::until(LIMIT, "a base that fails", || {
         put(&place, &server, "a", "1");
-        server.log().contains("no base can be made")
+        server.log().contains("cannot take a full backup")
     });
     assert!(server.log().contains("`quorate backup restore`"));
     let overdue =

@@ -33,7 +33,7 @@ fn has_v2(server: &Server) -> bool {
 pub(super) fn round_trip(place: &Place) {
     let mut server = place.launch().start();
     let ctl = place.ctl(&server);
-    until_logged(&server, "found it right");
+    until_logged(&server, "latest backup passed");
     fill(&ctl);
     put_v2(&server);
     ok(ctl.run(&["user", "add", "ann:secret"]));
@@ -45,7 +45,7 @@ pub(super) fn round_trip(place: &Place) {
         assert_same(&facts(&place.ctl(&restored)), &before);
         assert!(has_v2(&restored));
         assert_eq!(ok(place.ctl(&restored).run(&["user", "list"])), "ann\n");
-        until_logged(&restored, "found it right");
+        until_logged(&restored, "latest backup passed");
         assert!(metric_as::<f64>(restored.socket(), "quorate_backup_proof_age_seconds") < 60.0);
     }
     let listed = json(&place.run(&["list", "-w", "json"]));
@@ -255,7 +255,7 @@ fn encrypted_backups_open_with_their_key_alone_and_with_age() {
         .launch()
         .flags(["--backup-recipients", public.trim()])
         .start();
-    until_logged(&server, "found it right");
+    until_logged(&server, "latest backup passed");
     let noise: String = (0..30_000_u64)
         .map(|n| format!("{:x}", n.wrapping_mul(0x9e37_79b9_7f4a_7c15)))
         .collect();
@@ -333,7 +333,7 @@ fn a_long_upload_interval_joins_writes_and_a_stop_uploads_them() {
         assert!(output.contains("between 100ms and 1h"), "{output}");
     }
     let mut server = launch("1h").start();
-    until_logged(&server, "found it right");
+    until_logged(&server, "latest backup passed");
     wait::until(LIMIT, "writes that wait", || {
         ok(place.ctl(&server).run(&["put", "a", "1"]));
         age(server.socket()) > 2.0

@@ -100,7 +100,7 @@ fn damage_is_named_and_a_torn_record_is_left_out() {
         &log,
         &places_of(&log, "key07"),
         b"K",
-        "the checksum of a record is wrong",
+        "record checksum mismatch",
     );
     with(
         &log,
@@ -117,7 +117,7 @@ fn damage_is_named_and_a_torn_record_is_left_out() {
         &backend,
         &places_of(&backend, "3.5.0"),
         b"3.9.0",
-        "it is that of etcd 3.9",
+        "it was written by etcd 3.9",
     );
     let without = |path: &Path, text: &str| {
         let aside = dir.with_extension("aside");
@@ -235,7 +235,7 @@ fn the_way_back_and_a_backup_need_the_log_of_this_member() {
         assert!(answer.code == 1 && answer.err.contains(text), "{answer:?}");
         assert!(files(&[dir, scratch.path()]) == before, "{more:?}");
     };
-    let other = "belongs to a member whose id ends in";
+    let other = "belongs to a member whose ID ends in";
     refuses("back", &["--to=3.5", &flag("b")], other);
     refuses("back", &["--to=3.5", &flag("mistyped")], &flag("a"));
     refuses("back", &["--to=3.5"], &flag("a"));

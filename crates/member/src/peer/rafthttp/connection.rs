@@ -72,5 +72,5 @@ impl Connection {
 /// The connection broke, the answer took longer than `within`, or it is too long.
 pub(crate) async fn read_short(body: Incoming, within: Duration) -> Result<Bytes, PeerError> {
     let body = timeout(within, http_client::read_body(body, ANSWER_BYTES_MAX)).await;
-    Ok(body.map_err(|_| PeerError::Late("the answer did not end in time"))??)
+    Ok(body.map_err(|_| PeerError::Late("timed out reading the response"))??)
 }

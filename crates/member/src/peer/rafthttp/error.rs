@@ -10,7 +10,7 @@ use super::headers::PreconditionError;
 /// Reasons why a request failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PeerError {
-    #[error("the member has no peer URL that can be used")]
+    #[error("the member has no usable peer URL")]
     NoUrl,
     #[error(transparent)]
     Http(#[from] http_client::Error),
@@ -33,7 +33,7 @@ pub(crate) enum PeerError {
     Content(String),
 }
 
-pub(crate) const NO_ANSWER: PeerError = PeerError::Late("the peer did not answer in time");
+pub(crate) const NO_ANSWER: PeerError = PeerError::Late("the peer did not respond in time");
 
 impl PeerError {
     /// Whether the peer's machine refused the connection, because no process listens on the port.

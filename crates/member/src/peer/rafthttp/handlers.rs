@@ -186,7 +186,7 @@ impl Handlers {
                 return Err((StatusCode::FORBIDDEN, String::new()));
             }
             if !place.add(1, 1) {
-                let text = "failed to save KV snapshot (another one is arriving)".to_owned();
+                let text = "failed to save KV snapshot (another one is in progress)".to_owned();
                 return Err((StatusCode::INTERNAL_SERVER_ERROR, text));
             }
             Ok(())

@@ -80,13 +80,13 @@ pub(crate) fn write(
 /// Errors in received rows.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Malformed {
-    #[error("a frame of unknown kind {0}")]
+    #[error("unknown frame type {0}")]
     Kind(u8),
-    #[error("a frame of {0} bytes")]
+    #[error("invalid frame size of {0} bytes")]
     Size(u64),
-    #[error("a row before the name of its bucket")]
+    #[error("a row precedes its bucket name")]
     Homeless,
-    #[error("the name of a bucket is no text")]
+    #[error("a bucket name is not UTF-8")]
     Name,
     #[error("the sender announced {0} rows, but {1} arrived")]
     Count(u64, u64),
@@ -94,7 +94,7 @@ pub(crate) enum Malformed {
     Checksum,
     #[error("data after the end of the rows")]
     BehindEnd,
-    #[error("the rows end too early")]
+    #[error("the row stream is truncated")]
     Cut,
 }
 

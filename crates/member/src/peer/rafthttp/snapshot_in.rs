@@ -134,7 +134,7 @@ impl Pieces {
             let Some(frame) = frame else {
                 return Ok(None);
             };
-            let frame = frame.map_err(|why| format!("the connection broke: {why}"))?;
+            let frame = frame.map_err(|why| format!("connection lost: {why}"))?;
             if let Ok(data) = frame.into_data()
                 && !data.is_empty()
             {
@@ -159,7 +159,7 @@ impl Pieces {
             let mut piece = self.next().await?.ok_or(ended)?;
             let taken = piece.split_to(piece.len().min(size - whole.len()));
             if !room(taken.len()) {
-                return Err("too much arrives from peers".to_owned());
+                return Err("too much inbound peer data".to_owned());
             }
             whole.extend_from_slice(&taken);
             self.rest = piece;
@@ -200,7 +200,7 @@ async fn save(
     std::thread::Builder::new()
         .name("snapshot-in".into())
         .spawn(take)
-        .map_err(|why| format!("no thread for the snapshot: {why}"))?;
+        .map_err(|why| format!("cannot spawn snapshot thread: {why}"))?;
     loop {
         let piece = body.next().await?;
         let is_end = piece.is_none();
@@ -211,7 +211,7 @@ async fn save(
     }
     outcome
         .await
-        .unwrap_or_else(|_| Err("the member stops".to_owned()))
+        .unwrap_or_else(|_| Err("member stopping".to_owned()))
 }
 
 /// The body as the thread receives it. `None` marks the end. If the channel closes without
@@ -223,7 +223,7 @@ struct Arriving {
 
 impl Arriving {
     fn next(&mut self) -> Result<Option<Bytes>, &'static str> {
-        let piece = self.inbox.blocking_recv().ok_or("the sender broke off")?;
+        let piece = self.inbox.blocking_recv().ok_or("the sender aborted")?;
         self.bytes += piece.as_ref().map_or(0, Bytes::len) as u64;
         Ok(piece)
     }

@@ -85,7 +85,7 @@ async fn send(peer: &Peer, message: Message) -> Result<(), PeerError> {
     if let Err(why) = peer.context.member.verify_copy(peer.id).await {
         tracing::error!(
             "remote-peer-id" = id_to_hex(peer.id),
-            "sending no snapshot: {why}"
+            "not sending snapshot: {why}"
         );
         // Raft asks again at once, and each attempt compares.
         tokio::time::sleep(REFUSED_PAUSE).await;
@@ -134,7 +134,7 @@ async fn with_document(view: Arc<ReadView>, message: Message) -> Result<Message,
     spawn("snapshot-v2", Box::new(body))
         .map_err(|why| PeerError::Content(no_thread(&why).to_string()))?;
     let complete = complete.await;
-    complete.map_err(|_| PeerError::Content("the document of the snapshot was not written".into()))
+    complete.map_err(|_| PeerError::Content("failed to encode the snapshot's v2 store".into()))
 }
 
 /// The rows of a view in pieces. The number beside each piece is 0 only for the last. `place` is dropped
@@ -189,7 +189,7 @@ async fn post(
                 Some(Ok((piece, left))) => (Ok(piece), left),
                 // Break the connection, so that the peer cannot take a part for the whole.
                 Some(Err(status)) => (Err(status.into()), 0),
-                None => (Err(io::Error::other("the snapshot ended too early")), 0),
+                None => (Err(io::Error::other("the snapshot is truncated")), 0),
             };
             peer.metrics
                 .sent_bytes

@@ -22,7 +22,7 @@ const KEY_BYTES: u64 = 128;
 const DISK_RESERVE: u64 = 256 << 20;
 const ELSEWHERE: &str =
     "run `quorate backup verify` on another machine, and set --backup-verify=false";
-const STOPPED: &str = "this member uploads no more";
+const STOPPED: &str = "this member has stopped uploading";
 
 pub(super) struct Surroundings<'a> {
     pub(super) backups: &'a Backups,
@@ -43,7 +43,7 @@ fn check_room(member: &Member, memory_bytes: u64, disk_bytes: u64) -> Result<(),
     let (memory, dir) = (&member.settings().memory, &member.settings().member_dir);
     if memory.is_tight() || memory.headroom() < memory_bytes {
         return Err(format!(
-            "this member lacks the memory for a second index; give it more, or {ELSEWHERE}"
+            "not enough memory for a second index; raise the memory limit, or {ELSEWHERE}"
         ));
     }
     let needed = disk_bytes + DISK_RESERVE;
@@ -53,7 +53,7 @@ fn check_room(member: &Member, memory_bytes: u64, disk_bytes: u64) -> Result<(),
     {
         let (needed, dir) = (size(needed), dir.display());
         return Err(format!(
-            "that needs {needed} in {dir}; free them, or {ELSEWHERE}"
+            "it needs {needed} in {dir}; free up space, or {ELSEWHERE}"
         ));
     }
     Ok(())

@@ -34,7 +34,7 @@ pub fn start(member: &Arc<Member>) -> io::Result<()> {
     tracing::info!(
         url = %backups.archive.location(),
         encrypted = backups.archive.encrypts(),
-        "backups are on; the leader uploads them"
+        "backups are enabled; the leader uploads them"
     );
     let lanes: [(&str, Turn); 2] = [("backup-log", upload), ("backup", work)];
     for (name, turn) in lanes {
