@@ -120,7 +120,7 @@ impl Endpoint {
 
     /// Lets the scheme of the first endpoint decide about TLS for all, as in etcd's client. Unlike
     /// there, an endpoint that asks for TLS always gets it.
-    pub(crate) fn follow_first(endpoints: &mut [Endpoint]) {
+    pub fn follow_first(endpoints: &mut [Endpoint]) {
         let first = endpoints.first().and_then(|first| first.is_tls);
         for endpoint in endpoints {
             if endpoint.is_tls != Some(true) {
@@ -211,22 +211,36 @@ impl Connections {
     /// # Errors
     /// Nobody listens there, it took too long, or its certificate is not good.
     pub async fn connect(&self, endpoint: &Endpoint) -> io::Result<Stream> {
+        Ok(self.connect_with_certificate(endpoint).await?.0)
+    }
+
+    /// Also returns the server's certificate as DER, if the connection uses TLS.
+    ///
+    /// # Errors
+    /// As [`Connections::connect`].
+    pub async fn connect_with_certificate(
+        &self,
+        endpoint: &Endpoint,
+    ) -> io::Result<(Stream, Option<Vec<u8>>)> {
         if let Some(server) = &self.local {
             let (own, other) = tokio::net::UnixStream::pair()?;
             server
                 .send(other.into_std()?)
                 .await
                 .map_err(io::Error::other)?;
-            return Ok(Box::new(own));
+            return Ok((Box::new(own), None));
         }
         let address = endpoint.address.as_ref();
         let address = address.map_err(|why| io::Error::new(io::ErrorKind::Unsupported, &**why))?;
         let stream = address.dial(&self.dialer).await?;
         if !self.is_secure(endpoint) {
-            return Ok(stream);
+            return Ok((stream, None));
         }
         let server = address.server()?;
-        Ok(Box::new(self.connector.secure(&server, stream).await?))
+        let stream = self.connector.secure(&server, stream).await?;
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        let certificate = chain.first().map(|der| der.to_vec());
+        Ok((Box::new(stream), certificate))
     }
 
     /// Whether calls to this endpoint are encrypted.

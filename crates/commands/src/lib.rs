@@ -23,6 +23,7 @@ mod runtime;
 mod server;
 mod service;
 mod signals;
+mod status;
 mod table;
 #[cfg(test)]
 mod tests;

@@ -14,6 +14,7 @@ pub(crate) const GROUPS: &[(&str, &[Row])] = &[
     ("Cluster", &[
         crate::server::ROW,
         crate::check_config::ROW,
+        crate::status::ROW,
         crate::console::ROW,
         crate::rejoin::ROW,
     ]),

@@ -74,6 +74,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "ctl",
         &[
+            "health",
             "cli",
             "client",
             "config",
@@ -89,6 +90,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "commands",
         &[
+            "health",
+            "pki",
             "archive",
             "backup",
             "cli",

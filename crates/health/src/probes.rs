@@ -26,7 +26,7 @@ pub struct Probe {
     pub overview: Option<Overview>,
     pub metrics: Metrics,
     pub read: Option<Read>,
-    /// Unix time at which the certificate chain from the TLS handshake expires.
+    /// Unix time at which the server's certificate from the TLS handshake expires.
     pub certificate_end: Option<i64>,
 }
 

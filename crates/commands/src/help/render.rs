@@ -80,7 +80,7 @@ impl Page {
 }
 
 /// Fills lines that start at column `indent`. The first line has `label` in its margin.
-fn wrap(label: &str, indent: usize, text: &str) -> String {
+pub(crate) fn wrap(label: &str, indent: usize, text: &str) -> String {
     let (mut out, mut column) = (format!("{label:indent$}"), indent);
     for word in text.split_whitespace() {
         let width = word.chars().count();

@@ -192,6 +192,7 @@ fn a_member_with_other_data_goes_out_of_service_and_the_others_go_on() {
         keys.status
     });
     assert_eq!(statuses.collect::<Vec<_>>(), [200, 200, 503]);
+    crate::status::expect(&ours, &cluster.address(2).to_string(), 1, &["quarantined"]);
     only_the_third_is_out(&cluster, &ctl);
 }
 

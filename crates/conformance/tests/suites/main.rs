@@ -35,6 +35,7 @@ mod services;
 mod snapshot;
 mod snapshot_restore;
 mod startup;
+mod status;
 mod switch;
 mod takeover;
 mod tls;

@@ -28,6 +28,7 @@ pub mod quorum;
 mod role;
 pub mod session;
 mod snapshot;
+mod timeout;
 pub(crate) mod turn;
 mod txn;
 mod user;
@@ -165,6 +166,7 @@ pub(crate) fn run(mut line: Line) -> Result<(), CommandError> {
         .build()
         .map_err(|why| why.to_string())?;
     let outcome = runtime.block_on(run_command(name, given));
+    let outcome = outcome.map_err(|why| runtime.block_on(timeout::explain(why, given)));
     // A thread may still wait for standard input.
     runtime.shutdown_background();
     outcome

@@ -346,7 +346,7 @@ pub(super) fn discovered(
 
 /// Reads the flags whose names begin with `prefix`. Source: upstream `client/v3/config.go`,
 /// `newTLSConfig`.
-fn tls(given: &ArgMatches, prefix: &str) -> Result<Option<TlsOptions>, CommandError> {
+pub(super) fn tls(given: &ArgMatches, prefix: &str) -> Result<Option<TlsOptions>, CommandError> {
     let flag = |name: &str| format!("{prefix}{name}");
     let text = |name: &str| (given.text(name), given.value_source(name));
     let file = |name: &str| match text(&flag(name)) {

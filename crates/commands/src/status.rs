@@ -1,0 +1,143 @@
+//! `quorate status`: [`probe`] queries the members, the crate `health` draws the conclusions, and
+//! [`render`] formats them.
+
+mod probe;
+mod render;
+
+use std::io::IsTerminal as _;
+use std::time::{Duration, UNIX_EPOCH};
+
+use cli::flags::{self, Given as _};
+use cli::{CommandError, say, show};
+use ctl::Format;
+use ctl::session::Session;
+use health::{Health, shell_quote};
+
+use crate::table::{Action, Connection, Invocation, Row};
+use probe::Prober;
+
+/// For all requests of one report together. It leaves time to start and exit within 3 seconds.
+const TIMEOUT: Duration = Duration::from_millis(2500);
+const WATCH_INTERVAL: Duration = Duration::from_secs(2);
+const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
+const EXIT_DEGRADED: u8 = 1;
+const EXIT_UNAVAILABLE: u8 = 2;
+
+pub(crate) const ROW: Row = Row {
+    name: "status",
+    summary: "Check a cluster's health and suggest fixes",
+    description: "\
+Shows the members, leader, lag, failure tolerance, size, memory, alarms, backups and certificate
+expiry of a Quorate or etcd cluster, and a remedy for each problem. One endpoint is enough. It
+works without a quorum. Unless --command-timeout is set, it finishes within 3 seconds.",
+    flags: || {
+        vec![flags::switch(
+            "watch",
+            "repeat every 2 seconds until interrupted",
+        )]
+    },
+    connection: Connection::Used(&["write-out"]),
+    examples: &[
+        ("Check the local cluster", "quorate status"),
+        (
+            "Follow a rolling upgrade",
+            "quorate status --watch --endpoints 10.0.0.1:2379,10.0.0.2:2379",
+        ),
+        ("Print a report for a script", "quorate status -w json"),
+    ],
+    exit_statuses: &[
+        (0, "Healthy, possibly with advice"),
+        (EXIT_DEGRADED, "Degraded, but accepting writes"),
+        (
+            EXIT_UNAVAILABLE,
+            "The cluster cannot write or be reached, or a flag is invalid",
+        ),
+    ],
+    usage_status: EXIT_UNAVAILABLE,
+    action: Action::Run(run),
+    ..Row::DEFAULT
+};
+
+fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
+    // A script must not mistake an error for a degraded cluster.
+    match report(call).map_err(|why| why.with_code(EXIT_UNAVAILABLE))? {
+        Health::Healthy => Ok(()),
+        Health::Degraded => Err(CommandError::bare("", EXIT_DEGRADED)),
+        Health::Unavailable | Health::Unknown => Err(CommandError::bare("", EXIT_UNAVAILABLE)),
+    }
+}
+
+fn report(call: &Invocation<'_>) -> Result<Health, CommandError> {
+    let session = Session::new(call.given)?;
+    if matches!(session.format(), Format::Fields | Format::Protobuf) {
+        return Err("--write-out must be simple, table or json"
+            .to_owned()
+            .into());
+    }
+    let timeout = match call.line.values("command-timeout")[..] {
+        [] => TIMEOUT,
+        _ => call.given.duration("command-timeout"),
+    };
+    let is_screen = std::io::stdout().is_terminal()
+        && std::env::var_os("TERM").is_none_or(|term| term != "dumb");
+    let has_color = is_screen && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
+    let is_watching = call.given.is_on("watch");
+    let prober = Prober::new(session.options.clone())?;
+    loop {
+        let probes = prober.probe_all(timeout)?;
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+        let mut diagnosis = health::diagnose(&probes, now.as_secs() as i64);
+        let findings = diagnosis.state.assessment.findings.iter_mut();
+        for command in findings.flat_map(|finding| &mut finding.commands) {
+            if command.starts_with("etcdctl ") {
+                *command = format!("quorate {command}{}", connection_flags(call));
+            }
+        }
+        let text = render::text(&diagnosis, has_color);
+        match session.format() {
+            Format::Json => say!("{}", serde_json::json!(diagnosis)),
+            _ if is_watching => {
+                let clear = if is_screen { CLEAR_SCREEN } else { "" };
+                say!("{clear}{}\n{text}", go::rfc3339::seconds(now));
+            }
+            _ => show!("{text}"),
+        }
+        if !is_watching {
+            return Ok(diagnosis.state.assessment.health);
+        }
+        std::thread::sleep(WATCH_INTERVAL);
+    }
+}
+
+/// The connection flags that the user typed, without secrets. Variables and defaults files apply
+/// to a suggested command anyway.
+fn connection_flags(call: &Invocation<'_>) -> String {
+    let mut flags = String::new();
+    for name in [
+        "endpoints",
+        "discovery-srv",
+        "discovery-srv-name",
+        "insecure-discovery",
+        "cacert",
+        "cert",
+        "key",
+        "insecure-transport",
+        "insecure-skip-tls-verify",
+        "user",
+    ] {
+        let is_typed = call.words.iter().any(|word| {
+            let word = word.to_string_lossy();
+            word.split('=').next() == Some(&format!("--{name}"))
+                || name == "discovery-srv" && word.starts_with("-d")
+        });
+        for value in call.line.values(name).into_iter().filter(|_| is_typed) {
+            let value = value.to_string_lossy();
+            let value = match value.split_once(':') {
+                Some((user, _password)) if name == "user" => user,
+                _ => &value,
+            };
+            flags += &format!(" --{name}={}", shell_quote(value));
+        }
+    }
+    flags
+}

@@ -1,0 +1,279 @@
+//! Queries the given endpoints, and the members that they list, concurrently under one deadline.
+//!
+//! Each response is recorded as it arrives, so a request that hangs hides nothing else.
+
+use std::cell::{RefCell, RefMut};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::{Channel, Connections, Credentials, Endpoint, Options, Request};
+use futures_util::future::{join, join_all, join3};
+use health::{Failure, Member, Metrics, Overview, Probe, Read};
+use pki::x509::Certificate;
+use proto::error::{self, Code};
+use proto::etcdserverpb as pb;
+use tokio::time::Instant;
+use transport::grpc::status::Status;
+use transport::http_client::Connection;
+
+/// Further advertised URLs are not probed.
+const PROBES_MAX: usize = 128;
+const RESPONSE_BYTES_MAX: usize = 8 << 20;
+/// A read that had less time than this before the deadline does not count as failed.
+const READ_TIME_MIN: Duration = Duration::from_secs(1);
+/// How a quarantined member rejects a read.
+const QUARANTINED: &str = "there is no connection available";
+
+pub(super) struct Prober {
+    options: Options,
+    http: Connections,
+    /// By endpoint. `--watch` reuses them, because a login needs a quorum and writes a log entry.
+    tokens: RefCell<BTreeMap<String, String>>,
+}
+
+impl Prober {
+    pub(super) fn new(mut options: Options) -> Result<Prober, String> {
+        Endpoint::follow_first(&mut options.endpoints);
+        options.message_bytes_max.1 = RESPONSE_BYTES_MAX;
+        Ok(Prober {
+            http: Connections::new(options.tls.as_ref(), &[b"http/1.1"], None)?,
+            tokens: RefCell::default(),
+            options,
+        })
+    }
+
+    /// Returns the probes of the given endpoints in their order, then those of advertised URLs.
+    pub(super) fn probe_all(&self, timeout: Duration) -> Result<Vec<Probe>, String> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build();
+        let runtime = runtime.map_err(|why| format!("cannot start the event loop: {why}"))?;
+        let round = Round {
+            prober: self,
+            deadline: Instant::now() + timeout,
+            probes: RefCell::default(),
+        };
+        let endpoints = self.options.endpoints.iter();
+        let all = join_all(endpoints.map(|endpoint| round.target(endpoint.clone()).probe()));
+        let _ = runtime.block_on(async { tokio::time::timeout_at(round.deadline, all).await });
+        // Closes the connections to hanging members, and does not wait for DNS lookups.
+        runtime.shutdown_background();
+        let probes = round.probes.take();
+        let mut tokens = self.tokens.borrow_mut();
+        tokens.retain(|endpoint, _| probes.iter().any(|probe| probe.endpoint == *endpoint));
+        Ok(probes)
+    }
+}
+
+/// The probes for one report.
+struct Round<'a> {
+    prober: &'a Prober,
+    deadline: Instant,
+    probes: RefCell<Vec<Probe>>,
+}
+
+impl Round<'_> {
+    fn target(&self, endpoint: Endpoint) -> Target<'_> {
+        let mut probes = self.probes.borrow_mut();
+        probes.push(Probe {
+            endpoint: endpoint.to_string(),
+            ..Probe::default()
+        });
+        Target {
+            round: self,
+            index: probes.len() - 1,
+            endpoint,
+        }
+    }
+}
+
+/// One endpoint, and the position of its probe.
+struct Target<'a> {
+    round: &'a Round<'a>,
+    index: usize,
+    endpoint: Endpoint,
+}
+
+impl Target<'_> {
+    fn record(&self) -> RefMut<'_, Probe> {
+        RefMut::map(self.round.probes.borrow_mut(), |probes| {
+            &mut probes[self.index]
+        })
+    }
+
+    fn token(&self) -> Option<String> {
+        let prober = self.round.prober;
+        match &prober.options.credentials {
+            Credentials::Token(token) => Some(token.clone()),
+            _ => prober
+                .tokens
+                .borrow()
+                .get(&self.endpoint.to_string())
+                .cloned(),
+        }
+    }
+
+    fn set_token(&self, token: String) {
+        let mut tokens = self.round.prober.tokens.borrow_mut();
+        tokens.insert(self.endpoint.to_string(), token);
+    }
+
+    async fn probe(self) {
+        let metrics = async {
+            let page = self.get("/metrics", None).await.unwrap_or_default();
+            self.record().metrics = Metrics(String::from_utf8_lossy(&page).into_owned());
+        };
+        let details = async {
+            if let Some(status) = self.call_with_login(&pb::StatusRequest {}).await {
+                self.record().status = Some(status.clone());
+                join3(self.list_members(), self.overview(), self.read(&status)).await;
+            }
+        };
+        join(metrics, details).await;
+    }
+
+    async fn list_members(&self) {
+        if let Some(list) = self
+            .call_with_login(&pb::MemberListRequest::default())
+            .await
+        {
+            self.discover(list.members.iter().map(Member::from).collect())
+                .await;
+        }
+    }
+
+    async fn overview(&self) {
+        let path = format!("{}overview", console::API);
+        let body = self.get(&path, self.token()).await.unwrap_or_default();
+        if let Ok(overview) = serde_json::from_slice::<Overview>(&body) {
+            // A learner rejects `MemberList`, but lists the members here.
+            let members = overview.members.clone();
+            self.record().overview = Some(overview);
+            self.discover(members).await;
+        }
+    }
+
+    /// Probes the members that no other probe covers.
+    async fn discover(&self, members: Vec<Member>) {
+        let mut targets = Vec::new();
+        for member in &members {
+            let id = Some(member.id);
+            let covers = |probe: &Probe| probe.member() == id || probe.advertiser == id;
+            if self.round.probes.borrow().iter().any(covers) {
+                continue;
+            }
+            let allowed = PROBES_MAX.saturating_sub(self.round.probes.borrow().len());
+            for url in member.client_urls.iter().take(allowed) {
+                // An advertised URL must not downgrade the credentials to plaintext.
+                let mut pair = [self.endpoint.clone(), Endpoint::in_list(url)];
+                Endpoint::follow_first(&mut pair);
+                let [_, endpoint] = pair;
+                let target = self.round.target(endpoint);
+                target.record().advertiser = id;
+                // A learner accepts tokens, but no logins.
+                if let Some(token) = self.token() {
+                    target.set_token(token);
+                }
+                targets.push(target);
+            }
+        }
+        self.record().members = members;
+        join_all(targets.into_iter().map(|target| Box::pin(target.probe()))).await;
+    }
+
+    /// Tests the quorum without writing.
+    async fn read(&self, status: &pb::StatusResponse) {
+        if status.leader == 0 || status.is_learner {
+            return;
+        }
+        let has_time = Instant::now() + READ_TIME_MIN <= self.round.deadline;
+        self.record().read = has_time.then_some(Read::Failed);
+        let request = pb::RangeRequest {
+            key: "health".into(),
+            count_only: true,
+            ..Default::default()
+        };
+        let read = match self.call(&request).await {
+            Ok(_) => Some(Read::Served),
+            // Permissions on keys are checked after the quorum has confirmed the read.
+            Err(why) if is_denial(&why) => Some(Read::Served),
+            Err(why) if why.message == QUARANTINED => Some(Read::Quarantined),
+            // The CORRUPT alarm has its own finding.
+            Err(why) if why.code == Code::DataLoss => None,
+            Err(_) => Some(Read::Failed),
+        };
+        self.record().read = read;
+    }
+
+    /// Logs in only if the server requires it. Records a failure.
+    async fn call_with_login<Q: Request>(&self, request: &Q) -> Option<Q::Response> {
+        let mut response = self.call(request).await;
+        if response.as_ref().is_err_and(is_denial)
+            && let Credentials::User { name, password } = &self.round.prober.options.credentials
+        {
+            let (name, password) = (name.clone(), password.clone());
+            self.record().failure = Failure::LoginTimeout;
+            response = match self.call(&pb::AuthenticateRequest { name, password }).await {
+                Ok(login) => {
+                    self.record().failure = Failure::Timeout;
+                    self.set_token(login.token);
+                    self.call(request).await
+                }
+                Err(why) if why.message.starts_with(error::TIMEOUT.text) => return None,
+                Err(why) => Err(why),
+            };
+        }
+        let record = |why: Status| {
+            let failure = if is_denial(&why) {
+                Failure::Denied
+            } else {
+                Failure::Other
+            };
+            self.record().failure = failure(why.message.into_owned());
+        };
+        response.map_err(record).ok()
+    }
+
+    /// Makes a single attempt, so that a refused connection is reported immediately.
+    async fn call<Q: Request>(&self, request: &Q) -> Result<Q::Response, Status> {
+        let channel = Channel::new(Options {
+            endpoints: vec![self.endpoint.clone()],
+            credentials: self.token().map_or(Credentials::None, Credentials::Token),
+            ..self.round.prober.options.clone()
+        });
+        let channel = channel.map_err(Status::internal)?;
+        Ok(channel
+            .unary_once(Q::METHOD.info().path, request, None)
+            .await?)
+    }
+
+    /// Fetches an optional page, and records when the server's certificate expires.
+    async fn get(&self, path: &str, token: Option<String>) -> Option<Bytes> {
+        let http = &self.round.prober.http;
+        let (stream, certificate) = http.connect_with_certificate(&self.endpoint).await.ok()?;
+        self.record().certificate_end =
+            certificate.and_then(|der| Some(Certificate::parse(&der).ok()?.not_after));
+        let mut request = http::Request::get(path).header(console::guard::HEADER, "1");
+        if let Some(token) = token {
+            request = request.header(http::header::AUTHORIZATION, token);
+        }
+        let request = request.body(Bytes::new()).ok()?;
+        let host = self.endpoint.host_port().unwrap_or("localhost");
+        let mut connection = Connection::new(stream, host).await.ok()?;
+        let response = connection.fetch(request, RESPONSE_BYTES_MAX).await.ok()?;
+        response.status().is_success().then(|| response.into_body())
+    }
+}
+
+fn is_denial(why: &Status) -> bool {
+    let others = [
+        error::USER_EMPTY,
+        error::AUTH_FAILED,
+        error::AUTH_OLD_REVISION,
+    ];
+    matches!(why.code, Code::Unauthenticated | Code::PermissionDenied)
+        || others.iter().any(|other| other.text == why.message)
+        // Some etcd releases return these without a status code.
+        || why.message.starts_with("auth: ")
+}

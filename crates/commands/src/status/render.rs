@@ -1,0 +1,271 @@
+//! Formats a diagnosis for people. All text from servers is escaped.
+
+use std::time::Duration;
+
+use cli::harmless;
+use health::{Assessed, Diagnosis, Finding, Health, Member, Report, Severity};
+
+use crate::help::wrap;
+
+// SGR parameters.
+const PLAIN: &str = "";
+const BOLD: &str = "1";
+const DIM: &str = "2";
+const RED: &str = "1;31";
+const GREEN: &str = "1;32";
+const YELLOW: &str = "1;33";
+const CYAN: &str = "36";
+
+/// Width of the labels of facts and findings.
+const MARGIN: usize = 10;
+/// Longer table cells are truncated.
+const CELL_CHARS_MAX: usize = 64;
+
+pub(super) fn text(diagnosis: &Diagnosis, has_color: bool) -> String {
+    let (page, state) = (Page { has_color }, &diagnosis.state);
+    let mut sections = vec![
+        page.headline(diagnosis),
+        page.members(state),
+        page.facts(diagnosis),
+    ];
+    let findings = state.assessment.findings.iter();
+    sections.extend(findings.map(|finding| page.finding(finding, &state.overview.members)));
+    sections.retain(|section| !section.is_empty());
+    sections.join("\n")
+}
+
+struct Page {
+    has_color: bool,
+}
+
+impl Page {
+    fn paint(&self, style: &str, text: &str) -> String {
+        if self.has_color && style != PLAIN {
+            return format!("\x1b[{style}m{text}\x1b[0m");
+        }
+        text.to_owned()
+    }
+
+    fn paragraph(&self, style: &str, label: &str, text: &str) -> String {
+        self.paint(style, label) + &wrap("", MARGIN, &harmless(text))[label.len()..]
+    }
+
+    fn headline(&self, Diagnosis { cluster, state, .. }: &Diagnosis) -> String {
+        let Assessed {
+            assessment,
+            overview,
+        } = state;
+        let mut line = match assessment.health {
+            Health::Healthy => self.paint(GREEN, "The cluster is healthy."),
+            Health::Degraded => self.paint(YELLOW, "The cluster is degraded."),
+            Health::Unavailable => self.paint(RED, "The cluster cannot accept writes."),
+            Health::Unknown => self.paint(RED, "The cluster's health is unknown."),
+        };
+        if cluster.is_some() {
+            let up = overview
+                .members
+                .iter()
+                .flat_map(|member| &member.report)
+                .count();
+            line += &format!(" {up} of {} members up.", overview.members.len());
+        }
+        match assessment
+            .failures_tolerated
+            .filter(|_| assessment.health != Health::Unavailable)
+        {
+            None => {}
+            Some(0) => line += " Losing a voting member would stop writes.",
+            Some(1) => line += " Tolerates 1 member failure.",
+            Some(count) => line += &format!(" Tolerates {count} member failures."),
+        }
+        line + "\n"
+    }
+
+    fn members(&self, state: &Assessed) -> String {
+        if state.overview.members.is_empty() {
+            return String::new();
+        }
+        let header = [
+            "MEMBER",
+            "ROLE",
+            "ENDPOINT",
+            "VERSION",
+            "LAG",
+            "SIZE/QUOTA",
+            "MEMORY",
+        ];
+        let mut rows = vec![header.map(|title| (DIM, title.to_owned()))];
+        rows.extend(
+            state
+                .overview
+                .members
+                .iter()
+                .map(|member| row(member, state)),
+        );
+        let mut table = String::new();
+        for row in &rows {
+            let cells = row.iter().enumerate().map(|(column, (style, text))| {
+                let widest = rows
+                    .iter()
+                    .map(|row| width(&row[column].1))
+                    .max()
+                    .unwrap_or(0);
+                self.paint(style, text) + &" ".repeat(widest - width(text) + 2)
+            });
+            table += cells.collect::<String>().trim_end();
+            table.push('\n');
+        }
+        table
+    }
+
+    fn facts(&self, Diagnosis { cluster, state, .. }: &Diagnosis) -> String {
+        let Some(cluster) = cluster else {
+            return String::new();
+        };
+        let reports = || {
+            state
+                .overview
+                .members
+                .iter()
+                .flat_map(|member| &member.report)
+        };
+        let latest = reports().max_by_key(|report| (!report.is_quarantined, report.applied));
+        let mut data = vec![cluster.to_string()];
+        data.extend(latest.and_then(|it| Some(format!("revision {}", it.revision.as_ref()?))));
+        data.extend(latest.and_then(|it| it.keys).map(|count| match count {
+            1 => "1 key".to_owned(),
+            _ => format!("{count} keys"),
+        }));
+        let alarms = state.overview.alarms.iter().map(|alarm| {
+            let member = state
+                .overview
+                .members
+                .iter()
+                .find(|member| member.id == alarm.member);
+            let name = member.map_or(alarm.member.to_string(), Member::label);
+            format!("{} on {name}", alarm.kind)
+        });
+        let alarms = alarms.reduce(|list, alarm| format!("{list}, {alarm}"));
+        let settings = reports().filter_map(|report| report.backups.as_ref());
+        let uploader = settings.max_by_key(|backups| backups.as_ref().map(|it| it.is_uploading));
+        let expiry = reports()
+            .filter_map(|report| report.certificates_end)
+            .min()
+            .map(|end| {
+                let end = Duration::from_secs(end.try_into().unwrap_or(0));
+                format!("earliest certificate expiry {}", go::rfc3339::seconds(end))
+            });
+        let facts = [
+            ("Cluster", Some(data.join(", "))),
+            ("Alarms", alarms.or(Some("none".into()))),
+            (
+                "Backups",
+                uploader.map(|it| it.as_ref().map_or("disabled".into(), backups)),
+            ),
+            ("TLS", expiry),
+        ];
+        let line = |(label, text): (_, Option<String>)| Some(self.paragraph(DIM, label, &text?));
+        facts.into_iter().filter_map(line).collect()
+    }
+
+    fn finding(&self, finding: &Finding, members: &[Member]) -> String {
+        let (style, label) = match finding.severity {
+            Severity::Critical => (RED, "CRITICAL"),
+            Severity::Warning => (YELLOW, "WARNING"),
+            Severity::Advice => (BOLD, "ADVICE"),
+        };
+        let mut text = self.paragraph(style, label, &finding.message);
+        let member = members
+            .iter()
+            .find(|member| Some(member.id) == finding.member);
+        if let Some(error) = member.and_then(|member| member.error.as_ref()) {
+            text += &self.paragraph(PLAIN, "", &format!("Connection: {error}"));
+        }
+        text += &self.paragraph(PLAIN, "", &finding.advice);
+        for command in &finding.commands {
+            text += &format!("{:MARGIN$}  {}\n", "", self.paint(CYAN, &harmless(command)));
+        }
+        text
+    }
+}
+
+/// The style and text of each cell.
+fn row(member: &Member, state: &Assessed) -> [(&'static str, String); 7] {
+    let (style, role) = match &member.report {
+        None if member.client_urls.is_empty() => (YELLOW, "unstarted"),
+        None => (RED, "unreachable"),
+        Some(report) if report.is_quarantined => (RED, "quarantined"),
+        _ if member.is_learner => (PLAIN, "learner"),
+        _ if state.assessment.leader == Some(member.id) => (GREEN, "leader"),
+        Some(it) if it.is_leaderless() || state.assessment.leader.is_none() => {
+            (YELLOW, "no leader")
+        }
+        _ => (PLAIN, "follower"),
+    };
+    let unknown = Report::default();
+    let report = member.report.as_ref().unwrap_or(&unknown);
+    let latest = state
+        .overview
+        .members
+        .iter()
+        .filter_map(Member::applied)
+        .max();
+    let lag = latest
+        .zip(report.applied)
+        .map(|(latest, own)| (latest - own).to_string());
+    let url = member.client_urls.first().or(member.peer_urls.first());
+    let cells = [
+        (BOLD, member.label()),
+        (style, role.to_owned()),
+        (PLAIN, url.cloned().unwrap_or_default()),
+        (PLAIN, report.program.clone()),
+        (PLAIN, lag.unwrap_or_default()),
+        (PLAIN, usage(report.size, report.quota)),
+        (PLAIN, usage(report.memory, report.memory_limit)),
+    ];
+    cells.map(|(style, text)| {
+        let text = harmless(&text);
+        match text.char_indices().nth(CELL_CHARS_MAX) {
+            Some((end, _)) => (style, format!("{}...", &text[..end])),
+            None if text.is_empty() => (DIM, "-".to_owned()),
+            None => (style, text),
+        }
+    })
+}
+
+/// Approximate terminal columns: CJK characters and emoji take two.
+fn width(text: &str) -> usize {
+    text.chars().map(|c| 1 + usize::from(c >= '\u{2e80}')).sum()
+}
+
+fn usage(used: Option<u64>, limit: Option<u64>) -> String {
+    use storage::human::size;
+    match (used, limit) {
+        (Some(used), Some(limit @ 1..)) => format!("{}/{}", size(used), size(limit)),
+        _ => used.map(size).unwrap_or_default(),
+    }
+}
+
+fn backups(backups: &health::Backups) -> String {
+    let age = |seconds: f64| match seconds as u64 {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds @ 120..7200 => format!("{} min", seconds / 60),
+        seconds => format!("{} h", seconds / 3600),
+    };
+    let mut parts = vec![backups.url.clone()];
+    parts.push(match &backups.revision {
+        _ if !backups.is_uploading => "not uploading".to_owned(),
+        Some(revision) => format!(
+            "revision {revision}, {} behind",
+            age(backups.behind_seconds)
+        ),
+        None => "no restore point yet".to_owned(),
+    });
+    parts.extend(
+        backups
+            .verified_seconds
+            .map(|seconds| format!("verified {} ago", age(seconds))),
+    );
+    parts.retain(|part| !part.is_empty());
+    parts.join(", ")
+}
