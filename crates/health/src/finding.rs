@@ -87,17 +87,17 @@ templates! {
     EnableConsole => "They need the console API. Run this command on a member's host against \
         127.0.0.1, use TLS, or set --console=on.",
     ForceNewCluster => "Bring the unreachable members back if you can. Only if they are \
-        permanently lost, follow docs/disaster-recovery.md: stop all members, then start {3}, \
-        which has the latest data, once as shown. Writes that it has not received are lost.",
+        permanently lost, follow docs/disaster-recovery.md: stop all members, then start the most \
+        up-to-date survivor, {3}, once with this flag. Writes that it has not committed are lost.",
     RestoreBackup => "Bring the unreachable members back if you can. If they are permanently \
         lost, restore a backup: see docs/disaster-recovery.md.",
     RestoreQuorumFirst => "Restore the quorum first.",
     CheckPeerNetwork => "An election takes a few seconds. If this persists, check the network and \
         the certificates between the peer URLs.",
-    CheckClientUrl => "If clients connect from here, check the firewall and the member's \
+    CheckClientUrl => "Check that it responds on its own host, then check the firewall and its \
         --advertise-client-urls.",
-    Restart => "Check the network, or restart the member on its host.",
-    RestartOrRejoin => "Check the network, or restart the member on its host. If it has lost its \
+    Restart => "Check the network, or restart {0} on its own host.",
+    RestartOrRejoin => "Check the network, or restart {0} on its own host. If it has lost its \
         data, run \"quorate rejoin\" there first.",
     Start => "Start it with the settings that \"member add\" printed.",
     StartOrRemove => "Start it with the settings that \"member add\" printed, or remove it.",

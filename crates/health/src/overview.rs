@@ -147,6 +147,11 @@ fn present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Option<Backups>>
 }
 
 impl Report {
+    /// Whether an open peer connection is the only sign of the member. It may be hanging.
+    pub fn is_empty(&self) -> bool {
+        self.program.is_empty() && self.leader.is_none()
+    }
+
     /// Whether the member is known to have no leader.
     pub fn is_leaderless(&self) -> bool {
         self.leader == Some(Id(0))

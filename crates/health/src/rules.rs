@@ -367,7 +367,7 @@ impl<'a> Rules<'a> {
 
 /// Whether a voter can acknowledge log entries. A quarantined one can: its log is intact.
 fn can_append(report: &Report) -> bool {
-    !report.is_leaderless() && !report.is_disk_full
+    !report.is_empty() && !report.is_leaderless() && !report.is_disk_full
 }
 
 fn critical_if(stops_writes: bool) -> Severity {

@@ -147,10 +147,7 @@ fn without_a_quorum_no_remedy_needs_one() {
     );
     overview.alarms = vec![alarm("NOSPACE", false), alarm("CORRUPT", false)];
     let findings = assess(overview, NOW).assessment.findings;
-    assert!(
-        findings[0].advice.contains("then start m2,"),
-        "{findings:?}"
-    );
+    assert!(findings[0].advice.contains("survivor, m2,"), "{findings:?}");
     assert_eq!(findings.len(), 8);
     for finding in findings {
         let text = finding.advice + &finding.commands.concat();
@@ -260,7 +257,7 @@ fn probes_are_combined_by_member_id() {
             hide_third(probes);
             probes[0].overview = Some(cluster("{},{},{}"));
         }),
-        ("Degraded 1 ClientUrlUnreachable", |probes| {
+        ("Degraded 0 ClientUrlUnreachable", |probes| {
             hide_third(probes);
             probes[0].metrics = metrics(r#"etcd_network_active_peers{Local="1",Remote="3"} 1"#);
         }),

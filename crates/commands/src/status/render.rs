@@ -62,10 +62,9 @@ impl Page {
             Health::Unknown => self.paint(RED, "The cluster's health is unknown."),
         };
         if cluster.is_some() {
-            let up = overview
-                .members
-                .iter()
-                .flat_map(|member| &member.report)
+            let members = overview.members.iter();
+            let up = members
+                .filter(|member| member.reports(|it| !it.is_empty()))
                 .count();
             line += &format!(" {up} of {} members up.", overview.members.len());
         }
@@ -194,6 +193,7 @@ fn row(member: &Member, state: &Assessed) -> [(&'static str, String); 7] {
     let (style, role) = match &member.report {
         None if member.client_urls.is_empty() => (YELLOW, "unstarted"),
         None => (RED, "unreachable"),
+        Some(report) if report.is_empty() => (YELLOW, "unknown"),
         Some(report) if report.is_quarantined => (RED, "quarantined"),
         _ if member.is_learner => (PLAIN, "learner"),
         _ if state.assessment.leader == Some(member.id) => (GREEN, "leader"),

@@ -76,6 +76,19 @@ fn a_member_on_a_full_disk_stops_within_two_seconds() {
         .start();
     let (acknowledged, _) = block_on(fill_up(&server));
     assert!(server.is_running(), "{}", server.log());
+    wait::until(
+        Duration::from_secs(30),
+        "status names the full disk",
+        || {
+            let mut status = Command::new(&program.path);
+            let status = status
+                .args(["status", "--endpoints", &server.address()])
+                .output()
+                .expect("status starts");
+            status.status.code() == Some(2)
+                && String::from_utf8_lossy(&status.stdout).contains("is full")
+        },
+    );
     let begun = Instant::now();
     let ended = server.stop(Signal::TERM).expect("ended");
     let took = begun.elapsed();
