@@ -9,7 +9,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-pub const ADDRESSES: [&str; 2] = ["192.168.126.135", "192.168.126.136"];
+pub const ADDRESSES: [&str; 3] = ["192.168.126.135", "192.168.126.136", "192.168.126.137"];
 /// Time limit for a machine to boot, and for what it is waited for.
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// The service's log goes to a file, because these machines have no journal.
@@ -28,40 +28,37 @@ pub struct Machine {
 impl Machine {
     /// A machine with the first address, and no neighbour.
     pub fn one() -> Result<Machine, String> {
-        let machine = Machine::boot(0)?;
+        let machine = Machine::boot(0, None)?;
         machine.insist(&format!("ip address add {}/32 dev lo", ADDRESSES[0]));
         Ok(machine)
     }
 
-    /// Two machines, connected by a virtual cable.
-    pub fn two() -> Result<[Machine; 2], String> {
-        let machines = [Machine::boot(0)?, Machine::boot(1)?];
-        let [first, second] = &machines;
-        run(Command::new("nsenter")
-            .args(["--net", "--target", &first.systemd])
-            .args([
-                "ip",
-                "link",
-                "add",
-                "cable",
-                "type",
-                "veth",
-                "peer",
-                "name",
-                "cable",
-                "netns",
-                &second.systemd,
-            ]))?;
-        for machine in &machines {
-            let address = ADDRESSES[machine.number];
-            machine.insist(&format!(
-                "ip address add {address}/24 dev cable && ip link set cable up"
-            ));
+    /// Machines with a virtual cable between each pair. All mount `shared` at `/mnt/backup`.
+    pub fn connected<const COUNT: usize>(
+        shared: Option<&Path>,
+    ) -> Result<[Machine; COUNT], String> {
+        let mut machines: Vec<Machine> = Vec::new();
+        for number in 0..COUNT {
+            let new = Machine::boot(number, shared)?;
+            for old in &machines {
+                let link = format!(
+                    "--net --target {} ip link add to{number} type veth peer name to{} netns {}",
+                    old.systemd, old.number, new.systemd
+                );
+                run(Command::new("nsenter").args(link.split(' ')))?;
+                for (machine, to) in [(old, number), (&new, old.number)] {
+                    let (own, peer) = (ADDRESSES[machine.number], ADDRESSES[to]);
+                    machine.insist(&format!(
+                        "ip address add {own} peer {peer} dev to{to} && ip link set to{to} up"
+                    ));
+                }
+            }
+            machines.push(new);
         }
-        Ok(machines)
+        Ok(std::array::from_fn(|_| machines.remove(0)))
     }
 
-    fn boot(number: usize) -> Result<Machine, String> {
+    fn boot(number: usize, shared: Option<&Path>) -> Result<Machine, String> {
         static BOOTED: AtomicUsize = AtomicUsize::new(0);
         run(Command::new("unshare").args(["--mount", "--net", "--cgroup", "true"]))?;
         let mounts = std::fs::read_to_string("/proc/mounts").map_err(|why| why.to_string())?;
@@ -82,6 +79,7 @@ impl Machine {
         let script = programs::repository().join("crates/conformance/tests/suites/machine/boot.sh");
         let child = Command::new(script)
             .args([&group, &files])
+            .env("SHARED", shared.unwrap_or(Path::new("")))
             .stdin(Stdio::null())
             .stdout(log.try_clone().map_err(|why| why.to_string())?)
             .stderr(log)

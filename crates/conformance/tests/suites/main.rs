@@ -20,6 +20,7 @@ mod gateway;
 mod grpc_proxy;
 mod keep_alive;
 mod machine;
+mod manual;
 mod operations;
 mod peer_access;
 mod peers;

@@ -8,9 +8,10 @@ mod red_hat;
 mod unit;
 
 use crate::machine::Machine;
-use conformance::programs;
+use crate::manual::sections;
 
 const SUITE: &str = "switch";
+const PAGE: &str = "migration.md";
 
 /// The headings of the page that have commands. A test takes all blocks of its heading.
 const DEBIAN: &str = "Debian and Ubuntu";
@@ -20,7 +21,7 @@ const STATEFUL_SET: &str = "A StatefulSet";
 
 #[test]
 fn the_page_has_no_commands_that_no_test_runs() {
-    for (heading, blocks) in sections() {
+    for (heading, blocks) in sections(PAGE) {
         let is_run = [DEBIAN, RED_HAT, KUBEADM, STATEFUL_SET].contains(&heading.as_str());
         assert_eq!(!blocks.is_empty(), is_run, "{heading}");
     }
@@ -28,25 +29,10 @@ fn the_page_has_no_commands_that_no_test_runs() {
 
 /// The blocks of commands under a heading, as scripts that end at the first failure.
 fn commands<const COUNT: usize>(heading: &str) -> [String; COUNT] {
-    let found = sections().into_iter().find(|(name, _)| name == heading);
+    let found = sections(PAGE).into_iter().find(|(name, _)| name == heading);
     let blocks = found.expect("the page has this heading").1;
-    blocks.try_into().expect("the test runs each block")
-}
-
-fn sections() -> Vec<(String, Vec<String>)> {
-    let page = std::fs::read_to_string(programs::repository().join("docs/migration.md"));
-    let section = |text: &str| {
-        let blocks = text.split("```").skip(1).step_by(2);
-        let heading = text.lines().next().unwrap_or_default().to_owned();
-        (
-            heading,
-            blocks.map(|block| format!("set -e{block}")).collect(),
-        )
-    };
-    page.expect("the page")
-        .split("\n## ")
-        .map(section)
-        .collect()
+    let blocks: [String; COUNT] = blocks.try_into().expect("the test runs each block");
+    blocks.map(|block| format!("set -e\n{block}"))
 }
 
 /// What must be the same before and after a switch: the ids, the members with their addresses, and the keys with

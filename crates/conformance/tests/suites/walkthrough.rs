@@ -56,7 +56,7 @@ ExecStart=/bin/bash -c "GOMAXPROCS=$(nproc) /usr/bin/etcd --name=\"${ETCD_NAME}\
 #[test]
 fn two_machines_install_the_package_and_see_what_the_walkthrough_shows() {
     let packages = need!(SUITE, packages::debs());
-    let machines = need!(SUITE, Machine::two());
+    let machines = need!(SUITE, Machine::connected::<2>(None));
     let [first, second] = &machines;
     for (machine, service) in [(first, LOG), (second, CENTOS)] {
         packages.put_on(machine);
@@ -197,7 +197,7 @@ fn configure(machine: &Machine) {
 
 /// The members advertise `0.0.0.0`, which is of no use to a proxy on another machine.
 fn a_proxy_reaches_the_members(machine: &Machine) {
-    let [first, second] = ADDRESSES;
+    let [first, second, _] = ADDRESSES;
     machine.insist(&format!(
         "systemd-run --unit proxy -p Type=notify etcd --proxy on --data-dir /var/lib/proxy \
          --listen-client-urls http://127.0.0.1:4001 --initial-cluster etcd1=http://{first}:2380"

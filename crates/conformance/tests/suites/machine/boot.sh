@@ -5,6 +5,7 @@
 #   boot.sh CONTROL-GROUP FOLDER
 #
 # CONTROL-GROUP is a new group of version 2, FOLDER an empty one where the files are mounted.
+# If SHARED names a directory, the machine can write to it at /mnt/backup.
 set -euo pipefail
 
 if [[ ${3:-} != inside ]]; then
@@ -47,6 +48,10 @@ mkdir dev/{pts,shm,mqueue,hugepages} run/outside
 mount -t devpts -o newinstance,ptmxmode=0666 devpts dev/pts
 ln -s pts/ptmx dev/ptmx
 ln -s /proc/self/fd dev/fd
+if [[ -n ${SHARED:-} ]]; then
+    mkdir -p mnt/backup
+    mount --bind "$SHARED" mnt/backup
+fi
 
 pivot_root . run/outside
 umount --lazy /run/outside
