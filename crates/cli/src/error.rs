@@ -39,7 +39,7 @@ pub struct CommandError {
     /// Nothing is printed if it is empty.
     pub text: String,
     pub code: u8,
-    /// What went wrong before, if the text does not tell.
+    /// The underlying cause, if the text omits it.
     pub reason: Option<String>,
 }
 
@@ -51,7 +51,7 @@ pub const EXIT_INTERRUPTED: u8 = 5;
 pub const EXIT_BAD_ARGS: u8 = 128;
 
 impl CommandError {
-    /// A text that stands for itself, without `Error:` before it.
+    /// An error without the `Error:` prefix.
     pub fn bare(text: impl Into<String>, code: u8) -> CommandError {
         CommandError {
             prefix: "",
@@ -82,7 +82,7 @@ impl CommandError {
         CommandError::from(text.into()).with_code(EXIT_BAD_FEATURE)
     }
 
-    /// Standard input does not say what it should.
+    /// Standard input is invalid.
     pub fn bad_input(text: impl Into<String>) -> CommandError {
         CommandError::from(text.into()).with_code(EXIT_BAD_INPUT)
     }
@@ -91,7 +91,7 @@ impl CommandError {
         CommandError { code, ..self }
     }
 
-    /// Says what was being done: `failed to grant lease (…)`.
+    /// Adds context: `failed to grant lease (…)`.
     pub fn within(self, doing: &str) -> CommandError {
         CommandError {
             text: format!("{doing} ({})", self.text),

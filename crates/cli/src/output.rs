@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The status that a shell reports for a program that the signal SIGPIPE ends, as it ends etcd's.
+/// The status that a shell reports when SIGPIPE kills one of etcd's tools.
 const EXIT_BROKEN_PIPE: i32 = 141;
 
 /// As `println!`, for a reader that may leave early, as in `etcdctl ls | head -1`.
@@ -55,7 +55,7 @@ fn written(outcome: std::io::Result<()>) {
     }
 }
 
-/// Anybody who may write a key chooses these texts, so none may steer the terminal.
+/// Escapes control characters, so that untrusted text cannot control the terminal.
 pub fn harmless(text: &str) -> String {
     let steers = |letter: char| {
         letter.is_control() || matches!(letter, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')

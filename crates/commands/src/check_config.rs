@@ -43,6 +43,14 @@ FILE defaults to the file that `QUORATE_ENV_FILE` names or `etcd.service` reads,
 };
 
 fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
+    let args = call.args();
+    let file = args.first().map(String::as_str);
+    if file == Some("-") {
+        return Err(
+            CommandError::bad_args("use /dev/stdin to check standard input")
+                .with_code(ROW.usage_status),
+        );
+    }
     let unit = Unit::find();
     let options = unit.as_ref().map(Unit::options).unwrap_or_default();
     let rehearse = |path: &str, config: &config::Config, report: &mut config::Report| {
@@ -52,7 +60,7 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
             report,
         );
     };
-    let exit = config::check(&call.args(), &Env::of_this_process(), &options, &rehearse);
+    let exit = config::check(file, &Env::of_this_process(), &options, &rehearse);
     exit.act();
     CommandError::exit_with(exit.code)
 }

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use cli::{CommandError, show};
 
 use crate::parse::{Parsed, Parser};
-use crate::table::{self, Action, Invocation, Row};
+use crate::table::{self, Action, Connection, Invocation, Row};
 use crate::{Allocator, help, server};
 
 /// A link with one of these names runs that command. Under any other name, such as `gateway`, the
@@ -35,7 +35,10 @@ pub fn run(program: &OsStr, args: &[OsString], allocator: Allocator) -> ExitCode
     match table::find(&first).filter(|row| !(is_etcd && NOT_IN_ETCD.contains(&row.name))) {
         Some(row) => run_row(row, &args[1..], is_etcd, allocator),
         None if !is_etcd && asks_for_help(args) => run_row(&help::ROW, &[], false, allocator),
-        None if is_etcd || first.starts_with('-') => server::run(&texts(args), allocator),
+        None if is_etcd || first.starts_with('-') => match misplaced_flag(&texts(args)) {
+            Some(error) if !is_etcd => cli::end(Err(error)),
+            _ => server::run(&texts(args), allocator),
+        },
         None => cli::end(Err(unknown_command(&texts(args)))),
     }
 }
@@ -85,6 +88,33 @@ fn texts(args: &[OsString]) -> Vec<String> {
     args.iter()
         .map(|arg| arg.to_string_lossy().into_owned())
         .collect()
+}
+
+/// The error for `quorate --endpoints URL COMMAND`, an order that `etcdctl` accepts.
+fn misplaced_flag(args: &[String]) -> Option<CommandError> {
+    let flag = args[0].split('=').next()?;
+    // None of these is an option of the server.
+    if ![
+        "--endpoints",
+        "--cacert",
+        "--cert",
+        "--key",
+        "--user",
+        "--write-out",
+        "-w",
+    ]
+    .contains(&flag)
+    {
+        return None;
+    }
+    let mut rows = args.iter().filter_map(|word| table::find(word));
+    let name = rows.find(|row| row.connection != Connection::None)?.name;
+    // `endpoint status` is a command of etcdctl, for which the server has a hint.
+    let before = args.split(|word| word == name).next()?;
+    let text = format!("flags follow the command: quorate {name} {flag} ...");
+    config::command_of_a_client(before)
+        .is_none()
+        .then(|| CommandError::from(text).with_code(server::ROW.usage_status))
 }
 
 /// The error for a first word that names no row.

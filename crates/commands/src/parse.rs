@@ -83,7 +83,9 @@ impl Parser {
                 }
                 return Ok(Parser::new(self.row, &[], self.imitates_etcd).help());
             }
-            Syntax::Strict if self.line.wants_help => return Ok(self.help()),
+            Syntax::Strict if self.line.wants_help && (is_valid || !is_group) => {
+                return Ok(self.help());
+            }
             Syntax::Strict if is_valid => self.strict_matches(),
             _ if is_valid && (is_group || self.line.wants_help) => return Ok(self.help()),
             _ => self.line.matches(),

@@ -28,17 +28,12 @@ const FLAGS: &str = "DAEMON_ARGS";
 /// Runs the command. `rehearse` gets the file's name and its configuration, if that is valid, and
 /// adds what a start would meet.
 pub fn check(
-    args: &[String],
+    file: Option<&str>,
     process: &Env<'_>,
     unit: &Service,
     rehearse: &dyn Fn(&str, &Config, &mut Report),
 ) -> Exit {
-    let usual = usual_file(process, unit);
-    let path = match args {
-        [] => usual,
-        [path] if !path.starts_with('-') => path.as_str(),
-        _ => return usage(args, usual),
-    };
+    let path = file.unwrap_or_else(|| usual_file(process, unit));
     let mut report = Report::default();
     match read_file(path, process, unit, &mut report) {
         Ok(Some(config)) => rehearse(path, &config, &mut report),
@@ -159,24 +154,6 @@ fn read_flags(text: &str, report: &mut Report) -> Given {
         report.stop(format!("{FLAGS}: {mistake}"));
     }
     Given::default()
-}
-
-fn usage(args: &[String], usual: &str) -> Exit {
-    let usage = format!(
-        "Usage: quorate check-config [FILE]\n\nFILE is a systemd environment file, or YAML for \
-         --config-file.\nDefault: {usual}, or the file that {PATH} names.\n"
-    );
-    match args {
-        [flag] if flag == "--help" || flag == "-h" => Exit {
-            stdout: usage,
-            ..Exit::default()
-        },
-        _ => Exit {
-            code: 2,
-            stderr: usage,
-            ..Exit::default()
-        },
-    }
 }
 
 /// The content decides. The name does so only if the content has both forms, or neither.

@@ -37,7 +37,7 @@ fn read_unit(file: &str) -> Outcome {
 fn checked(file: impl AsRef<[u8]>) -> (u8, String) {
     let exit = beside(Vec::new(), file.as_ref(), |env| {
         check(
-            &[],
+            None,
             env,
             &crate::Service::default(),
             &|_, config, report| {

@@ -52,7 +52,7 @@ fn a_copy_that_is_empty_or_behind_is_named() {
     drop(server);
     let part = place.files("part").pop().expect("a part");
     fs::write(part, "cut").expect("the damage");
-    place.refuses(&["verify", "--from", &old], "no copy makes up for it");
+    place.refuses(&["verify", "--from", &old], "even with all copies combined");
 }
 
 #[test]
@@ -127,7 +127,10 @@ fn damage_is_named_with_the_last_good_point_and_a_copy_makes_up_for_it() {
         "backups is corrupt: the log has a gap",
     );
     assert_eq!(place.restored_keys(&["--from", &copy]), "a 1 b 1 c 1 d 1");
-    place.refuses(&["verify", "--from", &place.url], "no copy makes up for it");
+    place.refuses(
+        &["verify", "--from", &place.url],
+        "even with all copies combined",
+    );
     let in_copy = |file: &PathBuf| text(file).replace(&place.path("backups"), &copy);
     fs::remove_file(in_copy(&place.files("part")[0])).expect("other damage");
     place.refuses(
