@@ -5,8 +5,8 @@
 use std::pin::Pin;
 use std::rc::Rc;
 
-use client::Error;
-use client::concurrency::{Cluster, Events};
+use client::concurrency::{Events, WatchClient};
+use client::{Client, Error};
 use futures_util::{Stream, StreamExt};
 use member::auth::User;
 use prost::Message;
@@ -70,15 +70,9 @@ impl LocalClient {
     }
 }
 
-impl Cluster for LocalClient {
-    type Events = Watch;
-
-    async fn call<Q: Message, R: Message + Default>(
-        &self,
-        method: Method,
-        request: &Q,
-    ) -> Result<R, Error> {
-        let call = self.begin(method);
+impl Client for LocalClient {
+    async fn call<Q: client::Request>(&self, request: &Q) -> Result<Q::Response, Error> {
+        let call = self.begin(Q::METHOD);
         // On the heap, so that who waits does not keep the memory of the largest call before.
         let calling = async {
             route::unary(&call, request.encode_to_vec().into())
@@ -88,6 +82,10 @@ impl Cluster for LocalClient {
         };
         Box::pin(calling).await.map_err(seen_by_client)
     }
+}
+
+impl WatchClient for LocalClient {
+    type Events = Watch;
 
     fn watch(&self, request: WatchCreateRequest) -> Watch {
         // Locks and elections look at each event alone, and a revision may not fit into memory.

@@ -254,7 +254,7 @@ impl Channel {
         let token = match &options.credentials {
             Credentials::Token(token) => {
                 let token = HeaderValue::try_from(token.as_str());
-                Some(token.map_err(|_| "the token has characters that no token has".to_owned())?)
+                Some(token.map_err(|_| "the token contains invalid characters".to_owned())?)
             }
             _ => None,
         };
@@ -329,7 +329,7 @@ impl Channel {
             Ok(answer) => {
                 let answer: AuthenticateResponse = frame::decode(answer)?;
                 let token = HeaderValue::try_from(answer.token)
-                    .map_err(|_| Status::internal("the server's token is no header"))?;
+                    .map_err(|_| Status::internal("the server sent an invalid token"))?;
                 self.state.lock().await.token = Some(token);
                 Ok(())
             }
@@ -360,6 +360,15 @@ impl Channel {
     ///
     /// # Errors
     /// The server's answer, a connection that broke, or the time limit.
+    pub async fn call_until<Q: crate::Request>(
+        &self,
+        request: &Q,
+        deadline: Option<Instant>,
+    ) -> Result<Q::Response, Error> {
+        self.unary(Q::METHOD, request, deadline).await
+    }
+
+    /// The untyped form of [`Channel::call_until`].
     pub async fn unary<Q: Message, R: Message + Default>(
         &self,
         method: Method,

@@ -5,65 +5,46 @@
 //! etcd, so that its clients and ours can wait in one queue.
 //!
 //! The server's lock and election services use this as well as the command line tools, hence the
-//! trait [`Cluster`]. Source: upstream `client/v3/concurrency`.
+//! trait [`WatchClient`]. Source: upstream `client/v3/concurrency`.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use prost::Message;
 use proto::error::{self, Code};
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::response_op::Response;
 use proto::etcdserverpb::{
-    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp,
-    ResponseHeader, TxnRequest, TxnResponse, WatchCreateRequest, WatchResponse,
+    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, ResponseHeader, TxnRequest,
+    WatchCreateRequest, WatchResponse,
 };
-use proto::methods::Method;
 use proto::mvccpb::KeyValue;
 use proto::mvccpb::event::EventType;
 use proto::v3electionpb::{LeaderKey, LeaderResponse};
 use transport::grpc::status::Status;
 
-use crate::channel::Channel;
-use crate::error::Error;
 use crate::watch::Watch;
+use crate::{Channel, Client, Error};
 
-/// What a queue needs of a cluster.
-#[expect(async_fn_in_trait, reason = "each user runs it on one thread")]
-pub trait Cluster {
+/// A client that can also watch keys.
+pub trait WatchClient: Client {
     /// A watch; see [`Events`].
     type Events: Events;
-
-    /// Makes a unary call.
-    async fn call<Q: Message, R: Message + Default>(
-        &self,
-        method: Method,
-        request: &Q,
-    ) -> Result<R, Error>;
 
     /// Begins a watch, at the latest when its first answer is asked for.
     fn watch(&self, request: WatchCreateRequest) -> Self::Events;
 }
 
 /// The answers to one watch.
-#[expect(async_fn_in_trait, reason = "as above")]
+#[expect(async_fn_in_trait, reason = "callers run on a single thread")]
 pub trait Events {
     /// The next answer. After one with `canceled` there are no more.
     async fn next(&mut self) -> Result<WatchResponse, Error>;
 }
 
-impl<'a> Cluster for &'a Channel {
+impl<'a> WatchClient for &'a Channel {
     type Events = Watch<'a>;
-
-    async fn call<Q: Message, R: Message + Default>(
-        &self,
-        method: Method,
-        request: &Q,
-    ) -> Result<R, Error> {
-        self.unary(method, request, None).await
-    }
 
     fn watch(&self, request: WatchCreateRequest) -> Watch<'a> {
         Watch::new(self, request)
@@ -99,7 +80,7 @@ impl Waiter {
     /// # Errors
     /// The call fails, for example because the lease does not exist.
     pub async fn take(
-        cluster: &impl Cluster,
+        cluster: &impl WatchClient,
         name: &[u8],
         lease: i64,
         value: Bytes,
@@ -127,7 +108,7 @@ impl Waiter {
             success: operations([Request::RequestPut(put), first.clone()]),
             failure: operations([Request::RequestRange(own), first]),
         };
-        let answer: TxnResponse = cluster.call(Method::Txn, &request).await?;
+        let answer = cluster.call(&request).await?;
         let revision = answer.header.as_ref().map_or(0, |header| header.revision);
         let mut found = answer.responses.into_iter().map(|answer| answer.response);
         let existing = pair_in(found.next().flatten());
@@ -149,7 +130,7 @@ impl Waiter {
     ///
     /// # Errors
     /// A call fails, or the own key is gone: [`Lost`].
-    pub async fn wait(&mut self, cluster: &impl Cluster) -> Result<(), Lost> {
+    pub async fn wait(&mut self, cluster: &impl WatchClient) -> Result<(), Lost> {
         if self.is_first {
             return Ok(());
         }
@@ -159,7 +140,7 @@ impl Waiter {
             ..oldest(&self.prefix)
         };
         loop {
-            let answer: RangeResponse = cluster.call(Method::Range, &newest_older).await?;
+            let answer = cluster.call(&newest_older).await?;
             let Some(older) = answer.kvs.into_iter().next() else {
                 break;
             };
@@ -172,7 +153,7 @@ impl Waiter {
             keys_only: true,
             ..Default::default()
         };
-        let answer: RangeResponse = cluster.call(Method::Range, &own).await?;
+        let answer = cluster.call(&own).await?;
         let is_there = |pair: &KeyValue| pair.create_revision == self.created;
         if !answer.kvs.first().is_some_and(is_there) {
             return Err(Lost::Expired);
@@ -200,8 +181,8 @@ impl Waiter {
     ///
     /// # Errors
     /// The call fails.
-    pub async fn leave(&self, cluster: &impl Cluster) -> Result<(), Error> {
-        let _: TxnResponse = cluster.call(Method::Txn, &self.leaving()).await?;
+    pub async fn leave(&self, cluster: &impl WatchClient) -> Result<(), Error> {
+        cluster.call(&self.leaving()).await?;
         Ok(())
     }
 
@@ -231,7 +212,7 @@ impl From<Error> for Lost {
 /// # Errors
 /// The call fails.
 pub async fn proclaim(
-    cluster: &impl Cluster,
+    cluster: &impl WatchClient,
     leader: &LeaderKey,
     value: Bytes,
 ) -> Result<Option<ResponseHeader>, Error> {
@@ -246,7 +227,7 @@ pub async fn proclaim(
         success: operations([Request::RequestPut(put)]),
         failure: Vec::new(),
     };
-    let answer: TxnResponse = cluster.call(Method::Txn, &request).await?;
+    let answer = cluster.call(&request).await?;
     Ok(answer.header.filter(|_| answer.succeeded))
 }
 
@@ -255,11 +236,11 @@ pub async fn proclaim(
 /// # Errors
 /// The call fails.
 pub async fn resign(
-    cluster: &impl Cluster,
+    cluster: &impl WatchClient,
     leader: &LeaderKey,
 ) -> Result<Option<ResponseHeader>, Error> {
     let request = resignation(&leader.key, leader.rev);
-    let answer: TxnResponse = cluster.call(Method::Txn, &request).await?;
+    let answer = cluster.call(&request).await?;
     Ok(answer.header)
 }
 
@@ -267,9 +248,12 @@ pub async fn resign(
 ///
 /// # Errors
 /// The call fails.
-pub async fn leader(cluster: &impl Cluster, name: &[u8]) -> Result<Option<LeaderResponse>, Error> {
+pub async fn leader(
+    cluster: &impl WatchClient,
+    name: &[u8],
+) -> Result<Option<LeaderResponse>, Error> {
     let request = oldest(&[name, b"/"].concat());
-    let answer: RangeResponse = cluster.call(Method::Range, &request).await?;
+    let answer = cluster.call(&request).await?;
     let header = answer.header;
     let pair = answer.kvs.into_iter().next();
     Ok(pair.map(|pair| LeaderResponse {
@@ -281,7 +265,7 @@ pub async fn leader(cluster: &impl Cluster, name: &[u8]) -> Result<Option<Leader
 /// Follows an election: reports the leader, and then every new leader and value. If several
 /// leaders follow each other quickly, some may be left out, but never the last one.
 #[derive(Debug)]
-pub struct Observer<C: Cluster> {
+pub struct Observer<C: WatchClient> {
     cluster: C,
     name: Vec<u8>,
     /// The watch of the present leader's key.
@@ -290,7 +274,7 @@ pub struct Observer<C: Cluster> {
     waiting: VecDeque<LeaderResponse>,
 }
 
-impl<C: Cluster> Observer<C> {
+impl<C: WatchClient> Observer<C> {
     /// Makes its first call with the first [`Observer::next`].
     pub fn new(cluster: C, name: &[u8]) -> Self {
         Observer {
@@ -346,7 +330,7 @@ impl<C: Cluster> Observer<C> {
     async fn find(&self) -> Result<LeaderResponse, Error> {
         let prefix = [&self.name[..], b"/"].concat();
         loop {
-            let answer: RangeResponse = self.cluster.call(Method::Range, &oldest(&prefix)).await?;
+            let answer = self.cluster.call(&oldest(&prefix)).await?;
             let header = answer.header;
             if let Some(pair) = answer.kvs.into_iter().next() {
                 return Ok(LeaderResponse {
@@ -385,7 +369,7 @@ impl<C: Cluster> Observer<C> {
 }
 
 /// Waits until a key, which existed at `revision`, is deleted.
-async fn until_deleted(cluster: &impl Cluster, key: Bytes, revision: i64) -> Result<(), Error> {
+async fn until_deleted(cluster: &impl WatchClient, key: Bytes, revision: i64) -> Result<(), Error> {
     let mut watch = cluster.watch(WatchCreateRequest {
         key,
         start_revision: revision,

@@ -4,7 +4,7 @@
 //! time limits and which calls may be repeated. It never prints, and it knows no member: everything it
 //! learns, it learns from servers.
 //!
-//! Start with [`Channel::unary`] for v3 and [`http1::Http::send`] for v2.
+//! Start with [`Channel::call_until`] for v3 and [`http1::Http::send`] for v2.
 
 #![forbid(unsafe_code)]
 
@@ -17,8 +17,10 @@ mod error;
 mod greeting;
 pub mod http1;
 pub mod lease;
+pub mod pages;
 mod relay;
 mod stream;
+mod typed;
 pub mod watch;
 
 pub use channel::{Channel, Credentials, Options};
@@ -32,3 +34,4 @@ pub use transport::dns::first_address;
 pub use transport::tls::ToolOptions as TlsOptions;
 /// URLs as etcd accepts them.
 pub use transport::url::Url;
+pub use typed::{Client, Request, messages};

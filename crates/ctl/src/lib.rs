@@ -17,5 +17,5 @@ mod print;
 pub use offline::{backend, etcdutl, initial_cluster, restore, rollback};
 pub use online::turn::Signals;
 pub use online::variables::name_of as variable_name;
-pub use online::{pages, promotion, quorum, session};
+pub use online::{promotion, quorum, session};
 pub use print::Format;

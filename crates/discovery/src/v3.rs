@@ -9,7 +9,6 @@ use bytes::Bytes;
 use client::watch::Watch;
 use client::{Channel, Options};
 use proto::etcdserverpb as pb;
-use proto::methods::Method;
 use tokio::time::Instant;
 
 use crate::registry::{Error, Registered, Registry, RegistryError, Service};
@@ -52,10 +51,7 @@ impl Token {
             ..Default::default()
         };
         let deadline = Instant::now() + self.request_timeout;
-        let answer = self
-            .channel
-            .unary(Method::Range, &request, Some(deadline))
-            .await;
+        let answer = self.channel.call_until(&request, Some(deadline)).await;
         answer.map_err(|why| RegistryError::Passing(why.to_string()))
     }
 
@@ -112,12 +108,9 @@ impl Service for Token {
             ..Default::default()
         };
         let deadline = Instant::now() + self.request_timeout;
-        let answer = self
-            .channel
-            .unary(Method::Put, &request, Some(deadline))
-            .await;
+        let answer = self.channel.call_until(&request, Some(deadline)).await;
         answer
-            .map(|_: pb::PutResponse| ())
+            .map(drop)
             .map_err(|why| RegistryError::Passing(why.to_string()))
     }
 

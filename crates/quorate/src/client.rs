@@ -73,7 +73,7 @@ impl Client {
     /// # }
     /// ```
     pub async fn call<R: Request>(&self, request: R) -> Result<R::Response, Error> {
-        self.run(|link| async move { link.channel.unary(R::METHOD, &request, None).await })
+        self.run(|link| async move { link.channel.call_until(&request, None).await })
             .await
     }
 

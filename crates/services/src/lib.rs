@@ -28,7 +28,7 @@ mod settings;
 mod throttle;
 mod value;
 
-pub use follow::{Calls, Source, watch_listing};
+pub use follow::{Source, watch_listing};
 pub use layout::{PREFIX, Prefixes};
 pub use limits::Limits;
 pub use listing::{LeftOut, ListedInstance, ListedService, Listing};

@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::Error;
+use client::{Client, Error};
 use proto::error::Code;
 use serde::Serialize;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use transport::grpc::status::Status;
 
 use crate::directory::{Api, Directory, Entry};
-use crate::follow::{Calls, read, v2};
+use crate::follow::{read, v2};
 use crate::layout::Prefixes;
 use crate::limits::Limits;
 
@@ -84,7 +84,7 @@ impl Listing {
     /// # Errors
     /// The cluster does not answer, or the user may read no service.
     pub async fn read(
-        calls: &impl Calls,
+        calls: &impl Client,
         prefixes: &Prefixes,
         v2_bodies: &[Bytes],
         limits: Limits,

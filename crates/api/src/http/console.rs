@@ -3,8 +3,9 @@
 
 use std::rc::Rc;
 
+use client::Client;
 use config::Console;
-use console::keys::{PAGE_BYTES, Ranges};
+use console::keys::PAGE_BYTES;
 use console::{API, HOME, files, guard};
 use contain::core_async;
 use futures_util::StreamExt as _;
@@ -16,7 +17,7 @@ use proto::error::Code;
 use proto::etcdserverpb as pb;
 use proto::methods::Method;
 use serde_json::{Value, json};
-use services::{Calls, Limits, Listing, Prefixes};
+use services::{Limits, Listing, Prefixes};
 use transport::Caller;
 use transport::grpc::body::Body;
 use transport::grpc::metadata::Metadata;
@@ -214,27 +215,17 @@ impl Visitor {
     }
 }
 
-impl Ranges for Visitor {
-    async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
-        core_async(self.page(&request)).await.map_err(grpc::status)
-    }
-}
-
-impl Calls for Visitor {
-    async fn call<R: Message + Default>(
-        &self,
-        method: Method,
-        request: &impl Message,
-    ) -> Result<R, client::Error> {
+impl Client for Visitor {
+    async fn call<Q: client::Request>(&self, request: &Q) -> Result<Q::Response, client::Error> {
         let answer = async {
-            if method == Method::Range {
+            if Q::METHOD == Method::Range {
                 // It reads no more than a page of a large answer.
                 let page = self
                     .page(&message::decode(request.encode_to_vec().into())?)
                     .await?;
                 return message::decode(page.encode_to_vec().into());
             }
-            invoke::typed(&self.begin(method), request).await
+            invoke::typed(&self.begin(Q::METHOD), request).await
         };
         let answer = core_async(answer).await;
         answer.map_err(|why| grpc::status(why).into())

@@ -10,7 +10,8 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use client::concurrency::{self, Cluster as _, Lost, Observer, Waiter};
+use client::Client as _;
+use client::concurrency::{self, Lost, Observer, Waiter};
 use futures_util::StreamExt as _;
 use member::Error;
 use proto::error::{self, Code};
@@ -55,10 +56,8 @@ pub(crate) async fn unlock(
         key: request.key,
         ..Default::default()
     };
-    let deleted = LocalClient::of(call)
-        .call(Method::DeleteRange, &delete)
-        .await;
-    let deleted: pb::DeleteRangeResponse = deleted.map_err(unknown)?;
+    let deleted = LocalClient::of(call).call(&delete).await;
+    let deleted = deleted.map_err(unknown)?;
     Ok(lock::UnlockResponse {
         header: deleted.header,
     })
@@ -151,9 +150,8 @@ async fn lease(inner: &LocalClient, given: i64) -> Result<i64, Error> {
         return Ok(given);
     }
     let request = pb::LeaseGrantRequest { ttl: TTL_S, id: 0 };
-    let granted = inner.call(Method::LeaseGrant, &request).await;
-    let granted: pb::LeaseGrantResponse = granted.map_err(unknown)?;
-    Ok(granted.id)
+    let granted = inner.call(&request).await;
+    Ok(granted.map_err(unknown)?.id)
 }
 
 /// A client that waits for its turn. Unless it comes to its end, the place is given up.

@@ -8,11 +8,10 @@ use std::path::Path;
 use bytes::Bytes;
 use cli::CommandError;
 use client::Channel;
-use ctl::pages;
+use client::pages::{self, PageSize};
 use ctl::session::Session;
 use prost::Message;
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
-use proto::methods::Method;
 use proto::mvccpb::KeyValue;
 use state::{ReadError, ReadView};
 
@@ -23,13 +22,12 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    pub(super) async fn call<R: Message + Default>(
+    pub(super) async fn call<Q: client::Request>(
         &self,
-        method: Method,
-        request: &impl Message,
-    ) -> Result<R, client::Error> {
+        request: &Q,
+    ) -> Result<Q::Response, client::Error> {
         self.channel
-            .unary(method, request, self.session.deadline())
+            .call_until(request, self.session.deadline())
             .await
     }
 }
@@ -50,7 +48,7 @@ impl Moment<'_> {
                     revision,
                     ..request
                 };
-                cluster.call(Method::Range, &request).await?
+                cluster.call(&request).await?
             }
             Moment::Restored(view) => read(view, &request)?,
         })
@@ -72,28 +70,23 @@ impl Moment<'_> {
 /// The keys of a range, in their order.
 pub(super) struct Pages<'a> {
     moment: Moment<'a>,
-    /// `None` after the last page.
-    next: Option<RangeRequest>,
+    position: pages::Pages,
     page: VecDeque<KeyValue>,
 }
 
 impl<'a> Pages<'a> {
     pub(super) fn new(moment: Moment<'a>, range: &RangeRequest) -> Self {
-        let first = RangeRequest {
-            limit: pages::KEYS_FIRST,
-            ..range.clone()
-        };
         Pages {
             moment,
-            next: Some(first),
+            position: pages::Pages::new(range.clone(), PageSize::BULK),
             page: VecDeque::new(),
         }
     }
 
     async fn peek(&mut self) -> Result<Option<Bytes>, CommandError> {
-        if let Some(request) = self.next.take_if(|_| self.page.is_empty()) {
-            let page = self.moment.range(request.clone()).await?;
-            self.next = pages::next(request, &page);
+        if self.page.is_empty() && self.position.has_more {
+            let page = self.moment.range(self.position.request.clone()).await?;
+            self.position.advance(&page);
             self.page = page.kvs.into();
         }
         Ok(self.page.front().map(|pair| pair.key.clone()))

@@ -18,10 +18,9 @@ use proto::error;
 use proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{
-    Compare, DeleteRangeRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, PutRequest,
-    RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
+    Compare, DeleteRangeRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest, RequestOp,
+    ResponseHeader, TxnRequest,
 };
-use proto::methods::Method;
 use storage::disk::OsDiskUnsynced;
 
 use self::selection::{Selection, Span};
@@ -176,7 +175,7 @@ async fn probe(
         keys_only: true,
         ..range.clone()
     };
-    let now: RangeResponse = match cluster.call(Method::Range, &at(0)).await {
+    let now = match cluster.call(&at(0)).await {
         Err(why) if why.is(&error::USER_EMPTY) => {
             return Err("the cluster requires authentication; add --user NAME"
                 .to_owned()
@@ -192,10 +191,7 @@ async fn probe(
     let (Target::Revision(revision), true) = (wish.target, is_own) else {
         return Ok((header, None));
     };
-    match cluster
-        .call::<RangeResponse>(Method::Range, &at(revision))
-        .await
-    {
+    match cluster.call(&at(revision)).await {
         Ok(_) => {
             say!("point:   revision {revision}, from the cluster's own history");
             Ok((header, Some(revision)))
@@ -302,8 +298,7 @@ impl Undo<'_> {
             return Ok(id == 0 || self.leases[&id]);
         }
         let request = LeaseTimeToLiveRequest { id, keys: false };
-        let answer: LeaseTimeToLiveResponse =
-            self.cluster.call(Method::LeaseTimeToLive, &request).await?;
+        let answer = self.cluster.call(&request).await?;
         if self.leases.len() >= LEASES_MAX {
             self.leases.clear();
         }
@@ -378,11 +373,7 @@ impl Undo<'_> {
     async fn commit(&mut self, batch: &[Change]) -> Result<(), CommandError> {
         let mut parts = vec![batch];
         while let Some(part) = parts.pop().filter(|part| !part.is_empty()) {
-            let (why, remedy) = match self
-                .cluster
-                .call::<TxnResponse>(Method::Txn, &txn(part))
-                .await
-            {
+            let (why, remedy) = match self.cluster.call(&txn(part)).await {
                 Ok(answer) if answer.succeeded => {
                     self.done += part.len() as u64;
                     continue;

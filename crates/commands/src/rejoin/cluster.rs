@@ -16,7 +16,6 @@ use ctl::quorum::{Quorum, cause, may_pass, unreachable};
 use ctl::session::{self, Session};
 use proto::error;
 use proto::etcdserverpb as pb;
-use proto::methods::Method;
 use tokio::runtime::Runtime;
 
 /// The flags of `etcdctl` that the command takes. None of them is an option of a member.
@@ -174,7 +173,7 @@ impl Cluster {
     pub(crate) fn remove(&mut self, id: u64) -> Result<(), String> {
         let is_gone = |listing: &Listing| listing.member(id).is_none();
         let request = pb::MemberRemoveRequest { id };
-        let removed = self.change(Method::MemberRemove, &request, is_gone);
+        let removed = self.change(&request, is_gone);
         removed.map(drop)
     }
 
@@ -191,7 +190,7 @@ impl Cluster {
             peer_ur_ls: peer_urls.to_vec(),
             is_learner: true,
         };
-        let listing = self.change(Method::MemberAdd, &request, |now| id_in(now).is_some())?;
+        let listing = self.change(&request, |now| id_in(now).is_some())?;
         Ok((id_in(&listing).expect("the change is done"), listing))
     }
 
@@ -213,8 +212,7 @@ impl Cluster {
     /// Repeats a request until a listing shows its effect.
     fn change(
         &mut self,
-        method: Method,
-        request: &impl prost::Message,
+        request: &impl client::Request,
         is_done: impl Fn(&Listing) -> bool,
     ) -> Result<Listing, String> {
         let deadline = Instant::now() + CHANGE_TIMEOUT;
@@ -227,13 +225,13 @@ impl Cluster {
         ];
         let may_pass = |why: &Error| may_pass(why) || passing.iter().any(|known| why.is(known));
         loop {
-            let answer: Result<(), Error> = match self.runtime.block_on(self.quorum.list()) {
+            let answer = match self.runtime.block_on(self.quorum.list()) {
                 Ok(listing) if is_done(&listing) => return Ok(listing),
-                Ok(_) => self.runtime.block_on(self.quorum.call(method, request)),
+                Ok(_) => self.runtime.block_on(self.quorum.call(request)),
                 Err(why) => Err(why),
             };
             match answer {
-                Ok(()) => {}
+                Ok(_) => {}
                 Err(why) if may_pass(&why) && Instant::now() < deadline => {
                     std::thread::sleep(PAUSE);
                 }

@@ -3,17 +3,19 @@
 
 use std::time::{Duration, Instant};
 
+use client::Client;
+use client::pages::read_page;
 use proto::etcdserverpb::RangeRequest;
 use serde_json::{Value, json};
 use transport::grpc::status::Status;
 
-use super::{PAGE_BYTES, Query, Ranges, after, base64};
+use super::{PAGE_BYTES, Query, base64};
 
 pub(super) const ENTRIES_MAX: usize = 200;
 /// A page ends after this time. A count walks over all its keys in etcd, and here for an old revision.
 const TIME_MAX: Duration = Duration::from_secs(1);
 
-pub(super) async fn level(ranges: &impl Ranges, query: &Query) -> Result<Value, Status> {
+pub(super) async fn level(client: &impl Client, query: &Query) -> Result<Value, Status> {
     let mut request = RangeRequest {
         keys_only: true,
         limit: 1,
@@ -21,14 +23,14 @@ pub(super) async fn level(ranges: &impl Ranges, query: &Query) -> Result<Value, 
     };
     let (mut entries, mut bytes, begun) = (Vec::new(), 0, Instant::now());
     loop {
-        let page = ranges.range(request.clone()).await?;
+        let page = read_page(client, &mut request).await?;
         let mut has_more = page.more;
         request.limit *= 4;
         for pair in &page.kvs {
             bytes += pair.key.len();
             let Some(folder) = query.folder_of(&pair.key, query.prefix.len()) else {
                 entries.push(json!({ "key": base64(&pair.key), "lease": pair.lease.to_string() }));
-                request.key = after(&pair.key);
+                request.key = [&pair.key[..], &[0]].concat().into();
                 continue;
             };
             let below = RangeRequest {
@@ -38,7 +40,7 @@ pub(super) async fn level(ranges: &impl Ranges, query: &Query) -> Result<Value, 
             (request.key, request.limit) = (below.range_end.clone(), 1);
             // No key is behind a folder whose name has only the highest byte.
             has_more = *request.key != [0] && request.key != request.range_end;
-            let count = ranges.range(below).await?.count;
+            let count = client.call(&below).await?.count;
             entries.push(json!({ "folder": base64(folder), "count": count }));
             break;
         }

@@ -9,38 +9,32 @@ mod tests;
 
 use base64::Engine as _;
 use bytes::Bytes;
+use client::Client;
 use client::concurrency::end_of_prefix;
 use futures_util::StreamExt as _;
 use http::{Response, StatusCode};
 use proto::error::Code;
-use proto::etcdserverpb::{RangeRequest, RangeResponse};
+use proto::etcdserverpb::RangeRequest;
 use serde_json::json;
 use transport::grpc::body::Body;
 use transport::grpc::status::Status;
 
-/// Bytes of keys and values after which a [`Ranges`] may stop.
+/// Bytes of keys and values after which a [`Client`] may end a page.
 pub const PAGE_BYTES: usize = 256 << 10;
-
-/// The store, with the permissions of one user.
-#[expect(async_fn_in_trait, reason = "it runs on one thread")]
-pub trait Ranges {
-    /// A range. With `more`, the answer may have fewer keys than the limit, but has one.
-    async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Status>;
-}
 
 /// Answers the call with this name below [`crate::API`], if it is one about keys.
 pub async fn answer(
-    ranges: impl Ranges + 'static,
+    client: impl Client + 'static,
     name: &str,
     query: Option<&str>,
 ) -> Option<Response<Body>> {
     let answer = match (name, Query::parse(query.unwrap_or_default())) {
         ("level" | "search" | "usage", Err(why)) => Err(why),
-        ("level", Ok(query)) => level::level(&ranges, &query)
+        ("level", Ok(query)) => level::level(&client, &query)
             .await
             .map(|level| crate::json(&level)),
-        ("search", Ok(query)) => Ok(lines(scan::search(ranges, &query))),
-        ("usage", Ok(query)) => Ok(lines(scan::usage(ranges, &query))),
+        ("search", Ok(query)) => Ok(lines(scan::search(client, &query))),
+        ("usage", Ok(query)) => Ok(lines(scan::usage(client, &query))),
         _ => return None,
     };
     Some(answer.unwrap_or_else(|why| transport::json::refuse(&why)))
@@ -82,7 +76,7 @@ impl Query {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let bytes = go::url::query_unescape_lenient(value.as_bytes());
             let bytes = Bytes::from(bytes.into_owned());
-            let wrong = || Status::new(Code::InvalidArgument, format!("wrong parameter: {pair}"));
+            let wrong = || Status::new(Code::InvalidArgument, format!("invalid parameter: {pair}"));
             match name {
                 "prefix" => query.prefix = bytes,
                 "from" => query.from = bytes,
@@ -125,11 +119,6 @@ impl Query {
         let at = found.filter(|_| !self.separator.is_empty())?;
         Some(&key[..start + at + self.separator.len()])
     }
-}
-
-/// The first possible key after this one.
-fn after(key: &[u8]) -> Bytes {
-    [key, &[0]].concat().into()
 }
 
 fn base64(bytes: &[u8]) -> String {

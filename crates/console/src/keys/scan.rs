@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::time::{Duration, Instant};
 
+use client::Client;
+use client::pages::{PageSize, Pages};
 use futures_util::{Stream, stream};
 use memchr::memmem::Finder;
 use proto::etcdserverpb::RangeRequest;
@@ -11,9 +13,14 @@ use proto::mvccpb::KeyValue;
 use serde_json::{Value, json};
 use transport::grpc::status::Status;
 
-use super::{PAGE_BYTES, Query, Ranges, after, base64};
+use super::{PAGE_BYTES, Query, base64};
 
-const PAGE_KEYS_MAX: usize = 1_000;
+const PAGE: PageSize = PageSize {
+    keys_first: 8,
+    keys_max: 1_000,
+    growth: 1_000,
+    bytes: PAGE_BYTES,
+};
 /// A search ends with the page that brings it to so many hits.
 const HITS_MAX: usize = 1_000;
 /// Bytes of a value on each side of a hit.
@@ -22,7 +29,7 @@ const EXCERPT_BYTES: usize = 40;
 const FOLDERS_MAX: usize = 1_000;
 const FOLDER_BYTES_MAX: usize = 1 << 10;
 /// Time after which a line reports the progress, and shows whether the client is still there.
-const TELL_EVERY: Duration = Duration::from_millis(100);
+const REPORT_EVERY: Duration = Duration::from_millis(100);
 
 pub(super) type Items = Pin<Box<dyn Stream<Item = Result<Value, Status>>>>;
 
@@ -31,26 +38,23 @@ trait Collector {
     /// Returns whether it wants more.
     fn add(&mut self, pairs: &[KeyValue]) -> bool;
     /// The fields of the next line.
-    fn tell(&mut self, is_last: bool) -> Value;
+    fn report(&mut self, is_last: bool) -> Value;
 }
 
 struct Scan<R, C> {
-    ranges: R,
+    client: R,
     collector: C,
-    request: RangeRequest,
+    pages: Pages,
     total: Option<i64>,
     scanned: usize,
 }
 
-impl<R: Ranges + 'static, C: Collector + 'static> Scan<R, C> {
-    fn items(ranges: R, collector: C, request: RangeRequest) -> Items {
+impl<R: Client + 'static, C: Collector + 'static> Scan<R, C> {
+    fn items(client: R, collector: C, request: RangeRequest) -> Items {
         let scan = Scan {
-            ranges,
+            client,
             collector,
-            request: RangeRequest {
-                limit: 8,
-                ..request
-            },
+            pages: Pages::new(request, PAGE),
             total: None,
             scanned: 0,
         };
@@ -67,36 +71,28 @@ impl<R: Ranges + 'static, C: Collector + 'static> Scan<R, C> {
         if self.total.is_none() {
             let count = RangeRequest {
                 count_only: true,
-                ..self.request.clone()
+                ..self.pages.request.clone()
             };
-            self.total = Some(self.ranges.range(count).await?.count);
+            self.total = Some(self.client.call(&count).await?.count);
         }
-        let told = Instant::now();
+        let reported = Instant::now();
         loop {
             let begun = Instant::now();
-            let page = self.ranges.range(self.request.clone()).await?;
+            let page = self.pages.next(&self.client).await?;
             self.scanned += page.kvs.len();
             let wants_more = self.collector.add(&page.kvs);
-            if let Some(last) = page.kvs.last() {
-                let sizes = page
-                    .kvs
-                    .iter()
-                    .map(|pair| pair.key.len() + pair.value.len());
-                let fitting = PAGE_BYTES * page.kvs.len() / sizes.sum::<usize>().max(1);
-                self.request.limit = fitting.clamp(1, PAGE_KEYS_MAX) as i64;
-                self.request.key = after(&last.key);
-            }
-            let (has_more, is_last) = (page.more, !page.more || !wants_more);
+            let has_more = self.pages.has_more;
+            let is_last = !has_more || !wants_more;
             drop(page);
             // Other clients get the thread at least half of the time.
             tokio::time::sleep(begun.elapsed()).await;
-            if is_last || told.elapsed() > TELL_EVERY {
-                let mut line = self.collector.tell(is_last);
+            if is_last || reported.elapsed() > REPORT_EVERY {
+                let mut line = self.collector.report(is_last);
                 line["scanned"] = self.scanned.into();
                 line["total"] = self.total.into();
                 line["end"] = is_last.into();
                 line["next"] = (is_last && has_more)
-                    .then(|| base64(&self.request.key))
+                    .then(|| base64(&self.pages.request.key))
                     .into();
                 return Ok((line, is_last));
             }
@@ -112,7 +108,7 @@ struct Search {
     bytes: usize,
 }
 
-pub(super) fn search(ranges: impl Ranges + 'static, query: &Query) -> Items {
+pub(super) fn search(client: impl Client + 'static, query: &Query) -> Items {
     let search = Search {
         finder: Finder::new(&query.text.to_ascii_lowercase()).into_owned(),
         lowered: Vec::new(),
@@ -124,7 +120,7 @@ pub(super) fn search(ranges: impl Ranges + 'static, query: &Query) -> Items {
         keys_only: !query.in_values,
         ..query.range()
     };
-    Scan::items(ranges, search, request)
+    Scan::items(client, search, request)
 }
 
 impl Search {
@@ -152,7 +148,7 @@ impl Collector for Search {
         self.count < HITS_MAX && self.bytes < 4 * PAGE_BYTES
     }
 
-    fn tell(&mut self, _: bool) -> Value {
+    fn report(&mut self, _: bool) -> Value {
         json!({ "hits": std::mem::take(&mut self.hits) })
     }
 }
@@ -163,12 +159,12 @@ struct Usage {
     folders: BTreeMap<Vec<u8>, [u64; 3]>,
 }
 
-pub(super) fn usage(ranges: impl Ranges + 'static, query: &Query) -> Items {
+pub(super) fn usage(client: impl Client + 'static, query: &Query) -> Items {
     let usage = Usage {
         query: query.clone(),
         folders: BTreeMap::new(),
     };
-    Scan::items(ranges, usage, query.range())
+    Scan::items(client, usage, query.range())
 }
 
 impl Collector for Usage {
@@ -190,7 +186,7 @@ impl Collector for Usage {
         true
     }
 
-    fn tell(&mut self, is_last: bool) -> Value {
+    fn report(&mut self, is_last: bool) -> Value {
         let row = |(folder, [keys, bytes, writes]): (&Vec<u8>, &[u64; 3])| json!({ "folder": base64(folder), "keys": keys, "bytes": bytes, "writes": writes });
         let folders = self.folders.iter().filter(|_| is_last);
         json!({ "folders": folders.map(row).collect::<Vec<_>>() })

@@ -7,6 +7,8 @@ use std::rc::Rc;
 
 use base64::Engine as _;
 use futures_util::TryStreamExt as _;
+use prost::Message;
+use proto::etcdserverpb::RangeResponse;
 use proto::mvccpb::KeyValue;
 use serde_json::Value;
 
@@ -29,8 +31,9 @@ impl Store {
     }
 }
 
-impl Ranges for Store {
-    async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
+impl Client for Store {
+    async fn call<Q: client::Request>(&self, request: &Q) -> Result<Q::Response, client::Error> {
+        let request = RangeRequest::decode(&*request.encode_to_vec()).unwrap();
         let is_in = |key: &[u8]| *request.range_end == [0] || *key < *request.range_end;
         let from = (Bound::Included(&request.key[..]), Bound::Unbounded);
         let all = self
@@ -57,12 +60,13 @@ impl Ranges for Store {
             all.take(limit).map(pair).collect::<Vec<_>>(),
         );
         self.read.set(self.read.get() + kvs.len());
-        Ok(RangeResponse {
+        let page = RangeResponse {
             more: count > limit,
             count: count as i64,
             kvs,
             header: None,
-        })
+        };
+        Ok(Message::decode(&*page.encode_to_vec()).unwrap())
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::http1::Http;
-use client::{Credentials, Options, Relay, Relayed};
+use client::{Client, Credentials, Options, Relay, Relayed};
 use http::{HeaderValue, Request, Response, header};
 use prost::Message;
 use proto::error::{self, Code};
@@ -19,7 +19,6 @@ use transport::grpc::metadata::Metadata;
 use transport::grpc::status::Status;
 
 use crate::guard;
-use crate::keys::Ranges;
 
 /// Largest message from the cluster.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
@@ -115,18 +114,9 @@ impl Visitor {
         answer
     }
 
-    pub(super) async fn call<R: Message + Default>(
-        &self,
-        method: Method,
-        request: &impl Message,
-    ) -> Result<R, Status> {
-        let (relay, request) = (&self.cluster.relay, request.encode_to_vec());
-        frame::decode(self.unary(relay, method, &request).await?)
-    }
-
     pub(super) async fn stream(&self, method: Method, request: &[u8]) -> Result<Relayed, Status> {
         // A stream has no answer that could be repeated, so the token is renewed before.
-        self.call::<()>(Method::Status, &()).await?;
+        self.call(&pb::StatusRequest {}).await?;
         self.cluster
             .relay
             .stream(method, &self.metadata(), request)
@@ -177,7 +167,7 @@ impl Visitor {
             count_only: true,
             ..pb::RangeRequest::default()
         };
-        let read = self.call::<()>(Method::Range, &probe).await;
+        let read = self.call(&probe).await.map_err(Status::from);
         if let Some(why) = read
             .clone()
             .err()
@@ -185,7 +175,7 @@ impl Visitor {
         {
             return Err(why);
         }
-        let status = self.call::<pb::AuthStatusResponse>(Method::AuthStatus, &());
+        let status = self.call(&pb::AuthStatusRequest {});
         let status = tokio::time::timeout(Duration::from_secs(1), status).await;
         let has_users = read.is_err() || matches!(status, Ok(Ok(status)) if status.enabled);
         let user = match (&self.cluster.options.credentials, &self.cluster.options.tls) {
@@ -205,15 +195,20 @@ fn needs_login(why: &Status) -> bool {
     why.code == Code::Unauthenticated || texts.contains(&&*why.message)
 }
 
-impl Ranges for Visitor {
-    async fn range(&self, mut request: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
-        loop {
-            match self.call(Method::Range, &request).await {
-                Err(why) if why.code == Code::ResourceExhausted && request.limit > 1 => {
-                    request.limit = (request.limit / 16).max(1);
-                }
-                answer => return answer,
-            }
+impl Client for Visitor {
+    async fn call<Q: client::Request>(&self, request: &Q) -> Result<Q::Response, client::Error> {
+        let (relay, request) = (&self.cluster.relay, request.encode_to_vec());
+        Ok(frame::decode(
+            self.unary(relay, Q::METHOD, &request).await?,
+        )?)
+    }
+
+    fn user(&self) -> Option<String> {
+        let options = &self.cluster.options;
+        match (&self.token, &options.credentials) {
+            (None, Credentials::User { name, .. }) => Some(name.clone()),
+            (None, Credentials::None) => options.tls.as_ref()?.common_name().ok(),
+            _ => None,
         }
     }
 }

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
-use client::{Endpoint, Options, Relay};
+use client::{Client as _, Endpoint, Options, Relay};
 use futures_util::future::join_all;
 use health::{Alarm, Member, Overview, Report};
 use proto::error::{self, Code};
@@ -67,7 +67,7 @@ pub(super) async fn move_leader(visitor: &Visitor, request: &[u8]) -> Result<Byt
 }
 
 async fn members(visitor: &Visitor) -> Result<Vec<pb::Member>, Status> {
-    let list: pb::MemberListResponse = visitor.call(Method::MemberList, &()).await?;
+    let list = visitor.call(&pb::MemberListRequest::default()).await?;
     let is_listed = |urls: &Vec<String>| {
         list.members
             .iter()

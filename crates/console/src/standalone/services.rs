@@ -1,12 +1,9 @@
 //! The services of a cluster, as `quorate service list -w json` prints them.
 
 use bytes::Bytes;
-use client::{Credentials, Error};
 use http::Response;
-use prost::Message;
 use proto::error::Code;
-use proto::methods::Method;
-use services::{Calls, Limits, Listing, Prefixes};
+use services::{Limits, Listing, Prefixes};
 use transport::grpc::body::Body;
 use transport::grpc::status::Status;
 
@@ -31,23 +28,4 @@ pub(super) async fn list(visitor: &Visitor, query: Option<&str>) -> Result<Respo
     }
     let listing = Listing::read(visitor, &prefixes, &bodies, limits).await?;
     Ok(crate::json_text(listing.to_json()))
-}
-
-impl Calls for Visitor {
-    async fn call<R: Message + Default>(
-        &self,
-        method: Method,
-        request: &impl Message,
-    ) -> Result<R, Error> {
-        Ok(Visitor::call(self, method, request).await?)
-    }
-
-    fn user(&self) -> Option<String> {
-        let options = &self.cluster.options;
-        match (&self.token, &options.credentials) {
-            (None, Credentials::User { name, .. }) => Some(name.clone()),
-            (None, Credentials::None) => options.tls.as_ref()?.common_name().ok(),
-            _ => None,
-        }
-    }
 }

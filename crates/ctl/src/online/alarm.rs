@@ -5,7 +5,6 @@ use cli::CommandError;
 use cli::flags::{Given as _, rest};
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmRequest, AlarmResponse};
-use proto::methods::Method;
 
 use super::chosen;
 use super::session::Session;
@@ -30,7 +29,7 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let channel = session.channel().await?;
     let until = session.deadline();
     let mut request = AlarmRequest::default();
-    let listed: AlarmResponse = channel.unary(Method::Alarm, &request, until).await?;
+    let listed = channel.call_until(&request, until).await?;
     if name == "list" {
         return session.printer.print(&listed);
     }
@@ -38,7 +37,7 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
     for alarm in listed.alarms {
         request.action = AlarmAction::Deactivate.into();
         (request.member_id, request.alarm) = (alarm.member_id, alarm.alarm);
-        let answer: AlarmResponse = channel.unary(Method::Alarm, &request, until).await?;
+        let answer = channel.call_until(&request, until).await?;
         ended.alarms.extend(answer.alarms);
     }
     session.printer.print(&ended)

@@ -6,11 +6,9 @@ use cli::{CommandError, say};
 use client::Channel;
 use proto::error;
 use proto::etcdserverpb::{
-    AuthDisableRequest, AuthDisableResponse, AuthEnableRequest, AuthEnableResponse,
-    AuthRoleAddRequest, AuthRoleAddResponse, AuthStatusRequest, AuthStatusResponse,
-    AuthUserGrantRoleRequest, AuthUserGrantRoleResponse,
+    AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthStatusRequest,
+    AuthUserGrantRoleRequest,
 };
-use proto::methods::Method;
 use tokio::time::Instant;
 
 use super::session::Session;
@@ -40,7 +38,7 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
     match name {
         "disable" => {
             let request = AuthDisableRequest {};
-            let _: AuthDisableResponse = session.call(Method::AuthDisable, &request).await?;
+            session.call(&request).await?;
             say!("Authentication Disabled");
         }
         "enable" => {
@@ -49,7 +47,7 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
         }
         _ => {
             let request = AuthStatusRequest {};
-            let answer: AuthStatusResponse = session.call(Method::AuthStatus, &request).await?;
+            let answer = session.call(&request).await?;
             session.printer.print(&answer)?;
         }
     }
@@ -60,21 +58,19 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
 async fn enable(channel: &Channel, deadline: Option<Instant>) -> Result<(), client::Error> {
     let enable = || async {
         let request = AuthEnableRequest {};
-        let answer = channel.unary(Method::AuthEnable, &request, deadline).await;
-        answer.map(|_: AuthEnableResponse| ())
+        let answer = channel.call_until(&request, deadline).await;
+        answer.map(drop)
     };
     match enable().await {
         Err(why) if why.is(&error::ROOT_ROLE_NOT_EXIST) => {}
         outcome => return outcome,
     }
     let role = AuthRoleAddRequest { name: ROOT.into() };
-    let added = channel.unary(Method::RoleAdd, &role, deadline).await;
-    added.map(|_: AuthRoleAddResponse| ())?;
+    channel.call_until(&role, deadline).await?;
     let grant = AuthUserGrantRoleRequest {
         user: ROOT.into(),
         role: ROOT.into(),
     };
-    let granted = channel.unary(Method::UserGrantRole, &grant, deadline).await;
-    granted.map(|_: AuthUserGrantRoleResponse| ())?;
+    channel.call_until(&grant, deadline).await?;
     enable().await
 }

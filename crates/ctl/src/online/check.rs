@@ -12,10 +12,8 @@ use cli::flags::{Given as _, switch, text};
 use cli::{CommandError, EXIT_INTERRUPTED, say};
 use client::{Channel, Error};
 use proto::etcdserverpb::{
-    CompactionRequest, CompactionResponse, DefragmentRequest, DefragmentResponse,
-    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
+    CompactionRequest, DefragmentRequest, DeleteRangeRequest, PutRequest, PutResponse, RangeRequest,
 };
-use proto::methods::Method;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -247,7 +245,7 @@ impl Check<'_> {
             ..RangeRequest::default()
         };
         let until = self.session.deadline();
-        let found: RangeResponse = self.channel.unary(Method::Range, &request, until).await?;
+        let found = self.channel.call_until(&request, until).await?;
         if found.kvs.is_empty() {
             return Ok(());
         }
@@ -297,8 +295,8 @@ impl Check<'_> {
             range_end: end_of_prefix(self.prefix.as_bytes()).into(),
             ..DeleteRangeRequest::default()
         };
-        let deleted = self.channel.unary(Method::DeleteRange, &request, until());
-        let deleted: DeleteRangeResponse = match deleted.await {
+        let deleted = self.channel.call_until(&request, until());
+        let deleted = match deleted.await {
             Ok(deleted) => deleted,
             Err(why) => {
                 say!("FAIL: Cleanup failed during key deletion: ERROR({why})");
@@ -312,8 +310,7 @@ impl Check<'_> {
                 revision,
                 physical: true,
             };
-            let compacted = self.channel.unary(Method::Compact, &request, until());
-            let _: CompactionResponse = compacted.await?;
+            self.channel.call_until(&request, until()).await?;
             say!("Compacted with revision {revision}");
         }
         if self.defragments {
@@ -321,8 +318,7 @@ impl Check<'_> {
                 let name = go::quote(endpoint.to_string().as_bytes());
                 say!("Defragmenting {name}");
                 let channel = self.session.channel_to(vec![endpoint.clone()]).await?;
-                let done = channel.unary(Method::Defragment, &DefragmentRequest {}, until());
-                let _: DefragmentResponse = done.await?;
+                channel.call_until(&DefragmentRequest {}, until()).await?;
                 say!("Defragmented {name}");
             }
         }
@@ -377,7 +373,7 @@ async fn write_some(
             ..PutRequest::default()
         };
         let sent = Instant::now();
-        let outcome = channel.unary(Method::Put, &request, None).await;
+        let outcome = channel.call_until(&request, None).await;
         written.add(sent.elapsed(), outcome);
     }
 }

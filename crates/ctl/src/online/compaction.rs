@@ -3,8 +3,7 @@
 use clap::{ArgMatches, Command};
 use cli::flags::{Given as _, rest, switch};
 use cli::{CommandError, say};
-use proto::etcdserverpb::{CompactionRequest, CompactionResponse};
-use proto::methods::Method;
+use proto::etcdserverpb::CompactionRequest;
 
 use super::only;
 use super::session::Session;
@@ -29,7 +28,7 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
         physical: given.is_on("physical"),
     };
     let session = Session::new(given)?;
-    let _: CompactionResponse = session.call(Method::Compact, &request).await?;
+    session.call(&request).await?;
     say!("compacted revision {revision}");
     Ok(())
 }

@@ -5,8 +5,7 @@ use std::time::Instant;
 use clap::{ArgMatches, Command};
 use cli::flags::rest;
 use cli::{CommandError, say};
-use proto::etcdserverpb::{DefragmentRequest, DefragmentResponse};
-use proto::methods::Method;
+use proto::etcdserverpb::DefragmentRequest;
 
 use super::endpoint;
 use super::session::Session;
@@ -26,10 +25,7 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
         let channel = session.channel_to(vec![endpoint]).await?;
         let begun = Instant::now();
         let request = DefragmentRequest {};
-        let answer = channel
-            .unary(Method::Defragment, &request, session.deadline())
-            .await;
-        let answer: Result<DefragmentResponse, _> = answer;
+        let answer = channel.call_until(&request, session.deadline()).await;
         let took = go::show_elapsed(begun.elapsed());
         match answer {
             Ok(_) => say!("Finished defragmenting etcd member[{name}]. took {took}"),

@@ -5,8 +5,7 @@ use std::time::Duration;
 use clap::{ArgMatches, Command};
 use cli::CommandError;
 use cli::flags::{Given as _, rest, switch};
-use proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse};
-use proto::methods::Method;
+use proto::etcdserverpb::DeleteRangeRequest;
 
 use super::keys;
 use super::session::Session;
@@ -33,7 +32,7 @@ pub(super) fn command() -> Command {
 pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let request = request(given)?;
     let session = Session::new(given)?;
-    let answer: DeleteRangeResponse = session.call(Method::DeleteRange, &request).await?;
+    let answer = session.call(&request).await?;
     session.printer.print(&answer)
 }
 

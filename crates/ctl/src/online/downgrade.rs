@@ -5,7 +5,6 @@ use cli::CommandError;
 use cli::flags::Given as _;
 use proto::etcdserverpb::DowngradeRequest;
 use proto::etcdserverpb::downgrade_request::DowngradeAction;
-use proto::methods::Method;
 
 use super::session::Session;
 use super::{chosen, in_group};
@@ -56,6 +55,6 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
         action: action.into(),
         version,
     };
-    let answer = session.call(Method::Downgrade, &request).await?;
+    let answer = session.call(&request).await?;
     session.printer.print(&Downgraded { name, answer })
 }

@@ -9,10 +9,8 @@ use cli::flags::{Given as _, number, rest, switch};
 use client::{Channel, Endpoint};
 use proto::error;
 use proto::etcdserverpb::{
-    AlarmRequest, AlarmResponse, HashKvRequest, HashKvResponse, MemberListRequest,
-    MemberListResponse, RangeRequest, RangeResponse, StatusRequest,
+    AlarmRequest, HashKvRequest, MemberListRequest, RangeRequest, StatusRequest,
 };
-use proto::methods::Method;
 
 use super::chosen;
 use super::session::Session;
@@ -57,7 +55,7 @@ pub(super) async fn asked(
         return Ok(session.endpoints().to_vec());
     }
     let request = MemberListRequest { linearizable: true };
-    let members: Result<MemberListResponse, _> = session.call(Method::MemberList, &request).await;
+    let members = session.call(&request).await;
     let members = members.map_err(|mut why| {
         let doing = "failed to fetch endpoints from etcd cluster member list";
         why.text = format!("{doing}: {}", why.text);
@@ -87,10 +85,7 @@ async fn status(session: &Session, endpoints: Vec<Endpoint>) -> Result<(), Comma
         let name = endpoint.to_string();
         let channel = session.channel_to(vec![endpoint]).await?;
         let request = StatusRequest {};
-        match channel
-            .unary(Method::Status, &request, session.deadline())
-            .await
-        {
+        match channel.call_until(&request, session.deadline()).await {
             Ok(answer) => answers.push(StatusOf(name, answer)),
             Err(why) => {
                 eprintln!("Failed to get the status of endpoint {name} ({why})");
@@ -116,10 +111,7 @@ async fn hashes(
         let name = endpoint.to_string();
         let channel = session.channel_to(vec![endpoint]).await?;
         let request = HashKvRequest { revision };
-        let answer = channel
-            .unary(Method::HashKV, &request, session.deadline())
-            .await;
-        let answer: Result<HashKvResponse, _> = answer;
+        let answer = channel.call_until(&request, session.deadline()).await;
         match answer {
             Ok(answer) => answers.push(HashOf(name, answer)),
             Err(why) => {
@@ -190,10 +182,7 @@ async fn commits(session: &Session, channel: &Channel) -> Result<(), CommandErro
         key: "health".into(),
         ..RangeRequest::default()
     };
-    let read = channel
-        .unary(Method::Range, &request, session.deadline())
-        .await;
-    let read: Result<RangeResponse, _> = read;
+    let read = channel.call_until(&request, session.deadline()).await;
     match read {
         Ok(_) => Ok(()),
         // The refusal itself went through the cluster.
@@ -204,10 +193,8 @@ async fn commits(session: &Session, channel: &Channel) -> Result<(), CommandErro
 
 async fn alarms(session: &Session, channel: &Channel) -> Result<(), String> {
     let request = AlarmRequest::default();
-    let answer = channel
-        .unary(Method::Alarm, &request, session.deadline())
-        .await;
-    let answer: AlarmResponse = answer.map_err(|_| "Unable to fetch the alarm list")?;
+    let answer = channel.call_until(&request, session.deadline()).await;
+    let answer = answer.map_err(|_| "Unable to fetch the alarm list")?;
     let names = answer
         .alarms
         .iter()

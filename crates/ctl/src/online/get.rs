@@ -54,7 +54,7 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let answer = if given.is_on("stream") {
         streamed(&session, &request).await?
     } else {
-        session.call(Method::Range, &request).await?
+        session.call(&request).await?
     };
     if given.is_on("count-only") && printer.format != Format::Fields {
         let why = "--count-only is only for `--write-out=fields`";

@@ -6,10 +6,8 @@ use cli::{CommandError, EXIT_BAD_CONNECTION, say};
 use client::lease::KeepAlive;
 use proto::error;
 use proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesRequest, LeaseLeasesResponse,
-    LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+    LeaseGrantRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
 };
-use proto::methods::Method;
 
 use super::session::Session;
 use super::{chosen, in_group, only};
@@ -59,7 +57,7 @@ async fn grant(given: &ArgMatches) -> Result<(), CommandError> {
         .map_err(|why| CommandError::bad_args(format!("bad TTL ({why})")))?;
     let session = Session::new(given)?;
     let request = LeaseGrantRequest { ttl, id: 0 };
-    let answer: Result<LeaseGrantResponse, _> = session.call(Method::LeaseGrant, &request).await;
+    let answer = session.call(&request).await;
     let answer = answer.map_err(|why| why.within("failed to grant lease"))?;
     session.printer.print(&answer)
 }
@@ -68,7 +66,7 @@ async fn revoke(given: &ArgMatches) -> Result<(), CommandError> {
     let id = id(given, "lease revoke command needs 1 argument")?;
     let session = Session::new(given)?;
     let request = LeaseRevokeRequest { id };
-    let answer: Result<LeaseRevokeResponse, _> = session.call(Method::LeaseRevoke, &request).await;
+    let answer = session.call(&request).await;
     let answer = answer.map_err(|why| why.within("failed to revoke lease"))?;
     session.printer.print(&Revoked(id, answer))
 }
@@ -79,10 +77,8 @@ async fn time_to_live(given: &ArgMatches) -> Result<(), CommandError> {
     let keys = given.is_on("keys");
     let request = LeaseTimeToLiveRequest { id, keys };
     let channel = session.channel().await?;
-    let answer = channel
-        .unary(Method::LeaseTimeToLive, &request, session.long_deadline())
-        .await;
-    let answer: LeaseTimeToLiveResponse = answer.map_err(bad_connection)?;
+    let answer = channel.call_until(&request, session.long_deadline()).await;
+    let answer = answer.map_err(bad_connection)?;
     session.printer.print(&(answer, keys))
 }
 
@@ -90,10 +86,8 @@ async fn list(given: &ArgMatches) -> Result<(), CommandError> {
     let session = Session::new(given)?;
     let channel = session.channel().await?;
     let request = LeaseLeasesRequest {};
-    let answer = channel
-        .unary(Method::LeaseLeases, &request, session.long_deadline())
-        .await;
-    let answer: LeaseLeasesResponse = answer.map_err(bad_connection)?;
+    let answer = channel.call_until(&request, session.long_deadline()).await;
+    let answer = answer.map_err(bad_connection)?;
     session.printer.print(&answer)
 }
 

@@ -10,20 +10,19 @@ use bytes::Bytes;
 use clap::{ArgMatches, Command};
 use cli::flags::{Given as _, number, rest, switch, text, unsigned};
 use cli::{CommandError, say};
+use client::pages::{PageSize, Pages};
 use client::watch::Watch;
 use client::{Channel, Endpoint};
 use proto::error;
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{
-    DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
-    TxnResponse, WatchCreateRequest,
+    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
 };
-use proto::methods::Method;
 use proto::mvccpb::event::EventType;
 use proto::mvccpb::{Event, KeyValue};
 
 use super::session::Session;
-use super::{keys, only, pages, watch};
+use super::{keys, only, watch};
 
 /// How often the number of copied changes is printed.
 const REPORT_EVERY: Duration = Duration::from_secs(30);
@@ -169,17 +168,15 @@ impl Mirror<'_> {
 
     /// Copies all keys as they are at one revision, and returns it.
     async fn copy_all(&self, key: Bytes, range_end: Bytes) -> Result<i64, CommandError> {
-        let mut request = RangeRequest {
+        let request = RangeRequest {
             key,
             range_end,
-            limit: pages::KEYS_FIRST,
             ..RangeRequest::default()
         };
-        loop {
-            let page: RangeResponse = self.from.unary(Method::Range, &request, None).await?;
-            if request.revision == 0 {
-                request.revision = page.header.as_ref().map_or(0, |header| header.revision);
-            }
+        let mut pages = Pages::new(request, PageSize::BULK);
+        while pages.has_more {
+            let page = pages.next(&&self.from).await?;
+            pages.pin(&page);
             let (mut ops, mut ops_bytes) = (Vec::new(), 0);
             for pair in &page.kvs {
                 let bytes = pair.key.len() + pair.value.len();
@@ -194,12 +191,8 @@ impl Mirror<'_> {
             if !ops.is_empty() {
                 self.commit(ops).await?;
             }
-            let revision = request.revision;
-            match pages::next(request, &page) {
-                Some(next) => request = next,
-                None => return Ok(revision),
-            }
         }
+        Ok(pages.request.revision)
     }
 
     async fn commit(&self, success: Vec<RequestOp>) -> Result<(), CommandError> {
@@ -208,7 +201,7 @@ impl Mirror<'_> {
             success,
             ..TxnRequest::default()
         };
-        let done: Result<TxnResponse, _> = self.to.unary(Method::Txn, &request, None).await;
+        let done = self.to.call_until(&request, None).await;
         done.map_err(|why| {
             let is_too_long = why.is(&error::TOO_MANY_OPS);
             let hint = "the destination accepts fewer operations: lower --max-txn-ops";

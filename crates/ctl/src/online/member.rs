@@ -6,11 +6,9 @@ use cli::{CommandError, say};
 use client::Url;
 use prost::Message;
 use proto::etcdserverpb::{
-    MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
-    MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
-    MemberUpdateRequest, MemberUpdateResponse, ResponseHeader,
+    MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberPromoteResponse,
+    MemberRemoveRequest, MemberUpdateRequest, ResponseHeader,
 };
-use proto::methods::Method;
 
 use super::get::is_serializable;
 use super::promotion::Promotion;
@@ -75,7 +73,7 @@ async fn list(given: &ArgMatches) -> Result<(), CommandError> {
         linearizable: !is_serializable(given.text("consistency"))?,
     };
     let session = Session::new(given)?;
-    let answer: MemberListResponse = session.call(Method::MemberList, &request).await?;
+    let answer = session.call(&request).await?;
     session.printer.print(&answer)
 }
 
@@ -103,7 +101,7 @@ async fn add(given: &ArgMatches) -> Result<(), CommandError> {
         peer_ur_ls: urls.clone(),
         is_learner: given.is_on("learner"),
     };
-    let answer: MemberAddResponse = session.call(Method::MemberAdd, &request).await?;
+    let answer = session.call(&request).await?;
     let encoded = answer.encode_to_vec();
     let member = answer.member.unwrap_or_default();
     let changed = MemberChanged {
@@ -187,20 +185,19 @@ async fn change(name: &str, given: &ArgMatches) -> Result<(), CommandError> {
     let (change, header, members, encoded) = match name {
         "promote" => {
             let request = MemberPromoteRequest { id };
-            let answer: MemberPromoteResponse =
-                session.call(Method::MemberPromote, &request).await?;
+            let answer = session.call(&request).await?;
             let encoded = answer.encode_to_vec();
             ("promoted in", answer.header, answer.members, encoded)
         }
         "remove" => {
             let request = MemberRemoveRequest { id };
-            let answer: MemberRemoveResponse = session.call(Method::MemberRemove, &request).await?;
+            let answer = session.call(&request).await?;
             let encoded = answer.encode_to_vec();
             ("removed from", answer.header, answer.members, encoded)
         }
         _ => {
             let request = MemberUpdateRequest { id, peer_ur_ls };
-            let answer: MemberUpdateResponse = session.call(Method::MemberUpdate, &request).await?;
+            let answer = session.call(&request).await?;
             let encoded = answer.encode_to_vec();
             ("updated in", answer.header, answer.members, encoded)
         }

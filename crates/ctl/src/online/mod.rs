@@ -21,7 +21,6 @@ mod lock;
 mod make_mirror;
 mod member;
 mod move_leader;
-pub mod pages;
 pub mod promotion;
 mod put;
 pub mod quorum;

@@ -3,8 +3,7 @@
 use clap::{ArgMatches, Command};
 use cli::CommandError;
 use cli::flags::{Given as _, rest};
-use proto::etcdserverpb::{MoveLeaderRequest, StatusRequest, StatusResponse};
-use proto::methods::Method;
+use proto::etcdserverpb::{MoveLeaderRequest, StatusRequest};
 
 use super::only;
 use super::session::Session;
@@ -26,14 +25,11 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
     // Only the leader itself answers such a request.
     for endpoint in session.endpoints() {
         let channel = session.channel_to(vec![endpoint.clone()]).await?;
-        let status = channel
-            .unary(Method::Status, &StatusRequest {}, until)
-            .await;
-        let status: StatusResponse = status?;
+        let status = channel.call_until(&StatusRequest {}, until).await?;
         let member = status.header.map_or(0, |header| header.member_id);
         if member == status.leader {
             let request = MoveLeaderRequest { target_id: to };
-            let answer = channel.unary(Method::MoveLeader, &request, until).await?;
+            let answer = channel.call_until(&request, until).await?;
             let from = member;
             return session.printer.print(&LeaderMoved { from, to, answer });
         }

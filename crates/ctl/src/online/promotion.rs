@@ -10,7 +10,6 @@ use std::time::Duration;
 use client::{Channel, Endpoint};
 use proto::error;
 use proto::etcdserverpb as pb;
-use proto::methods::Method;
 use storage::human;
 
 use super::quorum::{Listing, Quorum, cause, may_pass};
@@ -68,10 +67,7 @@ impl<'a> Promotion<'a> {
                 return Ok(listing);
             }
             let request = pb::MemberPromoteRequest { id };
-            let answer = self
-                .quorum
-                .call_leader(&listing, Method::MemberPromote, &request)
-                .await;
+            let answer = self.quorum.call_leader(&listing, &request).await;
             // The next listing shows the outcome, also of a call whose answer was lost.
             match answer {
                 Ok(pb::MemberPromoteResponse { .. }) => continue,
@@ -148,8 +144,8 @@ impl<'a> Promotion<'a> {
             }
         };
         let deadline = self.quorum.session.deadline();
-        let status = learner.unary(Method::Status, &pb::StatusRequest {}, deadline);
-        let status: pb::StatusResponse = status.await.map_err(|why| cause(&why))?;
+        let status = learner.call_until(&pb::StatusRequest {}, deadline);
+        let status = status.await.map_err(|why| cause(&why))?;
         // Members that advertise localhost all have the same URL.
         let found = status.header.map_or(0, |header| header.member_id);
         if found != self.id {

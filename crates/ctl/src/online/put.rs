@@ -5,8 +5,7 @@ use std::io::Read as _;
 use clap::{ArgMatches, Command};
 use cli::CommandError;
 use cli::flags::{Given as _, rest, switch, text};
-use proto::etcdserverpb::{PutRequest, PutResponse};
-use proto::methods::Method;
+use proto::etcdserverpb::PutRequest;
 
 use super::session::Session;
 
@@ -36,7 +35,7 @@ pub(super) fn command() -> Command {
 pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let request = request(given, all_input)?;
     let session = Session::new(given)?;
-    let answer: PutResponse = session.call(Method::Put, &request).await?;
+    let answer = session.call(&request).await?;
     session.printer.print(&answer)
 }
 

@@ -8,10 +8,8 @@ use std::time::Duration;
 use client::{Channel, Endpoint, Error};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use prost::Message;
 use proto::error::{self, Code};
 use proto::etcdserverpb as pb;
-use proto::methods::Method;
 use tokio::time::Instant;
 
 use super::session::Session;
@@ -87,34 +85,29 @@ impl Quorum {
     ///
     /// # Panics
     /// If the last [`Quorum::list`] failed.
-    pub async fn call<Q: Message, R: Message + Default>(
-        &self,
-        method: Method,
-        request: &Q,
-    ) -> Result<R, Error> {
+    pub async fn call<Q: client::Request>(&self, request: &Q) -> Result<Q::Response, Error> {
         let voter = self.voter.as_ref().expect("a listing comes before a call");
-        voter.unary(method, request, self.session.deadline()).await
+        voter.call_until(request, self.session.deadline()).await
     }
 
     /// Like [`Quorum::call`], but to the leader if it responds at its client URLs. A follower that
     /// forwards a call loses the identity from a client certificate, and older etcd also the token.
-    pub async fn call_leader<Q: Message, R: Message + Default>(
+    pub async fn call_leader<Q: client::Request>(
         &self,
         listing: &Listing,
-        method: Method,
         request: &Q,
-    ) -> Result<R, Error> {
+    ) -> Result<Q::Response, Error> {
         match self.other_leader(listing).await {
-            Some(leader) => leader.unary(method, request, self.session.deadline()).await,
-            None => self.call(method, request).await,
+            Some(leader) => leader.call_until(request, self.session.deadline()).await,
+            None => self.call(request).await,
         }
     }
 
     async fn other_leader(&self, listing: &Listing) -> Option<Channel> {
         let status = async |member: &Channel| {
             let deadline = Some(Instant::now() + LEADER_TIMEOUT);
-            let status = member.unary(Method::Status, &pb::StatusRequest {}, deadline);
-            let status: pb::StatusResponse = status.await.ok()?;
+            let status = member.call_until(&pb::StatusRequest {}, deadline);
+            let status = status.await.ok()?;
             Some((status.header?.member_id, status.leader))
         };
         let voter = self.voter.as_ref()?;
@@ -134,12 +127,12 @@ async fn listing(session: &Session, voter: &Channel) -> Result<Listing, Error> {
         count_only: true,
         ..Default::default()
     };
-    let _: pb::RangeResponse = (voter.unary(Method::Range, &read, session.deadline())).await?;
+    voter.call_until(&read, session.deadline()).await?;
     let request = pb::MemberListRequest::default();
-    let list: pb::MemberListResponse =
-        (voter.unary(Method::MemberList, &request, session.deadline())).await?;
-    let status: pb::StatusResponse =
-        (voter.unary(Method::Status, &pb::StatusRequest {}, session.deadline())).await?;
+    let list = voter.call_until(&request, session.deadline()).await?;
+    let status = voter
+        .call_until(&pb::StatusRequest {}, session.deadline())
+        .await?;
     Ok(Listing {
         cluster_id: list.header.map_or(0, |header| header.cluster_id),
         members: list.members,

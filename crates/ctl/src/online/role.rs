@@ -5,12 +5,9 @@ use cli::CommandError;
 use cli::flags::{Given as _, switch};
 use proto::authpb::{Permission, permission};
 use proto::etcdserverpb::{
-    AuthRoleAddRequest, AuthRoleAddResponse, AuthRoleDeleteRequest, AuthRoleDeleteResponse,
-    AuthRoleGetRequest, AuthRoleGrantPermissionRequest, AuthRoleGrantPermissionResponse,
-    AuthRoleListRequest, AuthRoleListResponse, AuthRoleRevokePermissionRequest,
-    AuthRoleRevokePermissionResponse,
+    AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGetRequest, AuthRoleGrantPermissionRequest,
+    AuthRoleListRequest, AuthRoleRevokePermissionRequest,
 };
-use proto::methods::Method;
 
 use super::session::Session;
 use super::{chosen, end_of_prefix, in_group, only};
@@ -77,7 +74,7 @@ async fn add(given: &ArgMatches) -> Result<(), CommandError> {
     let name = name(given, "add")?;
     let session = Session::new(given)?;
     let request = AuthRoleAddRequest { name: name.clone() };
-    let answer: AuthRoleAddResponse = session.long_call(Method::RoleAdd, &request).await?;
+    let answer = session.long_call(&request).await?;
     let said = format!("Role {name} created");
     session.printer.print(&AuthChanged(said, answer.header))
 }
@@ -87,7 +84,7 @@ async fn delete(given: &ArgMatches) -> Result<(), CommandError> {
     let session = Session::new(given)?;
     let said = format!("Role {role} deleted");
     let request = AuthRoleDeleteRequest { role };
-    let answer: AuthRoleDeleteResponse = session.long_call(Method::RoleDelete, &request).await?;
+    let answer = session.long_call(&request).await?;
     session.printer.print(&AuthChanged(said, answer.header))
 }
 
@@ -95,7 +92,7 @@ async fn get(given: &ArgMatches) -> Result<(), CommandError> {
     let role = name(given, "get")?;
     let session = Session::new(given)?;
     let request = AuthRoleGetRequest { role: role.clone() };
-    let answer = session.long_call(Method::RoleGet, &request).await?;
+    let answer = session.long_call(&request).await?;
     session.printer.print(&RoleOf(role, answer))
 }
 
@@ -106,7 +103,7 @@ async fn list(given: &ArgMatches) -> Result<(), CommandError> {
     }
     let session = Session::new(given)?;
     let request = AuthRoleListRequest {};
-    let answer: AuthRoleListResponse = session.long_call(Method::RoleList, &request).await?;
+    let answer = session.long_call(&request).await?;
     session.printer.print(&answer)
 }
 
@@ -133,9 +130,7 @@ async fn grant(given: &ArgMatches) -> Result<(), CommandError> {
             range_end: range_end.into(),
         }),
     };
-    let answer: AuthRoleGrantPermissionResponse = session
-        .long_call(Method::RoleGrantPermission, &request)
-        .await?;
+    let answer = session.long_call(&request).await?;
     let said = format!("Role {role} updated");
     session.printer.print(&AuthChanged(said, answer.header))
 }
@@ -169,9 +164,7 @@ async fn revoke(given: &ArgMatches) -> Result<(), CommandError> {
         key: key.into(),
         range_end: range_end.into(),
     };
-    let answer: AuthRoleRevokePermissionResponse = session
-        .long_call(Method::RoleRevokePermission, &request)
-        .await?;
+    let answer = session.long_call(&request).await?;
     session.printer.print(&AuthChanged(said, answer.header))
 }
 

@@ -11,8 +11,6 @@ use cli::line::Line;
 use cli::{CommandError, EXIT_BAD_CONNECTION, terminal};
 use client::http1::Http;
 use client::{Channel, Credentials, Endpoint, Error, Options, TlsOptions};
-use prost::Message;
-use proto::methods::Method;
 use tokio::time::Instant;
 
 use super::variables;
@@ -272,23 +270,18 @@ impl Session {
     }
 
     /// One short call to the cluster.
-    pub async fn call<Q: Message, R: Message + Default>(
-        &self,
-        method: Method,
-        request: &Q,
-    ) -> Result<R, CommandError> {
+    pub async fn call<Q: client::Request>(&self, request: &Q) -> Result<Q::Response, CommandError> {
         let channel = self.channel().await?;
-        Ok(channel.unary(method, request, self.deadline()).await?)
+        Ok(channel.call_until(request, self.deadline()).await?)
     }
 
     /// One call to the cluster that waits as long as it takes, unless the user asked for a limit.
-    pub(super) async fn long_call<Q: Message, R: Message + Default>(
+    pub(super) async fn long_call<Q: client::Request>(
         &self,
-        method: Method,
         request: &Q,
-    ) -> Result<R, CommandError> {
+    ) -> Result<Q::Response, CommandError> {
         let channel = self.channel().await?;
-        Ok(channel.unary(method, request, self.long_deadline()).await?)
+        Ok(channel.call_until(request, self.long_deadline()).await?)
     }
 }
 

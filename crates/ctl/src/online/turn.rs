@@ -7,8 +7,7 @@ use cli::CommandError;
 use client::concurrency::{Lost, Waiter};
 use client::lease::KeepAlive;
 use client::{Channel, Error};
-use proto::etcdserverpb::{LeaseGrantRequest, LeaseGrantResponse, RangeRequest, RangeResponse};
-use proto::methods::Method;
+use proto::etcdserverpb::{LeaseGrantRequest, RangeRequest, RangeResponse};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// The signals that end a wait or a turn, and not the program.
@@ -40,7 +39,7 @@ impl Signals {
 /// Grants a lease of `ttl` seconds.
 pub(super) async fn grant(channel: &Channel, ttl: i64) -> Result<i64, Error> {
     let request = LeaseGrantRequest { ttl, id: 0 };
-    let granted: LeaseGrantResponse = channel.unary(Method::LeaseGrant, &request, None).await?;
+    let granted = channel.call_until(&request, None).await?;
     Ok(granted.id)
 }
 
@@ -79,5 +78,5 @@ pub(super) async fn read(channel: &Channel, key: Bytes) -> Result<RangeResponse,
         key,
         ..RangeRequest::default()
     };
-    channel.unary(Method::Range, &request, None).await
+    channel.call_until(&request, None).await
 }

@@ -11,8 +11,7 @@ use cli::line::{Line, Syntax};
 use cli::{CommandError, say};
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request;
-use proto::etcdserverpb::{Compare, RequestOp, TxnRequest, TxnResponse};
-use proto::methods::Method;
+use proto::etcdserverpb::{Compare, RequestOp, TxnRequest};
 
 use super::session::Session;
 use super::{del, get, put};
@@ -55,7 +54,7 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
         failure,
     };
     let channel = session.channel().await?;
-    let answer: TxnResponse = channel.unary(Method::Txn, &request, None).await?;
+    let answer = channel.call_until(&request, None).await?;
     session.printer.print(&answer)
 }
 

@@ -5,13 +5,9 @@ use cli::flags::{Given as _, switch, text};
 use cli::{CommandError, say, terminal};
 use proto::authpb::UserAddOptions;
 use proto::etcdserverpb::{
-    AuthRoleGetRequest, AuthUserAddRequest, AuthUserAddResponse, AuthUserChangePasswordRequest,
-    AuthUserChangePasswordResponse, AuthUserDeleteRequest, AuthUserDeleteResponse,
-    AuthUserGetRequest, AuthUserGetResponse, AuthUserGrantRoleRequest, AuthUserGrantRoleResponse,
-    AuthUserListRequest, AuthUserListResponse, AuthUserRevokeRoleRequest,
-    AuthUserRevokeRoleResponse,
+    AuthRoleGetRequest, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserDeleteRequest,
+    AuthUserGetRequest, AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserRevokeRoleRequest,
 };
-use proto::methods::Method;
 
 use super::session::Session;
 use super::{chosen, in_group, only, words};
@@ -111,7 +107,7 @@ async fn add(given: &ArgMatches) -> Result<(), CommandError> {
         options: Some(UserAddOptions { no_password }),
         ..Default::default()
     };
-    let answer: AuthUserAddResponse = session.long_call(Method::UserAdd, &request).await?;
+    let answer = session.long_call(&request).await?;
     let said = format!("User {name} created");
     session.printer.print(&AuthChanged(said, answer.header))
 }
@@ -120,7 +116,7 @@ async fn delete(given: &ArgMatches) -> Result<(), CommandError> {
     let name = name(given, "delete")?;
     let session = Session::new(given)?;
     let request = AuthUserDeleteRequest { name: name.clone() };
-    let answer: AuthUserDeleteResponse = session.long_call(Method::UserDelete, &request).await?;
+    let answer = session.long_call(&request).await?;
     let said = format!("User {name} deleted");
     session.printer.print(&AuthChanged(said, answer.header))
 }
@@ -129,7 +125,7 @@ async fn get(given: &ArgMatches) -> Result<(), CommandError> {
     let name = name(given, "get")?;
     let session = Session::new(given)?;
     let request = AuthUserGetRequest { name: name.clone() };
-    let answer: AuthUserGetResponse = session.long_call(Method::UserGet, &request).await?;
+    let answer = session.long_call(&request).await?;
     if !given.is_on("detail") {
         return session.printer.print(&UserOf(name, answer));
     }
@@ -137,7 +133,7 @@ async fn get(given: &ArgMatches) -> Result<(), CommandError> {
     for role in answer.roles {
         say!("");
         let request = AuthRoleGetRequest { role: role.clone() };
-        let answer = session.long_call(Method::RoleGet, &request).await?;
+        let answer = session.long_call(&request).await?;
         session.printer.print(&RoleOf(role, answer))?;
     }
     Ok(())
@@ -150,7 +146,7 @@ async fn list(given: &ArgMatches) -> Result<(), CommandError> {
     }
     let session = Session::new(given)?;
     let request = AuthUserListRequest {};
-    let answer: AuthUserListResponse = session.long_call(Method::UserList, &request).await?;
+    let answer = session.long_call(&request).await?;
     session.printer.print(&answer)
 }
 
@@ -163,9 +159,7 @@ async fn change_password(given: &ArgMatches) -> Result<(), CommandError> {
         password,
         ..Default::default()
     };
-    let answer: AuthUserChangePasswordResponse = session
-        .long_call(Method::UserChangePassword, &request)
-        .await?;
+    let answer = session.long_call(&request).await?;
     let said = "Password updated".to_owned();
     session.printer.print(&AuthChanged(said, answer.header))
 }
@@ -176,8 +170,7 @@ async fn grant_role(given: &ArgMatches) -> Result<(), CommandError> {
     let session = Session::new(given)?;
     let said = format!("Role {role} is granted to user {user}");
     let request = AuthUserGrantRoleRequest { user, role };
-    let answer: AuthUserGrantRoleResponse =
-        session.long_call(Method::UserGrantRole, &request).await?;
+    let answer = session.long_call(&request).await?;
     session.printer.print(&AuthChanged(said, answer.header))
 }
 
@@ -187,8 +180,7 @@ async fn revoke_role(given: &ArgMatches) -> Result<(), CommandError> {
     let session = Session::new(given)?;
     let said = format!("Role {role} is revoked from user {name}");
     let request = AuthUserRevokeRoleRequest { name, role };
-    let answer: AuthUserRevokeRoleResponse =
-        session.long_call(Method::UserRevokeRole, &request).await?;
+    let answer = session.long_call(&request).await?;
     session.printer.print(&AuthChanged(said, answer.header))
 }
 

@@ -11,10 +11,11 @@ mod json;
 use std::convert::Infallible;
 use std::path::PathBuf;
 
-use crate::follow::{Calls as _, Source};
+use crate::follow::Source;
 use crate::layout::Prefixes;
 use crate::server::{Host, Ports, Server};
 use crate::settings::Settings;
+use client::Client as _;
 use copy::CopyFile;
 pub use files::ReadDocuments;
 

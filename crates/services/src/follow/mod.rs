@@ -15,8 +15,8 @@ use std::cell::{Cell, Ref, RefCell};
 use std::convert::Infallible;
 use std::time::{Duration, Instant, SystemTime};
 
+use client::Client as _;
 use proto::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
-use proto::methods::Method;
 use tokio::sync::Notify;
 
 use crate::directory::{Api, Directory, Holder};
@@ -25,7 +25,6 @@ use crate::listing::Listing;
 use crate::names::quoted;
 use crate::server::Host;
 use crate::throttle::Throttle;
-pub use read::Calls;
 pub use source::Source;
 pub(crate) use source::{is_refusal, reason};
 
@@ -178,7 +177,7 @@ impl Mirror {
             let ends_ms = match &expiry.holder {
                 &Holder::Lease(id) => {
                     let request = LeaseTimeToLiveRequest { id, keys: false };
-                    let answer = source.call(Method::LeaseTimeToLive, &request).await;
+                    let answer = source.call(&request).await;
                     let left_s =
                         |answer: LeaseTimeToLiveResponse| answer.ttl.try_into().unwrap_or(0_u64);
                     answer

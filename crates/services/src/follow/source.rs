@@ -7,16 +7,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use client::http1::Http;
-use client::{Channel, Credentials, Endpoint, Error, Options};
+use client::{Channel, Client, Credentials, Endpoint, Error, Options};
 use http::{Request, header};
-use prost::Message;
 use proto::error::{self, Code};
-use proto::etcdserverpb::StatusResponse;
-use proto::methods::Method;
+use proto::etcdserverpb::StatusRequest;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::{Calls, read, v2};
+use super::{read, v2};
 use crate::layout::Prefixes;
 use crate::limits::Limits;
 use crate::listing::Listing;
@@ -82,7 +80,7 @@ impl Source {
         if self.local.is_some() {
             return None;
         }
-        let status: StatusResponse = self.call(Method::Status, &()).await.ok()?;
+        let status = self.call(&StatusRequest {}).await.ok()?;
         let id_in = |text: &String| {
             let (id, alarm) = text.strip_prefix("memberID:")?.split_once(' ')?;
             id.parse().ok().filter(|_| alarm.trim() == "alarm:CORRUPT")
@@ -144,14 +142,10 @@ impl Source {
     }
 }
 
-impl Calls for Source {
-    async fn call<R: Message + Default>(
-        &self,
-        method: Method,
-        request: &impl Message,
-    ) -> Result<R, Error> {
+impl Client for Source {
+    async fn call<Q: client::Request>(&self, request: &Q) -> Result<Q::Response, Error> {
         self.channel
-            .unary(method, request, Some(Instant::now() + CALL_MAX))
+            .call_until(request, Some(Instant::now() + CALL_MAX))
             .await
     }
 

@@ -6,15 +6,14 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
-use client::Error;
+use client::{Client as _, Error};
 use proto::error;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request;
-use proto::methods::Method;
 use proto::mvccpb::KeyValue;
 
-use crate::follow::{Calls as _, Source};
+use crate::follow::Source;
 use crate::names::Address;
 use crate::value::Instance;
 
@@ -63,7 +62,7 @@ impl<'a> Claim<'a> {
             let slot = match self.slot(lease).await {
                 // A user who may only write cannot see a conflict.
                 Err(why) if why.is(&error::PERMISSION_DENIED) => {
-                    return self.source.call(Method::Put, &put(&self.preferred)).await;
+                    return self.source.call(&put(&self.preferred)).await.map(drop);
                 }
                 slot => slot?,
             };
@@ -140,7 +139,7 @@ impl<'a> Claim<'a> {
             key: key.to_owned().into(),
             ..pb::RangeRequest::default()
         };
-        let mut response: pb::RangeResponse = self.source.call(Method::Range, &request).await?;
+        let mut response = self.source.call(&request).await?;
         Ok(response.kvs.pop())
     }
 
@@ -163,7 +162,7 @@ impl<'a> Claim<'a> {
             }],
             ..pb::TxnRequest::default()
         };
-        let response: pb::TxnResponse = self.source.call(Method::Txn, &txn).await?;
+        let response = self.source.call(&txn).await?;
         Ok(response.succeeded)
     }
 }

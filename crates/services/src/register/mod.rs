@@ -11,16 +11,15 @@ use std::cell::Cell;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use client::Error;
 use client::lease::KeepAlive;
+use client::{Client as _, Error};
 use proto::error;
 use proto::etcdserverpb as pb;
-use proto::methods::Method;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use transport::grpc::status::Status;
 
-use crate::follow::{Calls as _, Source, is_refusal, reason};
+use crate::follow::{Source, is_refusal, reason};
 use crate::layout::Prefixes;
 use claim::Claim;
 use health::Health;
@@ -107,7 +106,7 @@ impl<'a> Registrar<'a> {
         if request.id == 0 {
             return;
         }
-        match self.source.call::<()>(Method::LeaseRevoke, &request).await {
+        match self.source.call(&request).await {
             Err(why) if !why.is(&error::LEASE_NOT_FOUND) => {
                 tracing::warn!(
                     key = self.key,
@@ -181,8 +180,7 @@ impl<'a> Registrar<'a> {
             ttl: self.registration.ttl_s,
             id: 0,
         };
-        let granted: pb::LeaseGrantResponse =
-            self.source.call(Method::LeaseGrant, &request).await?;
+        let granted = self.source.call(&request).await?;
         self.lease.set(granted.id);
         self.put().await
     }
