@@ -4,17 +4,10 @@
 //! allows. A call that only reads is repeated at another endpoint when the connection breaks; a
 //! call that writes is not, because the server may have carried it out.
 
-use std::error::Error as _;
-use std::pin::Pin;
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::request::Builder;
-use http::{HeaderValue, Request, Response, StatusCode};
-use hyper::body::Incoming;
-use hyper::client::conn::http2::{self, SendRequest};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use http::HeaderValue;
 use prost::Message;
 use proto::error::{self, Code};
 use proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
@@ -25,10 +18,9 @@ use transport::grpc::frame;
 use transport::grpc::status::Status;
 use transport::tls::ToolOptions;
 
-use crate::body::Body;
+use crate::connection::{Connected, HEAD_START, dial};
 use crate::endpoint::{Connections, Endpoint, first_open, shuffle};
 use crate::error::Error;
-use crate::greeting::Greeted;
 use crate::stream::Stream;
 
 /// Pause after no endpoint could be connected to. It doubles each time, up to [`PAUSE_MAX`].
@@ -36,26 +28,13 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A call without a deadline reports after this time why it has no connection.
 const REPORT_AFTER: Duration = Duration::from_secs(1);
-/// How long an endpoint may take before the next one is tried beside it.
-pub(crate) const HEAD_START: Duration = Duration::from_millis(100);
-/// The same for the first connection of a channel that spreads. etcd's client connects to all
+/// [`HEAD_START`] for a spreading channel's first connection. etcd's client connects to all
 /// endpoints at once, so one that hangs must cost next to nothing.
 const HEAD_START_SPREADING: Duration = Duration::from_millis(3);
-/// Time for the answer to a ping, if none is given. Source: grpc-go, `defaults.go`.
-const PING_TIMEOUT: Duration = Duration::from_secs(20);
 /// Pause before a call is repeated. Source: upstream `client/v3/options.go`.
 const REPEAT_PAUSE: Duration = Duration::from_millis(25);
 /// How often a call is repeated. Source: as above.
 const REPEATS_MAX: u32 = 100;
-/// How long a server may take to begin to speak. Source: grpc-go, `minConnectTimeout`.
-const GREETING_MAX: Duration = Duration::from_secs(20);
-/// grpc-go's clients never ask more often whether the server is there; servers close connections
-/// that do.
-const PING_EVERY_MIN: Duration = Duration::from_secs(10);
-/// Messages of a stream that wait for the connection. Senders wait when it is full.
-pub(crate) const WAITING_MAX: usize = 16;
-/// The API that we speak, which servers count their clients by.
-const API_VERSION: HeaderValue = HeaderValue::from_static("3.7");
 
 /// How to reach the servers.
 #[derive(Clone, Debug)]
@@ -161,82 +140,6 @@ struct State {
     next: usize,
     token: Option<HeaderValue>,
     unreachable: Option<String>,
-}
-
-#[derive(Clone, Debug)]
-pub(crate) struct Connected {
-    requests: SendRequest<Body>,
-    /// `http://host:port`.
-    base: String,
-    /// Owned by the task that drives it.
-    connection: Weak<std::sync::Mutex<Connection>>,
-}
-
-type Connection = http2::Connection<TokioIo<Greeted<transport::dial::Stream>>, Body, TokioExecutor>;
-
-/// Why a request has no response stream.
-pub(crate) struct SendError {
-    pub(crate) status: Status,
-    /// The server has certainly not processed the request (RFC 9113, section 8.7).
-    pub(crate) is_unprocessed: bool,
-}
-
-impl From<Status> for SendError {
-    fn from(status: Status) -> Self {
-        SendError {
-            status,
-            is_unprocessed: false,
-        }
-    }
-}
-
-impl Connected {
-    /// The server's current limit on concurrent streams; 0 after the connection has closed.
-    pub(crate) fn streams_max(&self) -> usize {
-        self.connection
-            .upgrade()
-            .map_or(0, |connection| lock(&connection).current_max_send_streams())
-    }
-
-    pub(crate) fn is_closed(&self) -> bool {
-        self.requests.is_closed()
-    }
-
-    /// A call with the headers that all have.
-    pub(crate) fn request(&self, path: &str) -> Builder {
-        Request::post(format!("{}{path}", self.base))
-            .header("content-type", "application/grpc")
-            .header("te", "trailers")
-            .header("user-agent", "quorate-client")
-            .header("client-api-version", API_VERSION)
-    }
-
-    /// Waits until the server has begun to answer.
-    pub(crate) async fn send(
-        &self,
-        request: Builder,
-        body: Body,
-    ) -> Result<Response<Incoming>, SendError> {
-        let request = request
-            .body(body)
-            .map_err(|why| Status::internal(why.to_string()))?;
-        let answer = self.requests.clone().try_send_request(request).await;
-        let answer = answer.map_err(|mut why| {
-            let is_unsent = why.take_message().is_some();
-            let why = why.into_error();
-            SendError {
-                status: broken(&why),
-                is_unprocessed: is_unsent || is_refused(&why),
-            }
-        })?;
-        if let Some(outcome) = Status::read(answer.headers()) {
-            outcome?;
-        }
-        match answer.status() {
-            StatusCode::OK => Ok(answer),
-            status => Err(not_grpc(status).into()),
-        }
-    }
 }
 
 impl Channel {
@@ -390,12 +293,12 @@ impl Channel {
         request: &Q,
         deadline: Option<Instant>,
     ) -> Result<R, Error> {
-        let body = Body::Whole(Some(self.encode(request)?));
+        let framed = self.encode(request)?;
         let answer = async {
             let connected = self.try_connect().await;
             let connected = connected.map_err(|why| Status::new(Code::Unavailable, why))?;
-            let answer = self.send(&connected, path, body, deadline).await?;
-            self.only_message(answer).await
+            let mut call = self.send(&connected, path, framed, false, deadline).await?;
+            call.only_message().await
         };
         Ok(frame::decode(self.limited(deadline, answer).await?)?)
     }
@@ -410,26 +313,16 @@ impl Channel {
     /// # Errors
     /// As [`Channel::unary`].
     pub async fn stream<Q: Message>(&self, method: Method, first: &Q) -> Result<Stream, Error> {
-        let (sender, receiver) = mpsc::channel(WAITING_MAX);
-        let first = frame::encode(first);
-        sender
-            .try_send(first)
-            .expect("a new queue has room for one message");
-        let body = if method.info().kind.client_streams() {
-            Body::Messages(receiver)
-        } else {
-            let mut receiver = receiver;
-            Body::Whole(receiver.try_recv().ok())
-        };
+        let (info, first) = (method.info(), frame::encode(first));
         let connected = self.connected(None).await;
-        let answer = self
-            .send(&connected, method.info().path, body, None)
-            .await?;
-        Ok(Stream::new(
-            answer,
-            self.options.message_bytes_max.1,
-            sender,
-        ))
+        self.send(
+            &connected,
+            info.path,
+            first,
+            info.kind.client_streams(),
+            None,
+        )
+        .await
     }
 
     /// Gives up the present connection: the next call uses the next endpoint.
@@ -501,12 +394,10 @@ impl Channel {
         let mut repeats = 0;
         loop {
             let connected = self.connected(deadline).await;
-            let body = Body::Whole(Some(framed.clone()));
-            let answer = match self
-                .send(&connected, method.info().path, body, deadline)
-                .await
-            {
-                Ok(answer) => self.only_message(answer).await,
+            let path = method.info().path;
+            let call = self.send(&connected, path, framed.clone(), false, deadline);
+            let answer = match call.await {
+                Ok(mut call) => call.only_message().await,
                 Err(why) => Err(why),
             };
             // A learner has not carried the call out, so writes may go to a voter, too.
@@ -527,24 +418,14 @@ impl Channel {
         }
     }
 
-    async fn only_message(&self, answer: Response<Incoming>) -> Result<Bytes, Error> {
-        let (unused, _) = mpsc::channel(1);
-        let mut stream = Stream::new(answer, self.options.message_bytes_max.1, unused);
-        let message = stream.next_bytes().await?;
-        // The outcome follows the message.
-        match (message, stream.next_bytes().await?) {
-            (Some(message), None) => Ok(message),
-            _ => Err(Status::internal("cardinality violation: expected one message").into()),
-        }
-    }
-
     async fn send(
         &self,
         connected: &Connected,
         path: &str,
-        body: Body,
+        first: Bytes,
+        stays_open: bool,
         deadline: Option<Instant>,
-    ) -> Result<Response<Incoming>, Error> {
+    ) -> Result<Stream, Error> {
         let mut request = connected.request(path);
         if path == Method::Watch.info().path {
             // A member without a leader would be silent for ever.
@@ -559,10 +440,8 @@ impl Channel {
         {
             request = request.header("token", token.clone());
         }
-        connected
-            .send(request, body)
-            .await
-            .map_err(|why| why.status.into())
+        let call = connected.send(request, first, stays_open).await;
+        Ok(call.map_err(|why| why.status)?)
     }
 
     /// A connection to some endpoint. Waits until there is one.
@@ -597,16 +476,13 @@ impl Channel {
         {
             return Ok(connected.clone());
         }
-        let open = |endpoint| {
-            let connections = self.connections.clone();
-            open_boxed(connections, endpoint, self.options.keepalive, false)
-        };
         // After a failure the next endpoint gets its time: the one that failed may be faster.
         let head_start = if self.options.spreads && state.next == 0 {
             HEAD_START_SPREADING
         } else {
             HEAD_START
         };
+        let open = |endpoint| dial(&self.connections, endpoint, &self.options, false);
         match first_open(&self.options.endpoints, state.next, head_start, open).await {
             Ok((index, connected)) => {
                 state.next = index;
@@ -646,71 +522,6 @@ impl Channel {
     }
 }
 
-/// [`open`], compiled here with all of hyper's client and not in each crate that awaits a call.
-#[inline(never)]
-pub(crate) fn open_boxed(
-    connections: Connections,
-    endpoint: Endpoint,
-    keepalive: (Duration, Duration),
-    pings_when_idle: bool,
-) -> Pin<Box<dyn Future<Output = Result<Connected, String>> + Send>> {
-    Box::pin(open(connections, endpoint, keepalive, pings_when_idle))
-}
-
-/// Connects to a server, and waits until it speaks. One that hangs accepts connections all the same.
-async fn open(
-    connections: Connections,
-    endpoint: Endpoint,
-    (every, timeout): (Duration, Duration),
-    pings_when_idle: bool,
-) -> Result<Connected, String> {
-    let stream = connections.connect(&endpoint).await;
-    let stream = stream.map_err(|why| transport::go_errors::of_io(&why))?;
-    let mut settings = http2::Builder::new(TokioExecutor::new());
-    settings
-        .timer(TokioTimer::new())
-        .keep_alive_interval((!every.is_zero()).then(|| every.max(PING_EVERY_MIN)))
-        .keep_alive_timeout(if timeout.is_zero() {
-            PING_TIMEOUT
-        } else {
-            timeout
-        })
-        .keep_alive_while_idle(pings_when_idle)
-        // Answers that are on their way when a call is cancelled would count as errors.
-        .max_local_error_reset_streams(None)
-        .initial_stream_window_size(4 << 20)
-        .initial_connection_window_size(16 << 20);
-    let (stream, greeting) = Greeted::new(stream);
-    let opened = settings.handshake(TokioIo::new(stream)).await;
-    let (requests, connection) = opened.map_err(|why| format!("{endpoint}: {why}"))?;
-    let driven = Arc::new(std::sync::Mutex::new(connection));
-    let connection = Arc::downgrade(&driven);
-    // It ends when the last request and its sender are gone; a failure reaches the calls.
-    tokio::spawn(std::future::poll_fn(move |cx| {
-        Pin::new(&mut *lock(&driven)).poll(cx)
-    }));
-    let why = match tokio::time::timeout(GREETING_MAX, greeting).await {
-        Ok(Ok(Ok(true))) => None,
-        Ok(Ok(Ok(false))) => Some("the server does not speak gRPC here".to_owned()),
-        Ok(Ok(Err(why))) => Some(format!("error reading server preface: {why}")),
-        _ => Some("connection closed before server preface received".to_owned()),
-    };
-    if let Some(why) = why {
-        return Err(format!("{endpoint}: {why}"));
-    }
-    let scheme = if connections.is_secure(&endpoint) {
-        "https"
-    } else {
-        "http"
-    };
-    let base = format!("{scheme}://{}", endpoint.authority());
-    Ok(Connected {
-        requests,
-        base,
-        connection,
-    })
-}
-
 /// Whether a call may be made twice. Source: upstream `client/v3/retry.go`.
 pub(crate) fn may_repeat(method: Method) -> bool {
     matches!(
@@ -733,49 +544,6 @@ pub(crate) fn may_repeat(method: Method) -> bool {
             | Method::RoleGet
             | Method::RoleList
     )
-}
-
-/// Whether the server refused the stream, or excluded it when it closed the connection gracefully.
-fn is_refused(why: &hyper::Error) -> bool {
-    let cause = why.source().and_then(|why| why.downcast_ref::<h2::Error>());
-    cause
-        .filter(|why| why.is_remote())
-        .is_some_and(|why| match why.reason() {
-            Some(h2::Reason::NO_ERROR) => why.is_go_away(),
-            Some(h2::Reason::REFUSED_STREAM) => why.is_reset(),
-            _ => false,
-        })
-}
-
-pub(crate) fn lock<T>(value: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    value
-        .lock()
-        .unwrap_or_else(std::sync::PoisonError::into_inner)
-}
-
-/// A connection that broke, in grpc-go's words.
-pub(crate) fn broken(why: &hyper::Error) -> Status {
-    let why = transport::go_errors::of(why);
-    Status::new(
-        Code::Unavailable,
-        format!("error reading from server: {why}"),
-    )
-}
-
-/// An answer of a server that does not speak gRPC. Source: grpc-go, `http_util.go`.
-fn not_grpc(status: StatusCode) -> Status {
-    let code = match status.as_u16() {
-        400 => Code::Internal,
-        401 => Code::Unauthenticated,
-        403 => Code::PermissionDenied,
-        404 => Code::Unimplemented,
-        429 | 502..=504 => Code::Unavailable,
-        _ => Code::Unknown,
-    };
-    let reason = status.canonical_reason().unwrap_or_default();
-    let number = status.as_u16();
-    let text = format!("unexpected HTTP status code received from server: {number} ({reason})");
-    Status::new(code, text)
 }
 
 /// The value of the header `grpc-timeout`: at most eight digits, and a unit.

@@ -12,6 +12,7 @@ mod address;
 mod body;
 mod channel;
 pub mod concurrency;
+mod connection;
 mod endpoint;
 mod error;
 mod greeting;

@@ -12,14 +12,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use proto::error::{Code, NOT_SUPPORTED_FOR_LEARNER, TOO_MANY_REQUESTS};
 use proto::methods::Method;
-use tokio::sync::{Mutex, mpsc};
+use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use transport::grpc::frame;
 use transport::grpc::metadata::Metadata;
 use transport::grpc::status::Status;
 
-use crate::body::Body;
-use crate::channel::{Connected, HEAD_START, Options, WAITING_MAX, lock, may_repeat, open_boxed};
+use crate::channel::{Options, may_repeat};
+use crate::connection::{Connected, HEAD_START, dial, lock};
 use crate::endpoint::{Connections, Endpoint, first_open, shuffle};
 use crate::stream::{Sender, Stream};
 
@@ -160,12 +160,8 @@ impl Relay {
             let link = self.link().await?;
             let answer = async {
                 let mut call = self.send(link, method, metadata, &framed, false).await?;
-                match (call.next().await?, call.next().await?) {
-                    (Some(message), None) => Ok(message),
-                    _ => Err(Status::internal(
-                        "cardinality violation: expected one message",
-                    )),
-                }
+                let response = call.stream.only_message().await;
+                response.map_err(|why| call.link.note(why))
             };
             match answer.await {
                 Err(why) if goes_on(&why) && repeats > 0 => repeats -= 1,
@@ -222,18 +218,8 @@ impl Relay {
             if let Some(token) = &metadata.token {
                 request = request.header("token", token);
             }
-            let (sender, receiver) = mpsc::channel(WAITING_MAX);
-            let body = if stays_open {
-                sender
-                    .try_send(first.clone())
-                    .expect("a new queue has room");
-                Body::Messages(receiver)
-            } else {
-                Body::Whole(Some(first.clone()))
-            };
-            let why = match connected.send(request, body).await {
-                Ok(answer) => {
-                    let stream = Stream::new(answer, self.options.message_bytes_max.1, sender);
+            let why = match connected.send(request, first.clone(), stays_open).await {
+                Ok(stream) => {
                     return Ok(Relayed {
                         stream,
                         link,
@@ -337,10 +323,7 @@ impl Relay {
     }
 
     async fn dial(&self, first: usize) -> Result<(usize, Connected), String> {
-        let open = |endpoint| {
-            let (connections, keepalive) = (self.connections.clone(), self.options.keepalive);
-            open_boxed(connections, endpoint, keepalive, self.pings_when_idle)
-        };
+        let open = |to| dial(&self.connections, to, &self.options, self.pings_when_idle);
         first_open(&self.endpoints(), first, HEAD_START, open).await
     }
 }

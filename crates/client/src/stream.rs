@@ -10,7 +10,7 @@ use transport::grpc::compression::Encoding;
 use transport::grpc::frame::{self, Messages};
 use transport::grpc::status::Status;
 
-use crate::channel::broken;
+use crate::connection::broken;
 use crate::error::Error;
 
 /// Messages of the server, and a way to send more.
@@ -46,6 +46,14 @@ impl Stream {
     pub async fn next<R: Message + Default>(&mut self) -> Result<Option<R>, Error> {
         let message = self.next_bytes().await?;
         Ok(message.map(frame::decode).transpose()?)
+    }
+
+    /// Reads the response of a unary call, and the status that follows it.
+    pub(crate) async fn only_message(&mut self) -> Result<Bytes, Error> {
+        match (self.next_bytes().await?, self.next_bytes().await?) {
+            (Some(message), None) => Ok(message),
+            _ => Err(Status::internal("cardinality violation: expected one message").into()),
+        }
     }
 
     pub(crate) async fn next_bytes(&mut self) -> Result<Option<Bytes>, Error> {
