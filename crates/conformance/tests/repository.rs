@@ -190,7 +190,7 @@ const QUORATE: &[&str] = &[
 const STOREYS: &[&[&str]] = &[
     &["peer::thread", "testing"],
     &["peer::server"],
-    &["peer::donation", "peer::recovery"],
+    &["peer::repair::serve", "peer::repair::fetch"],
     &["peer::handlers", "peer::rafthttp"],
     &["cluster"],
     &["threads"],
@@ -204,7 +204,7 @@ const STOREYS: &[&[&str]] = &[
     &["peer::client", "peer::dial", "peer::queues"],
     &[
         "peer::codec",
-        "peer::copies",
+        "peer::repair::protocol",
         "peer::metrics",
         "peer::response",
     ],
@@ -298,6 +298,7 @@ fn crates_depend_only_along_the_allowed_arrows() {
 /// The module of `member` that a path begins with, as [`STOREYS`] names it.
 fn module_of(path: &str) -> &str {
     let rest = path.strip_prefix("peer::").unwrap_or(path);
+    let rest = rest.strip_prefix("repair::").unwrap_or(rest);
     let rest = rest.trim_start_matches(|c: char| c.is_alphanumeric() || c == '_');
     &path[..path.len() - rest.len()]
 }
@@ -311,8 +312,8 @@ fn modules_of_the_member_name_only_lower_storeys() {
         let path = path.expect("a file of the crate").trim_end_matches(".rs");
         let path = path.trim_end_matches("/mod").replace('/', "::");
         let module = module_of(&path);
-        // These two only declare and export.
-        if ["lib", "peer"].contains(&module) || file.is_test() {
+        // These only declare and export.
+        if ["lib", "peer", "peer::repair"].contains(&module) || file.is_test() {
             continue;
         }
         let Some(own) = storey_of(module) else {

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use config::Config;
+use member::peer::Ports;
 use member::peer::client::PeerClient;
-use member::peer::{Ports, recovery};
+use member::peer::repair::fetch;
 use member::threads::NO_SPACE_RETRY;
 use replica::boot::{self, Booted};
 use replica::repair::{self, Repair};
@@ -100,7 +101,7 @@ impl Opener<'_> {
             "found a corrupt file; requesting a copy of the store from the other members"
         );
         let begin = || Repair::begin(self.disk.clone(), self.params.clone());
-        let copy = recovery::copy_store(self.peer_client, me, &urls, begin);
+        let copy = fetch::copy_store(self.peer_client, me, &urls, begin);
         let copy = self
             .ports
             .serve_during(self.peer_client, me.cluster_id, copy);

@@ -8,7 +8,7 @@
 //!     +----answers----------------------/  |  \--Published--> watch hubs --> clients
 //!                                          +--StoreJob--> store --StoreDone--> apply
 //!                                          +--HashJob---> hash ---HashDone---> apply
-//!  any reader of a damaged record <--> care <--> another member
+//!  any reader of a damaged record <--> scrub <--> another member
 //! ```
 //!
 //! A thread takes all waiting inputs, handles them, and passes on the results: this makes batches
@@ -23,17 +23,17 @@
 //! | completed jobs to replica | jobs in flight | (can't be) |
 //! | replica to log, to apply | requests that the replica admits | (can't be) |
 //! | apply to store, to hash | one job | (can't be) |
-//! | readers to care | one request for each thread | (can't be) |
+//! | readers to scrub | one request for each thread | (can't be) |
 //! | to a peer, per stream | 4096 messages, 64 MiB | drop; raft probes ([`crate::peer::queues`]) |
 //! | apply to a hub | [`HUB_QUEUE_MAX`] | skip; the hub reads the events from a later view |
 //! | watch streams to a hub | the same; credit and ends pass | the request waits in its stream |
 
 mod apply;
 pub mod backups;
-mod care;
 mod compaction_log;
 mod handle;
 pub mod metered;
+mod scrub;
 pub(crate) mod snapshots;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -66,10 +66,10 @@ use metered::{MeteredDisk, Spent};
 use proto::error::RpcError;
 
 use apply::{Applier, ApplyHandle, ApplyInput, Outlets};
-use care::CareInput;
-pub use care::log_repair;
 use handle::ReplicaDriver;
 pub use handle::ReplicaHandle;
+use scrub::ScrubInput;
+pub use scrub::log_repair;
 use snapshots::SnapshotReceiver;
 
 /// Inputs that may wait for the replica.
@@ -165,7 +165,7 @@ pub struct Threads {
     replica: Arc<ReplicaHandle>,
     alarm: Alarm,
     log: Arc<Inbox<LogInput>>,
-    care: Sender<CareInput>,
+    scrub: Sender<ScrubInput>,
     hubs: Vec<Arc<Inbox<HubInput>>>,
     disk: Arc<MeteredDisk>,
     handles: Vec<JoinHandle<()>>,
@@ -226,13 +226,13 @@ impl Threads {
         let (store_sender, store_inbox) = unbounded();
         let (hash_sender, hash_inbox) = unbounded();
         let (spare_sender, spare_inbox) = unbounded();
-        let (care, care_inbox) = unbounded();
+        let (scrub, scrub_inbox) = unbounded();
         let replica = inboxes.replica;
         let apply = inboxes.apply;
         let view = worker.published().view;
-        view.segments().repair_from(Arc::new(care::Peers {
+        view.segments().repair_from(Arc::new(scrub::Peers {
             member: Arc::downgrade(&around.member),
-            care: care.clone(),
+            scrub: scrub.clone(),
             disk: around.disk.clone(),
         }));
         let clock = Instant::now();
@@ -241,7 +241,7 @@ impl Threads {
             replica: replica.clone(),
             alarm: alarm.clone(),
             log: log_inbox.clone(),
-            care,
+            scrub,
             hubs: inboxes.hubs.clone(),
             disk: around.disk,
             handles: Vec::new(),
@@ -251,8 +251,8 @@ impl Threads {
             .enable_all()
             .build()?;
         let (member, tended) = (around.member.clone(), apply.clone());
-        threads.spawn("care", move || {
-            care::run(&member, &tended, &care_inbox, &runtime, around.scrub);
+        threads.spawn("scrub", move || {
+            scrub::run(&member, &tended, &scrub_inbox, &runtime, around.scrub);
             runtime.shutdown_background();
         })?;
         let hubs = inboxes.hubs.clone();
@@ -392,7 +392,7 @@ impl Threads {
         self.apply.send(ApplyInput::Wake);
         self.log.push(LogInput::Stop);
         // Fails only if that thread has ended.
-        let _ = self.care.send(CareInput::Stop);
+        let _ = self.scrub.send(ScrubInput::Stop);
         self.hubs.iter().for_each(|hub| hub.close());
     }
 
@@ -652,7 +652,7 @@ fn run_store(
             StoreDone::Scrubbed(damage) => {
                 damage
                     .as_ref()
-                    .inspect(|damage| care::log_damage(member, damage));
+                    .inspect(|damage| scrub::log_damage(member, damage));
                 catalog_damage = damage.clone().or(catalog_damage);
             }
             StoreDone::Rewrite(done) => done

@@ -20,8 +20,8 @@ use transport::dial::Dialer;
 use transport::http_client::{self, Client, Connection, Incoming, Limits};
 use transport::url::Url;
 
-pub use super::copies::CLUSTER_ID;
-use super::copies::{CONFIRMED_ONLY, Records, SERVER_FROM, Wanted};
+pub use super::repair::protocol::CLUSTER_ID;
+use super::repair::protocol::{CONFIRMED_ONLY, Records, SERVER_FROM, Wanted};
 use proof::{PROOF, Proof, Proofs};
 
 pub(crate) mod proof;

@@ -78,7 +78,7 @@ where
     }
 }
 
-/// Answers the member `caller` on the paths that only Quorate has, except those of `donation`.
+/// Answers the member `caller` on the paths that only Quorate has, except those of `repair`.
 pub(crate) async fn answer_member(
     member: &Member,
     caller: u64,

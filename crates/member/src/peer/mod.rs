@@ -14,14 +14,12 @@
 
 pub mod client;
 pub(crate) mod codec;
-pub mod copies;
 pub mod dial;
-mod donation;
 mod handlers;
 pub mod metrics;
 pub(crate) mod queues;
 mod rafthttp;
-pub mod recovery;
+pub mod repair;
 mod response;
 mod server;
 mod thread;

@@ -28,10 +28,10 @@ use transport::tls::{Acceptor, Address, TlsIdentity};
 use transport::url::Url;
 
 use super::client::{PeerClient, UNKNOWN_SENDER, proof};
-use super::copies::{CLUSTER_ID, SERVER_FROM, Wanted};
-use super::donation;
 use super::handlers;
 use super::rafthttp::{self, Body};
+use super::repair::protocol::{CLUSTER_ID, SERVER_FROM, Wanted};
+use super::repair::serve as repair;
 use super::response::{Rejection, TEXT, refuse, with_type};
 use crate::Member;
 
@@ -202,9 +202,7 @@ impl Port {
         }
         let caller = identify(member, request.headers()).await?;
         match Wanted::parse(path) {
-            Some(wanted) => {
-                donation::answer(member, wanted, caller, method, request.headers()).await
-            }
+            Some(wanted) => repair::answer(member, wanted, caller, method, request.headers()).await,
             None => Ok(handlers::answer_member(member, caller, method, path)
                 .await?
                 .map(Body::from)),

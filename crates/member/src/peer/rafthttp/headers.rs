@@ -13,7 +13,7 @@ pub(crate) use crate::peer::client::CLUSTER_ID;
 use crate::programs::Program;
 use transport::url::Url;
 
-pub(crate) use crate::peer::copies::SERVER_FROM;
+pub(crate) use crate::peer::repair::protocol::SERVER_FROM;
 pub(crate) const SERVER_VERSION: HeaderName = HeaderName::from_static("x-server-version");
 pub(crate) const MIN_CLUSTER_VERSION: HeaderName = HeaderName::from_static("x-min-cluster-version");
 pub(crate) const RAFT_TO: HeaderName = HeaderName::from_static("x-raft-to");

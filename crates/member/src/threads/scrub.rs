@@ -19,7 +19,7 @@ use tokio::runtime::Runtime;
 use super::apply::{ApplyHandle, ApplyInput};
 use crate::metrics::recent::SAMPLE_EVERY;
 use crate::peer::client::RequestError;
-use crate::peer::copies::Records;
+use crate::peer::repair::protocol::Records;
 use crate::{Member, overview};
 
 /// Time limit for one member's answer.
@@ -32,7 +32,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 const REST_FACTOR: u32 = 9;
 
 /// Input of the thread. Each reader waits for its answer, so there is at most one for each thread.
-pub(super) enum CareInput {
+pub(super) enum ScrubInput {
     Fetch(
         String,
         (Revision, Revision),
@@ -47,7 +47,7 @@ pub(super) enum CareInput {
 pub(super) struct Peers {
     /// The member's view has the store, and the store has this.
     pub member: Weak<Member>,
-    pub care: Sender<CareInput>,
+    pub scrub: Sender<ScrubInput>,
     pub disk: Arc<dyn Disk>,
 }
 
@@ -57,7 +57,7 @@ impl Donor for Peers {
             log_damage(&member, damage);
         }
         // Fails only if the member stops.
-        let _ = self.care.send(CareInput::Damaged);
+        let _ = self.scrub.send(ScrubInput::Damaged);
     }
 
     fn has_peers(&self) -> bool {
@@ -89,8 +89,8 @@ impl Donor for Peers {
             for (id, url) in std::mem::take(&mut asked) {
                 let (reply, answer) = bounded(1);
                 let _ = self
-                    .care
-                    .send(CareInput::Fetch(url.clone(), (from, to), reply));
+                    .scrub
+                    .send(ScrubInput::Fetch(url.clone(), (from, to), reply));
                 let Ok(answer) = answer.recv() else {
                     return;
                 };
@@ -141,7 +141,7 @@ pub fn log_repair(member: &Member, damage: &Fault) {
 pub(super) fn run(
     member: &Member,
     apply: &ApplyHandle,
-    inbox: &Receiver<CareInput>,
+    inbox: &Receiver<ScrubInput>,
     runtime: &Runtime,
     scrub: Option<Duration>,
 ) {
@@ -162,14 +162,14 @@ pub(super) fn run(
             .as_ref()
             .map_or(tend_at, |scrub| scrub.due.min(tend_at));
         match inbox.recv_deadline(due) {
-            Ok(CareInput::Fetch(url, revisions, reply)) => {
+            Ok(ScrubInput::Fetch(url, revisions, reply)) => {
                 let asked = member
                     .peer_client
                     .records(&url, me, revisions, ANSWER_TIMEOUT);
                 let _ = reply.send(runtime.block_on(asked));
             }
-            Ok(CareInput::Damaged) => apply.send(ApplyInput::Wake),
-            Ok(CareInput::Stop) | Err(RecvTimeoutError::Disconnected) => return,
+            Ok(ScrubInput::Damaged) => apply.send(ApplyInput::Wake),
+            Ok(ScrubInput::Stop) | Err(RecvTimeoutError::Disconnected) => return,
             Err(RecvTimeoutError::Timeout) => {}
         }
         if Instant::now() >= tend_at {

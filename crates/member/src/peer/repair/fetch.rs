@@ -10,8 +10,8 @@ use storage::human;
 use storage::wal::Identity;
 use tokio::time::timeout;
 
-use super::client::PeerClient;
-use super::rafthttp::rows::Rows;
+use crate::peer::client::PeerClient;
+use crate::peer::rafthttp::rows::Rows;
 
 /// Time for which members that can't answer yet are asked again. They may be starting, too.
 const PATIENCE: Duration = Duration::from_secs(20);

@@ -1,4 +1,4 @@
-//! Gives a member copies of what it has lost ([`super::copies`]). It needs no quorum, except for a barrier.
+//! Gives a member copies of what it has lost ([`super::protocol`]). It needs no quorum, except for a barrier.
 
 use std::sync::Arc;
 
@@ -6,9 +6,9 @@ use http::{HeaderMap, Method, Response, StatusCode};
 use replica::repair::Need;
 use state::membership::id_to_hex;
 
-use super::copies::{CONFIRMED_ONLY, Records, Wanted};
-use super::rafthttp::{Body, rows, rows_of};
-use super::response::{Rejection, allow, refuse, with_type};
+use crate::peer::rafthttp::{Body, rows, rows_of};
+use crate::peer::repair::protocol::{CONFIRMED_ONLY, Records, Wanted};
+use crate::peer::response::{Rejection, allow, refuse, with_type};
 use crate::verdict::NoCopy;
 use crate::{Error, Member, Verdict, reads};
 
