@@ -328,6 +328,7 @@ fn spawn_tasks(
     runtime.spawn(monitor::run(member.clone()));
     runtime.spawn(corruption::run(member.clone(), checks));
     runtime.spawn(bootstrap::answer_prior_membership(member.clone(), remotes));
+    runtime.spawn(member::overview::record_samples(member.clone()));
     runtime.spawn(defragment::at_start(
         member.clone(),
         config.monitoring.bootstrap_defrag,

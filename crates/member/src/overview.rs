@@ -30,6 +30,14 @@ pub fn sample(member: &Member) -> Sample {
     }
 }
 
+/// Records the samples for the console's graphs. Never returns.
+pub async fn record_samples(member: std::sync::Arc<Member>) {
+    loop {
+        member.metrics.recent.add(sample(&member));
+        tokio::time::sleep(recent::SAMPLE_EVERY).await;
+    }
+}
+
 /// The state of this member.
 pub fn report(member: &Member) -> Report {
     let (view, memory) = (member.view.load(), &member.settings().memory);

@@ -1,8 +1,8 @@
-//! Looks after the store: scrubs its files, fetches records that they have lost, and tells the apply
-//! thread that time passes. It also takes the samples for the console's graphs.
+//! The scrub thread: verifies the store's files, fetches corrupt records from other members, and
+//! sends the apply thread its housekeeping ticks.
 //!
-//! Any thread may meet a damaged record, and then waits for this one. So this one never reads a record
-//! for its content, and has an event loop of its own.
+//! Any thread that reads a corrupt record waits for this one. So this thread never reads a record
+//! for its content, and has its own event loop.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -17,10 +17,9 @@ use storage::wal::Identity;
 use tokio::runtime::Runtime;
 
 use super::apply::{ApplyHandle, ApplyInput};
-use crate::metrics::recent::SAMPLE_EVERY;
+use crate::Member;
 use crate::peer::client::RequestError;
 use crate::peer::repair::protocol::Records;
-use crate::{Member, overview};
 
 /// Time limit for one member's answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -151,13 +150,8 @@ pub(super) fn run(
     };
     let tend_every = Duration::from_micros(TEND_EVERY_US);
     let mut tend_at = Instant::now() + tend_every;
-    let mut sample_at = Instant::now();
     let mut scrub = scrub.map(|interval| Scrub::new(member, interval));
     loop {
-        if Instant::now() >= sample_at {
-            sample_at = Instant::now() + SAMPLE_EVERY;
-            member.metrics.recent.add(overview::sample(member));
-        }
         let due = scrub
             .as_ref()
             .map_or(tend_at, |scrub| scrub.due.min(tend_at));
