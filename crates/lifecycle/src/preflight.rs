@@ -16,8 +16,7 @@ use services::Mistake;
 use storage::datadir::{DataDir, Layout, Permissions, State, switch};
 use storage::disk::Disk as _;
 use storage::etcd;
-use transport::go_errors;
-use transport::listen::{Listener, SocketOptions};
+use transport::listen::{BindError, Listener, SocketOptions};
 use transport::tls::{Acceptor, Address, Role, Setup};
 use transport::url::Url;
 
@@ -115,13 +114,11 @@ impl Preflight<'_> {
         let bound =
             runtime().map(|runtime| runtime.block_on(services::Ports::bind(settings)).map(drop));
         match self.check("listen-dns", bound) {
-            Some(Err(Mistake(_, why)))
-                if self.disk.is_in_use() && why.ends_with("already in use") =>
-            {
+            Some(Err((_, why))) if self.disk.is_in_use() && why.is_in_use() => {
                 self.report
                     .warn(format!("{why}, presumably by the running member"));
             }
-            Some(Err(Mistake(option, why))) => self.stop(Finding::new(option, why)),
+            Some(Err((option, why))) => self.stop(Finding::new(option, why)),
             _ => {}
         }
     }
@@ -282,14 +279,20 @@ impl Preflight<'_> {
 
     /// Binds each address for a moment. If the member `runs`, an address in use is taken as its own.
     fn listen(&mut self, option: &str, urls: &[Url], runs: bool) {
+        let Some(runtime) = self.check(option, runtime()) else {
+            return;
+        };
         for url in urls {
             let bound = match url.socket_path() {
                 Some(path) => may_bind_file(&self.disk, Path::new(&path))
-                    .map_err(|why| format!("listen unix {path}: bind: {}", go_errors::of_io(&why))),
-                None => bind(url),
+                    .map_err(BindError::of("unix", &path)),
+                // Never share the port: that would take connections from the running member.
+                None => runtime
+                    .block_on(Listener::bind(url, SocketOptions::default()))
+                    .map(drop),
             };
             let Err(why) = bound else { continue };
-            if (runs || self.config.socket.reuse_port) && !url.is_socket() && is_in_use(url) {
+            if (runs || self.config.socket.reuse_port) && !url.is_socket() && why.is_in_use() {
                 self.report
                     .warn(format!("{url} is in use, presumably by the running member"));
             } else {
@@ -297,20 +300,6 @@ impl Preflight<'_> {
             }
         }
     }
-}
-
-/// Never shares the port, which would take connections from the running member.
-fn bind(url: &Url) -> Result<(), String> {
-    runtime()?.block_on(async {
-        Listener::bind(url, SocketOptions::default())
-            .await
-            .map(drop)
-    })
-}
-
-fn is_in_use(url: &Url) -> bool {
-    let bound = transport::dns::first_address(url.host_port()).map(std::net::TcpListener::bind);
-    matches!(bound, Some(Err(why)) if why.kind() == io::ErrorKind::AddrInUse)
 }
 
 /// Fails as it would to bind a Unix socket. One that exists is replaced, or is the running member's.

@@ -94,7 +94,8 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
     let name_ports = names.as_ref().map(services::Ports::bind);
     let name_ports = name_ports.map(|bind| control.unless_stopped(&runtime, bind));
     let name_ports = name_ports.transpose()?.transpose();
-    let name_ports = name_ports.map_err(|why| StartError::Listen(why.to_string()))?;
+    let name_ports =
+        name_ports.map_err(|(option, why)| StartError::Listen(format!("--{option}: {why}")))?;
     if config.names_bound_ports {
         sockets.name_ports(&mut config);
     }

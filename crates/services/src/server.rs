@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use contain::Boundary;
-use transport::listen::{Listener, SocketOptions};
+use transport::listen::{BindError, Listener, SocketOptions};
 use transport::{Protocols, Transport};
 
 use crate::agent::copy::CopyFile;
@@ -15,7 +15,7 @@ use crate::dns::Responder;
 use crate::dns::sockets::{Dns, Port};
 use crate::follow::{Mirror, Source};
 use crate::limits::Limits;
-use crate::settings::{Mistake, Settings};
+use crate::settings::Settings;
 
 /// Prometheus has a connection for each service. More wait in the kernel's queue.
 const CONNECTIONS_MAX: usize = 2_048;
@@ -60,21 +60,19 @@ impl Ports {
     /// Connections are accepted only while the runtime of this call runs.
     ///
     /// # Errors
-    /// An address is taken, or not of this machine.
-    pub async fn bind(settings: &Settings) -> Result<Ports, Mistake> {
+    /// The option whose address cannot be bound, and the cause.
+    pub async fn bind(settings: &Settings) -> Result<Ports, (&'static str, BindError)> {
         let mut ports = Ports {
             dns: Vec::new(),
             catalog: None,
         };
         for url in &settings.listen_dns {
             let port = Port::bind(url).await;
-            ports
-                .dns
-                .push(port.map_err(|why| Mistake("listen-dns", why))?);
+            ports.dns.push(port.map_err(|why| ("listen-dns", why))?);
         }
         if let Some(url) = &settings.listen_catalog {
             let listener = Listener::bind(url, SocketOptions::default()).await;
-            ports.catalog = Some(listener.map_err(|why| Mistake("listen-catalog", why))?);
+            ports.catalog = Some(listener.map_err(|why| ("listen-catalog", why))?);
         }
         Ok(ports)
     }

@@ -118,22 +118,40 @@ pub struct Remote {
     pub certificate: Option<Names>,
 }
 
+/// A failure to bind a socket. The text is Go's, because scripts search for it in the log.
+#[derive(Debug, thiserror::Error)]
+#[error("listen {socket}: bind: {}", go_errors::of_io(.cause))]
+pub struct BindError {
+    socket: String,
+    cause: io::Error,
+}
+
+impl BindError {
+    pub fn of(network: &str, address: &str) -> impl FnOnce(io::Error) -> Self + use<> {
+        let socket = format!("{network} {address}");
+        |cause| BindError { socket, cause }
+    }
+
+    pub fn is_in_use(&self) -> bool {
+        self.cause.kind() == io::ErrorKind::AddrInUse
+    }
+}
+
+impl From<BindError> for String {
+    fn from(why: BindError) -> String {
+        why.to_string()
+    }
+}
+
 impl Listener {
     /// Binds the address or socket file of `url`.
-    ///
-    /// # Errors
-    /// The text is Go's, because scripts search for it in the log.
-    pub async fn bind(url: &Url, options: SocketOptions) -> Result<Self, String> {
+    pub async fn bind(url: &Url, options: SocketOptions) -> Result<Self, BindError> {
         let socket = match url.socket_path() {
-            Some(path) => bind_file(Path::new(&path))
-                .map_err(|why| format!("listen unix {path}: bind: {}", go_errors::of_io(&why))),
+            Some(path) => bind_file(Path::new(&path)).map_err(BindError::of("unix", &path)),
             None => bind_address(url.host_port(), options)
                 .await
                 .map(Socket::Tcp)
-                .map_err(|why| {
-                    let address = url.host_port();
-                    format!("listen tcp {address}: bind: {}", go_errors::of_io(&why))
-                }),
+                .map_err(BindError::of("tcp", url.host_port())),
         };
         Ok(Listener {
             socket: socket?,
@@ -556,7 +574,7 @@ mod tests {
 
     async fn bind(path: &Path) -> Result<Listener, String> {
         let url = Url::parse(&format!("unix://{}", path.display())).expect("a URL");
-        Listener::bind(&url, SocketOptions::default()).await
+        Ok(Listener::bind(&url, SocketOptions::default()).await?)
     }
 
     #[tokio::test]

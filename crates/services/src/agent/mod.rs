@@ -67,7 +67,7 @@ impl Agent {
         if settings.listens() {
             let ports = Ports::bind(&settings)
                 .await
-                .map_err(|why| why.to_string())?;
+                .map_err(|(option, why)| format!("--{option}: {why}"))?;
             let copy = CopyFile::open(&data_dir, source.user().unwrap_or_default());
             let copy = copy.map_err(|why| format!("--data-dir {}: {why}", data_dir.display()))?;
             server = Some(Server::with_copy(

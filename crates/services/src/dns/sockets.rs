@@ -19,8 +19,7 @@ use tokio::net::UdpSocket;
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::{JoinHandle, spawn_local};
 use transport::client_id::Network;
-use transport::go_errors;
-use transport::listen::{Accepted, Listener, SocketOptions, Stream};
+use transport::listen::{Accepted, BindError, Listener, SocketOptions, Stream};
 use transport::url::Url;
 
 use super::external::Question;
@@ -50,11 +49,11 @@ pub(crate) struct Port {
 }
 
 impl Port {
-    pub(crate) async fn bind(url: &Url) -> Result<Port, String> {
+    pub(crate) async fn bind(url: &Url) -> Result<Port, BindError> {
         let tcp = Listener::bind(url, SocketOptions::default()).await?;
-        let address: SocketAddr = tcp.address().parse().map_err(|_| tcp.address())?;
-        let udp = bind_udp(address)
-            .map_err(|why| format!("listen udp {address}: bind: {}", go_errors::of_io(&why)))?;
+        let address = tcp.address();
+        let udp = address.parse().map_err(io::Error::other).and_then(bind_udp);
+        let udp = udp.map_err(BindError::of("udp", &address))?;
         Ok(Port { udp, tcp })
     }
 
