@@ -307,7 +307,7 @@ impl Relay {
                         if lock(&self.unreachable).replace(why.clone()).is_none() {
                             tracing::warn!(
                                 error = why,
-                                "the proxy reaches no member; check --endpoints"
+                                "the proxy cannot reach any member; check --endpoints"
                             );
                         }
                     }
@@ -336,7 +336,7 @@ fn is_of_learner(why: &Status) -> bool {
 fn unavailable(why: String) -> Status {
     Status::new(
         Code::Unavailable,
-        format!("the proxy reaches no member: {why}"),
+        format!("the proxy cannot reach any member: {why}"),
     )
 }
 

@@ -97,7 +97,7 @@ impl Scene {
             metric(socket, "quorate_repaired_files_total") == files
         });
         assert_eq!(metric(socket, "quorate_damaged_files_total"), files);
-        self.cluster.wait_log(member, "repaired a damaged file");
+        self.cluster.wait_log(member, "repaired a corrupt file");
     }
 
     fn start_all_to_repair_one_file(&mut self) {

@@ -222,7 +222,7 @@ fn dns_goes_on_without_a_quorum() {
     cluster.kill(1);
     until("the member has noticed", || {
         assert_eq!(dig(&client, dns, "web.service.quorate"), "10.0.0.1");
-        cluster.log(0)[before..].contains("answers come from the last copy")
+        cluster.log(0)[before..].contains("serving cached data")
     });
 }
 

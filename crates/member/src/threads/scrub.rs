@@ -22,9 +22,9 @@ use crate::peer::client::RequestError;
 use crate::peer::repair::protocol::Records;
 
 /// Time limit for one member's answer.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time for which a reader waits for members that do not answer.
-const PATIENCE: Duration = Duration::from_secs(20);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(200);
 /// The scrub rests at least this many times as long as a step took. So it takes little of a disk or
 /// a processor that clients keep busy.
@@ -103,11 +103,11 @@ impl Donor for Peers {
                     }
                     Err(why) if why.may_pass() => asked.push((id, url)),
                     Err(why) => {
-                        tracing::debug!("remote-peer-id" = id_to_hex(id), error = %why, "no copy of a record")
+                        tracing::debug!("remote-peer-id" = id_to_hex(id), error = %why, "failed to fetch a record")
                     }
                 }
             }
-            if !waits || asked.is_empty() || begun.elapsed() > PATIENCE {
+            if !waits || asked.is_empty() || begun.elapsed() > FETCH_TIMEOUT {
                 break;
             }
             std::thread::sleep(PAUSE);
@@ -123,7 +123,7 @@ pub(super) fn log_damage(member: &Member, damage: &Fault) {
     member.metrics.damaged_files.inc();
     tracing::error!(
         damage = damage.finding(),
-        "found damage in a file; repairing it"
+        "found a corrupt file; repairing it"
     );
 }
 
@@ -132,7 +132,8 @@ pub fn log_repair(member: &Member, damage: &Fault) {
     member.metrics.repaired_files.inc();
     tracing::warn!(
         damage = damage.finding(),
-        "repaired a damaged file; nothing is lost, but check the disk, and replace it if this happens again"
+        "repaired a corrupt file; no data was lost, but check the disk and replace it if \
+         this happens again"
     );
 }
 
@@ -159,7 +160,7 @@ pub(super) fn run(
             Ok(ScrubInput::Fetch(url, revisions, reply)) => {
                 let asked = member
                     .peer_client
-                    .records(&url, me, revisions, ANSWER_TIMEOUT);
+                    .records(&url, me, revisions, RESPONSE_TIMEOUT);
                 let _ = reply.send(runtime.block_on(asked));
             }
             Ok(ScrubInput::Damaged) => apply.send(ApplyInput::Wake),

@@ -90,7 +90,7 @@ async fn serve(options: Arc<Options>) -> Result<Infallible, String> {
     let (identities, notes) = TlsIdentities::load(&options.listen_tls, &Setup::default())?;
     notes.iter().for_each(logging::note);
     for suite in not_offered(&options.listen_tls.cipher_suites) {
-        tracing::warn!(suite, "this cipher suite is unsafe, and is not offered");
+        tracing::warn!(suite, "this cipher suite is insecure and is not offered");
     }
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     let connections_max = files.saturating_sub(FILES_RESERVED).clamp(8, 1 << 20) as usize;
@@ -146,7 +146,7 @@ async fn serve(options: Arc<Options>) -> Result<Infallible, String> {
     tokio::select! {
         ended = accept_all(Some(clients), Protocols::Both, &transport) => ended,
         ended = accept_all(metrics, Protocols::Metrics, &transport) => ended,
-        () = identities.watch() => Err("the TLS files are not checked any more".to_owned()),
+        () = identities.watch() => Err("the TLS reload task has exited".to_owned()),
     }
 }
 
@@ -160,7 +160,7 @@ async fn relay(options: &Options) -> Result<Relay, String> {
         return Err(format!("cert has non empty Common Name ({name}): {file}"));
     }
     if tls.skips_verification {
-        tracing::warn!("--insecure-skip-tls-verify: the certificates of members are not checked");
+        tracing::warn!("--insecure-skip-tls-verify: member certificates are not verified");
     }
     let mut endpoints = Vec::new();
     if !options.discovery_srv.is_empty() {

@@ -48,7 +48,7 @@ const HOP: [&str; 9] = [
 const FORWARDED_FOR: &str = "X-Forwarded-For";
 /// A request that has passed this many proxies goes in a circle.
 const HOPS_MAX: usize = 16;
-const CIRCLE: &str = "the request goes in a circle: a member advertises a client URL that leads to \
+const PROXY_LOOP: &str = "proxy loop detected: a member advertises a client URL that points to \
                       a proxy; correct its --advertise-client-urls";
 
 /// Passes requests on. All connections share it.
@@ -128,8 +128,8 @@ impl Forwarder {
             }
             (_, "/v2/config/local/proxy", _) => Own::only_get(),
             _ if request.headers.words(FORWARDED_FOR).count() >= HOPS_MAX => {
-                tracing::warn!("{CIRCLE}");
-                Own::error(508, CIRCLE)
+                tracing::warn!("{PROXY_LOOP}");
+                Own::error(508, PROXY_LOOP)
             }
             _ => {
                 let request = outgoing(request, &body, remote);

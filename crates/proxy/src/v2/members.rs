@@ -69,7 +69,7 @@ impl Members {
                     );
                 }
                 let cluster: Cluster = serde_json::from_slice(&text)
-                    .map_err(|why| format!("{shown}: {why}; remove the file to begin anew"))?;
+                    .map_err(|why| format!("{shown}: {why}; remove the file to start over"))?;
                 parse_all(&cluster.peer_urls)
             }
             Err(why) if why.kind() == io::ErrorKind::NotFound => discover(&options.source).await?,
@@ -103,7 +103,7 @@ impl Members {
         match self.ask().await {
             Ok((peer_urls, client_urls)) => {
                 if self.reported.take().is_some() {
-                    tracing::info!("proxy reaches the cluster again");
+                    tracing::info!("proxy reconnected to the cluster");
                 }
                 forwarder.upstream.keep_only(&client_urls);
                 forwarder
@@ -164,7 +164,7 @@ impl Members {
         }
         let members: Vec<Described> = serde_json::from_slice(&body).map_err(|e| e.to_string())?;
         if members.is_empty() {
-            return Err("the member describes an empty cluster".to_owned());
+            return Err("the member reports an empty cluster".to_owned());
         }
         Ok(members)
     }

@@ -141,10 +141,10 @@ async fn serve(options: &Options) -> Result<i32, String> {
     tokio::select! {
         _ = interrupt.recv() => Ok(SignalKind::interrupt().as_raw_value()),
         _ = terminate.recv() => Ok(SignalKind::terminate().as_raw_value()),
-        failed = follow => failed.and(Err("nobody follows the members".to_owned())),
-        _ = futures_util::future::join_all(accept) => Err("the listeners ended".to_owned()),
-        () = clients.watch() => Err("nobody looks after the TLS files".to_owned()),
-        () = members.watch() => Err("nobody looks after the TLS files".to_owned()),
+        failed = follow => failed.and(Err("the member refresh task exited".to_owned())),
+        _ = futures_util::future::join_all(accept) => Err("the listeners closed".to_owned()),
+        () = clients.watch() => Err("the TLS reload task has exited".to_owned()),
+        () = members.watch() => Err("the TLS reload task has exited".to_owned()),
     }
 }
 

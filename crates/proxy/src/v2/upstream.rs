@@ -113,7 +113,7 @@ impl Upstream {
                 return Ok((status, whole));
             }
             if whole.len() > bytes_max {
-                return Err(format!("the answer is larger than {bytes_max} bytes"));
+                return Err(format!("the response is larger than {bytes_max} bytes"));
             }
             let more = answer.connection.more().await;
             more.map_err(|why| go_errors::of_io(&why))?;

@@ -148,7 +148,7 @@ impl Mirror {
                 .as_ref()
                 .is_some_and(|log| log.allows(self.now_ms()))
         {
-            tracing::warn!(key = quoted(key), reason, "left a key out of the services");
+            tracing::warn!(key = quoted(key), reason, "skipped a service key");
         }
     }
 

@@ -207,7 +207,7 @@ async fn follow_directory(
                 PAUSE_AFTER_REFUSAL
             }
             Err(why) => {
-                tracing::debug!(error = why, "the keys of the v2 API were not read");
+                tracing::debug!(error = why, "failed to read v2 keys");
                 PAUSE_AFTER_FAILURE
             }
         };

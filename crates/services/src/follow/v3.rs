@@ -28,10 +28,10 @@ const PROBE_EVERY: Duration = Duration::from_secs(5);
 /// New permissions are looked for at every so many probes. In etcd that writes to the log.
 const PROBES_PER_SEARCH: u32 = 6;
 
-const REFUSED: &str = "the cluster lets this user read no services, so none is shown; name one who may \
+const REFUSED: &str = "this user cannot read any services, so none are served; set another user \
     with --services-user for a member, or --user for an agent";
-const LACKS_KEYS: &str = "keys that found no room in memory may fit now";
-const CORRUPT: &str = "a member has the alarm CORRUPT";
+const LACKS_KEYS: &str = "keys skipped for lack of memory may fit now";
+const CORRUPT: &str = "a member has a CORRUPT alarm";
 
 pub(super) async fn follow(mirror: &Mirror, source: &Source) -> Infallible {
     let mut follower = Follower {
@@ -44,7 +44,7 @@ pub(super) async fn follow(mirror: &Mirror, source: &Source) -> Infallible {
     };
     loop {
         match follower.session().await {
-            Ok(cause) => tracing::info!(cause, "reading the services again"),
+            Ok(cause) => tracing::info!(cause, "reloading services"),
             Err(why) => follower.failed(&why).await,
         }
         sleep(follower.pause).await;
@@ -86,7 +86,7 @@ impl Follower<'_> {
         };
         let revision = self.load(&spans, false, member).await?;
         if self.trouble.take().is_some() {
-            tracing::info!(revision, "the services follow the cluster again");
+            tracing::info!(revision, "services are in sync with the cluster again");
         }
         self.pause = PAUSES.0;
         tokio::select! {
@@ -131,10 +131,8 @@ impl Follower<'_> {
         } else {
             self.source.channel.leave().await;
             match mirror.known() {
-                Some(_) => {
-                    "the services do not follow the cluster; answers come from the last copy"
-                }
-                None => "the services can't be read, and there is no copy to answer from",
+                Some(_) => "services are out of sync with the cluster; serving cached data",
+                None => "cannot read services, and there is no cached data to serve",
             }
         };
         // A member starts before its first election, and one break of a connection is no trouble.
@@ -179,7 +177,7 @@ impl Follower<'_> {
         loop {
             let answer = next(&mut stream).await?;
             if answer.compact_revision != 0 {
-                return Ok("a compaction has overtaken the watch".to_owned());
+                return Ok("the watch revision was compacted".to_owned());
             }
             if answer.canceled {
                 return Ok(answer.cancel_reason);
@@ -272,6 +270,6 @@ async fn watch(source: &Source, spans: &[Span]) -> Result<Stream, Error> {
 }
 
 async fn next(stream: &mut Stream) -> Result<WatchResponse, Error> {
-    let ended = || Status::new(Code::Unavailable, "the server has ended the watch").into();
+    let ended = || Status::new(Code::Unavailable, "the server closed the watch").into();
     stream.next().await?.ok_or_else(ended)
 }

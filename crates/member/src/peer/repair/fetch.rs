@@ -1,4 +1,4 @@
-//! Replaces the damaged store of a starting member by the copy of another one ([`replica::repair`]).
+//! Replaces a starting member's corrupt store with another member's copy ([`replica::repair`]).
 
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
@@ -14,13 +14,13 @@ use crate::peer::client::PeerClient;
 use crate::peer::rafthttp::rows::Rows;
 
 /// Time for which members that can't answer yet are asked again. They may be starting, too.
-const PATIENCE: Duration = Duration::from_secs(20);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time for which only data is taken that a third member has confirmed. That one may be starting.
 const CONFIRMED_ONLY: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(500);
 /// Time limit for the answer to begin, and for each further piece. The other member may have to wait
 /// for a repair of its own, and compares its data first.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const PIECE_TIMEOUT: Duration = Duration::from_secs(60);
 const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 
@@ -71,7 +71,7 @@ pub async fn copy_store(
             reasons.push(format!("{url}: {}", failure.why));
             may_pass |= failure.may_pass;
         }
-        if !may_pass || !confirmed_only && begun.elapsed() > PATIENCE {
+        if !may_pass || !confirmed_only && begun.elapsed() > RETRY_TIMEOUT {
             return Err(reasons.join("; "));
         }
         tokio::time::sleep(PAUSE).await;
@@ -88,13 +88,13 @@ async fn copy_from(
 ) -> Result<(), Failure> {
     let need = repair.as_ref().expect("an attempt has begun").need();
     let answer = timeout(
-        ANSWER_TIMEOUT,
+        RESPONSE_TIMEOUT,
         peer_client.copy(url, me, need, confirmed_only),
     )
     .await;
     let (_connection, mut body) =
         answer
-            .map_err(|_| passing("no answer"))?
+            .map_err(|_| passing("no response"))?
             .map_err(|why| Failure {
                 may_pass: why.may_pass(),
                 why: why.to_string(),
@@ -104,7 +104,7 @@ async fn copy_from(
         let (mut rows, mut bytes, mut told) = (Rows::default(), 0, Instant::now());
         while let Some(frame) = timeout(PIECE_TIMEOUT, body.frame())
             .await
-            .map_err(|_| passing("the copy stalls"))?
+            .map_err(|_| passing("the transfer stalled"))?
         {
             let piece = frame.map_err(passing)?.into_data().unwrap_or_default();
             bytes += piece.len() as u64;

@@ -1,9 +1,9 @@
-//! The requests with which a member asks another one for copies of what it has lost.
+//! The wire format of repair requests and responses.
 //!
 //! ```text
-//!   POST /members/records/<main>.<sub>/<main>.<sub>    the sound records of these revisions
+//!   POST /members/records/<main>.<sub>/<main>.<sub>    the intact records of these revisions
 //!   POST /members/copy/<index>                         all rows, of this entry or a later one
-//!   POST /members/copy/barrier                         all rows, behind a new entry
+//!   POST /members/copy/barrier                         all rows, after a new entry
 //!
 //!   records:  compacted revision i64 · { main i64 · sub i64 · tombstone u8 · length u32 · payload }
 //! ```

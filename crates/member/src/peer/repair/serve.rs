@@ -1,4 +1,4 @@
-//! Gives a member copies of what it has lost ([`super::protocol`]). It needs no quorum, except for a barrier.
+//! Serves other members' repair requests ([`super::protocol`]). Only a barrier needs a quorum.
 
 use std::sync::Arc;
 
@@ -50,7 +50,7 @@ pub(crate) async fn answer(
                 let barrier = member.propose(state::digest::carrier()).await;
                 barrier.map_err(|why| {
                     not_now(&format!(
-                        "no quorum without the damaged member ({})",
+                        "no quorum without the corrupt member ({})",
                         why.text
                     ))
                 })?;
@@ -65,15 +65,13 @@ pub(crate) async fn answer(
                     .get(CONFIRMED_ONLY)
                     .is_some_and(|only| only == "true")
             {
-                return Err(not_now(
-                    "no other member has confirmed the data of this one",
-                ));
+                return Err(not_now("no other member has confirmed this member's data"));
             }
             tracing::info!(
                 "remote-peer-id" = id_to_hex(asker),
                 confirmed = is_confirmed,
                 index = view.applied().0,
-                "sending a copy of the store to a member whose files are damaged"
+                "sending a copy of the store to a member with corrupt files"
             );
             let pieces = rows_of(view, place).map_err(failed)?;
             Ok(with_type(rows::ROWS, "").map(|_| Body::Pieces(pieces)))

@@ -185,7 +185,7 @@ impl Watchers {
         is_new: bool,
     ) {
         let why = &failure.status;
-        tracing::debug!(error = %why.message, "a watch at a member has failed");
+        tracing::debug!(error = %why.message, "an upstream watch failed");
         self.has_failed.set(true);
         if failure.is_shared && why.code == Code::ResourceExhausted {
             // An oversized response ends the whole stream. On separate streams only its watch fails.

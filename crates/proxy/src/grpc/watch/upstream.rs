@@ -332,7 +332,7 @@ impl State {
 }
 
 fn ended() -> Status {
-    Status::new(Code::Unavailable, "the member has ended the watch")
+    Status::new(Code::Unavailable, "the member closed the watch")
 }
 
 #[cfg(test)]
