@@ -9,10 +9,5 @@ pub(crate) fn with_log(
     let log = logging::Logger::open(&logging::LogConfig::default());
     log.map_err(|why| format!("cannot open the log: {why}"))?
         .install();
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    runtime
-        .map_err(|why| format!("cannot start the event loop: {why}"))?
-        .block_on(work)
+    transport::runtime()?.block_on(work)
 }

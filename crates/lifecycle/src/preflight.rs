@@ -17,12 +17,12 @@ use storage::datadir::{DataDir, Layout, Permissions, State, switch};
 use storage::disk::Disk as _;
 use storage::etcd;
 use transport::listen::{BindError, Listener, SocketOptions};
+use transport::runtime;
 use transport::tls::{Acceptor, Address, Role, Setup};
 use transport::url::Url;
 
 use super::checks::{CHECKS, Checked};
 use super::dry_run_disk::DryRunDisk;
-use super::start::runtime;
 use super::startup::{self, Fence};
 use super::{certificates, is_proxy, takeover};
 

@@ -89,7 +89,7 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
     }
     let audit = config.audit_log.as_ref().map(AuditLog::start).transpose();
     let audit = audit.map_err(StartError::Config)?;
-    let runtime = runtime().map_err(StartError::System)?;
+    let runtime = transport::runtime().map_err(StartError::System)?;
     let mut sockets = Sockets::bind(&config, &runtime, &control)?;
     let name_ports = names.as_ref().map(services::Ports::bind);
     let name_ports = name_ports.map(|bind| control.unless_stopped(&runtime, bind));
@@ -187,12 +187,6 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
         return Err(why);
     }
     Ok(running)
-}
-
-pub(super) fn runtime() -> Result<Runtime, String> {
-    let mut builder = tokio::runtime::Builder::new_current_thread();
-    let runtime = builder.enable_all().build();
-    runtime.map_err(|why| format!("cannot create an event loop: {why}"))
 }
 
 fn no_thread(why: io::Error) -> StartError {

@@ -313,3 +313,10 @@ async fn open(
         Err(_) => Ok(None),
     }
 }
+
+/// Creates a single-threaded event loop with I/O and timers.
+pub fn runtime() -> Result<tokio::runtime::Runtime, String> {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let runtime = builder.enable_all().build();
+    runtime.map_err(|why| format!("cannot start the event loop: {why}"))
+}

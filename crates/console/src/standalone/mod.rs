@@ -53,10 +53,7 @@ struct Server {
 /// # Errors
 /// The port is taken, or the cluster does not answer or refuses the credentials.
 pub fn run(options: client::Options, port: u16, announce: fn(&str)) -> Result<Infallible, String> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    let runtime = runtime.map_err(|why| format!("cannot start the event loop: {why}"))?;
+    let runtime = transport::runtime()?;
     runtime.block_on(async {
         let checked = Cluster::new(options.clone())?.check().await;
         checked.map_err(|why| why.message.replace("the proxy", "the console"))?;

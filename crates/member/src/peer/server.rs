@@ -59,10 +59,7 @@ impl Ports {
     /// # Errors
     /// An address is in use or does not exist. Scripts look for the text.
     pub fn bind(config: &Config) -> Result<Ports, String> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .map_err(|why| format!("no event loop: {why}"))?;
+        let runtime = transport::runtime()?;
         let options = SocketOptions {
             reuse_port: config.socket.reuse_port,
         };

@@ -79,10 +79,7 @@ pub fn run(options: Options) -> Result<Infallible, String> {
     if options.pprof {
         tracing::warn!("--enable-pprof has no effect: the gRPC proxy serves no profiles");
     }
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    let runtime = runtime.map_err(|why| format!("no event loop: {why}"))?;
+    let runtime = transport::runtime()?;
     runtime.block_on(serve(Arc::new(options)))
 }
 

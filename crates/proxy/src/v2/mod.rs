@@ -90,7 +90,7 @@ pub fn run(options: &Options) -> Result<i32, String> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
-        .map_err(|why| format!("no event loop: {why}"))?;
+        .map_err(|why| format!("cannot start the event loop: {why}"))?;
     let ended = runtime.block_on(serve(options));
     // Open requests end with the process, as in etcd.
     runtime.shutdown_background();

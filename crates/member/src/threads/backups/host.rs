@@ -63,10 +63,7 @@ impl Surroundings<'_> {
     /// Calls the member, until it stops. That may run the replica's step on this thread.
     fn in_core<T>(&self, call: impl AsyncFnOnce(&Arc<Member>) -> T) -> Result<T, String> {
         let member = self.member.upgrade().ok_or(STOPPED)?;
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build();
-        let runtime = runtime.map_err(|why| why.to_string())?;
+        let runtime = transport::runtime()?;
         contain::core(|| {
             runtime.block_on(async {
                 tokio::select! {
