@@ -271,11 +271,8 @@ fn every_flag_of_etcd_is_there_with_its_type_and_default() {
     );
     let flags = |program: &Program| -> Vec<String> {
         let mut command = std::process::Command::new(&program.path);
-        let done = command
-            .arg0("etcd")
-            .args(["grpc-proxy", "start", "--help"])
-            .output()
-            .expect("it runs");
+        command.arg0("etcd").args(["grpc-proxy", "start", "--help"]);
+        let done = command.output().expect("it runs");
         assert!(done.status.success());
         let help = String::from_utf8_lossy(&done.stdout);
         let flag = |line: &str| {
