@@ -6,6 +6,8 @@ use proto::raftpb::Entry;
 
 /// The version of the format, with which the name of each line begins.
 pub(crate) const VERSION: u64 = 1;
+/// Bits 8 to 31 of a recovered cluster's ID.
+const SUCCESSOR: u64 = 0x72_6563;
 
 /// One history of one cluster: a folder of the repository. Two leaders that begin one at the same moment
 /// choose the same.
@@ -23,6 +25,25 @@ impl Line {
     pub fn heir(&self, founding: &[u64]) -> u64 {
         let bytes: Vec<u8> = founding.iter().flat_map(|n| n.to_be_bytes()).collect();
         u64::from(self.sum()) << 32 | u64::from(crc32c::crc32c(&bytes))
+    }
+
+    /// The ID of a cluster that `quorate recover` has made to replace this timeline's cluster. It is
+    /// a [`Line::heir`] that can be told from a trial restore.
+    #[must_use]
+    pub fn successor(&self, nonce: u8) -> u64 {
+        u64::from(self.sum()) << 32 | SUCCESSOR << 8 | u64::from(nonce)
+    }
+
+    /// Whether the ID is a [`Line::successor`] of any timeline.
+    #[must_use]
+    pub fn is_successor(cluster_id: u64) -> bool {
+        cluster_id >> 8 & 0xff_ffff == SUCCESSOR
+    }
+
+    /// Whether the cluster of `later` was recovered from this timeline's cluster.
+    #[must_use]
+    pub fn is_replaced_by(&self, later: Line) -> bool {
+        later.cluster_id != self.cluster_id && later.cluster_id >> 8 == self.successor(0) >> 8
     }
 
     /// Whether this is a line of the cluster, or the cluster was restored from it.

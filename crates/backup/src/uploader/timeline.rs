@@ -73,6 +73,15 @@ pub(super) fn choose(tips: &[(Line, Tip)], writer: Writer) -> Choice {
     {
         return Choice::Foreign(owner.cluster_id);
     }
+    // Former members that regain a quorum must not compete with the recovered cluster.
+    for (own, _) in tips
+        .iter()
+        .filter(|(line, _)| line.cluster_id == cluster_id)
+    {
+        if let Some((successor, _)) = tips.iter().find(|(line, _)| own.is_replaced_by(*line)) {
+            return Choice::Foreign(successor.cluster_id);
+        }
+    }
     if let Some(current) = writer.current
         && is_valid(current)
         && !tips.contains(&(current, Tip::Differs))
@@ -156,6 +165,19 @@ mod tests {
             let tips: Vec<_> = (1..).map(line).zip(tips.iter().copied()).collect();
             assert_eq!(choose(&tips, writer), expected, "row {row}");
         }
+    }
+
+    #[test]
+    fn a_recovery_ends_the_old_timeline_but_a_restore_does_not() {
+        let beside = |cluster_id| {
+            let later = Line {
+                number: 2,
+                cluster_id,
+            };
+            choose(&[(line(1), Matches), (later, Differs)], WRITER)
+        };
+        assert_eq!(beside(line(1).heir(&[1])), Continue(line(1)));
+        assert_eq!(beside(line(1).successor(5)), Foreign(line(1).successor(5)));
     }
 
     #[test]
