@@ -592,6 +592,8 @@ pub struct RaftStatus {
     is_learner: AtomicBool,
     committed: AtomicU64,
     applied: AtomicU64,
+    last_term: AtomicU64,
+    last_index: AtomicU64,
     slow_read_indexes: AtomicU64,
     read_indexes_failed: AtomicU64,
     leases_expired: AtomicU64,
@@ -631,6 +633,8 @@ impl RaftStatus {
             (0, leader) if leader != 0 => *lock(&self.leaderless_since) = None,
             _ => {}
         }
+        self.last_term.store(status.last.0, Ordering::Relaxed);
+        self.last_index.store(status.last.1, Ordering::Relaxed);
         self.term.store(status.term, Ordering::Relaxed);
         self.leader.store(status.leader, Ordering::Relaxed);
         self.is_leader.store(status.is_leader, Ordering::Relaxed);
@@ -668,6 +672,10 @@ impl RaftStatus {
             is_learner: self.is_learner.load(Ordering::Relaxed),
             committed: self.committed.load(Ordering::Relaxed),
             applied: self.applied.load(Ordering::Relaxed),
+            last: (
+                self.last_term.load(Ordering::Relaxed),
+                self.last_index.load(Ordering::Relaxed),
+            ),
             slow_read_indexes: self.slow_read_indexes.load(Ordering::Relaxed),
             read_indexes_failed: self.read_indexes_failed.load(Ordering::Relaxed),
             leases_expired: self.leases_expired.load(Ordering::Relaxed),

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use prost::Message as _;
 use proto::raftpb;
-use state::membership::{ChangeContext, Member};
+use state::membership::{ChangeContext, Member, Membership};
 use state::{Params as StateParams, State};
 use storage::catalog::{Catalog, Recovered};
 use storage::datadir::{self, DataDir, Layout, Permissions};
@@ -291,9 +291,18 @@ fn go_on_alone(
 /// The members by id, once the entries that the state has not applied yet are applied. It includes
 /// those whose addition the state will reject.
 fn members_after(state: &State, entries: &[raftpb::Entry]) -> BTreeMap<u64, Member> {
+    members_with(state.view().members(), state.applied().0, entries)
+}
+
+/// The members by id, once the entries after the index `applied` have changed `membership`.
+#[must_use]
+pub fn members_with(
+    membership: &Membership,
+    applied: u64,
+    entries: &[raftpb::Entry],
+) -> BTreeMap<u64, Member> {
     use raftpb::ConfChangeType as Kind;
-    let view = state.view();
-    let (mut members, known) = (view.members().members.clone(), view.members().conf_state());
+    let (mut members, known) = (membership.members.clone(), membership.conf_state());
     // Raft's configuration decides, also if it differs from the list.
     for id in known.voters.iter().chain(&known.learners) {
         members.entry(*id).or_default().id = *id;
@@ -302,7 +311,7 @@ fn members_after(state: &State, entries: &[raftpb::Entry]) -> BTreeMap<u64, Memb
         member.is_learner = !known.voters.contains(&member.id);
     }
     let is_new = |entry: &&raftpb::Entry| {
-        entry.index() > state.applied().0 && entry.r#type() == raftpb::EntryType::EntryConfChange
+        entry.index() > applied && entry.r#type() == raftpb::EntryType::EntryConfChange
     };
     let changes = entries.iter().filter(is_new).filter_map(|entry| {
         raftpb::ConfChange::decode(entry.data.clone().unwrap_or_default()).ok()

@@ -100,6 +100,9 @@ pub struct Status {
     pub is_learner: bool,
     pub committed: u64,
     pub applied: u64,
+    /// Term and index of the last log entry, for `quorate recover`. Zero for a voter that has a
+    /// leader, so that an append causes no update.
+    pub last: (u64, u64),
     /// Rounds of linearizable reads that timed out, and that a new leader ended.
     pub slow_read_indexes: u64,
     pub read_indexes_failed: u64,
@@ -605,6 +608,10 @@ impl Replica {
             is_learner: raft_state.is_learner,
             committed: raft_state.committed,
             applied: self.applied,
+            last: match raft_state.leader == 0 || raft_state.is_learner {
+                true => (self.core.last_term(), raft_state.last),
+                false => (0, 0),
+            },
             slow_read_indexes: self.reads.troubles.slow,
             read_indexes_failed: self.reads.troubles.failed,
             leases_expired: self.leases_expired,

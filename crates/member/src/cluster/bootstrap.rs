@@ -695,6 +695,7 @@ mod tests {
         let cluster = RemoteCluster {
             id: 0x10,
             members: vec![member],
+            log: None,
         };
         assert_eq!(
             show_cluster(&cluster),

@@ -22,8 +22,10 @@ use transport::url::Url;
 
 pub use super::repair::protocol::CLUSTER_ID;
 use super::repair::protocol::{CONFIRMED_ONLY, Records, SERVER_FROM, Wanted};
+use position::LogReport;
 use proof::{PROOF, Proof, Proofs};
 
+pub mod position;
 pub(crate) mod proof;
 
 /// Largest answer with records. It ends with the first record beyond a MiB.
@@ -56,6 +58,8 @@ pub struct RemoteCluster {
     pub id: u64,
     /// By ascending id.
     pub members: Vec<Member>,
+    /// `None` from etcd, and from earlier releases.
+    pub log: Option<LogReport>,
 }
 
 /// Versions that a member reports.
@@ -174,7 +178,9 @@ impl PeerClient {
             .ok_or_else(|| nonsense("failed to parse cluster ID".to_owned()))?;
         let mut members = read_members(response.body()).map_err(nonsense)?;
         members.sort_by_key(|member| member.id);
-        Ok(RemoteCluster { id, members })
+        let log = response.headers().get(position::HEADER);
+        let log = log.and_then(LogReport::from_header);
+        Ok(RemoteCluster { id, members, log })
     }
 
     /// `GET /version` of a member, at the first of its URLs that answers.

@@ -16,6 +16,7 @@ use replica::{Reply, Request as InternalCall};
 use serde_json::Value;
 use state::membership::{Member as ClusterMember, id_to_hex};
 
+use super::client::position::{self, LogReport, Position};
 use super::client::{CLUSTER_ID, Coverage};
 use super::response::{Rejection, allow, not_found, refuse, with_type};
 use crate::Member;
@@ -133,8 +134,18 @@ async fn coverage(member: &Member, caller: u64, entry: &str) -> Outcome {
 }
 
 fn members(member: &Member) -> PeerResponse {
-    let list = member.view.load().members().list();
-    with_cluster(member, json(list_of(&list)))
+    let (view, raft) = (member.view.load(), member.raft.get());
+    let (term, index) = raft.last.max((view.applied().1, view.applied().0));
+    let report = LogReport {
+        member_id: member.member_id,
+        last: Position { term, index },
+        has_leader: raft.leader != 0 && !raft.is_learner,
+        is_corrupt: view.alarms().is_quarantined(member.member_id)
+            || view.alarms().has(member.member_id, pb::AlarmType::Corrupt),
+    };
+    let mut response = with_cluster(member, json(list_of(&view.members().list())));
+    (response.headers_mut()).insert(position::HEADER, report.to_header());
+    response
 }
 
 /// The list of members as Go's encoder writes it, with a newline at the end.
