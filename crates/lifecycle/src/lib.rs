@@ -23,6 +23,7 @@ mod listeners;
 mod neighbours;
 mod preflight;
 mod presence;
+pub mod recover;
 mod repair;
 mod running;
 mod settings;

@@ -67,7 +67,12 @@ pub fn backup(disk: &Arc<dyn Disk>, from: &Layout, to: &Layout, drawn: u32) -> R
     }
 }
 
-fn copy(disk: &Arc<dyn Disk>, from: &Layout, wal: &mut Wal, store: &Path) -> Result<(), Fault> {
+/// Copies the store of `from` to `store`, and applies the whole log to the copy.
+pub(crate) fn copy_store(
+    disk: &Arc<dyn Disk>,
+    from: &Layout,
+    store: &Path,
+) -> Result<Opened, Fault> {
     let dir = from.store_dir();
     let list = || (disk.list(&dir)).map_err(|error| Fault::read_failed(dir.display(), &error));
     // The catalog first: the segments that it names are complete by then. The log last: it reaches
@@ -79,15 +84,25 @@ fn copy(disk: &Arc<dyn Disk>, from: &Layout, wal: &mut Wal, store: &Path) -> Res
             }
         }
     }
+    let mut opened = open(disk, store, from)?;
+    // As with --force-new-cluster: the commit index on disk may be behind what was acknowledged.
+    for entry in &opened.log.entries {
+        opened.state.apply(entry)?;
+    }
+    assert_eq!(
+        opened.state.applied().0,
+        opened.log.last_index,
+        "no entry is dropped"
+    );
+    Ok(opened)
+}
+
+fn copy(disk: &Arc<dyn Disk>, from: &Layout, wal: &mut Wal, store: &Path) -> Result<(), Fault> {
     let Opened {
         mut catalog,
         mut state,
-        log,
-    } = open(disk, store, from)?;
-    // As with --force-new-cluster: the commit index on disk may be behind what was acknowledged.
-    for entry in &log.entries {
-        state.apply(entry)?;
-    }
+        ..
+    } = copy_store(disk, from, store)?;
     state.checkpoint().run(&mut catalog)?;
     let (index, term) = state.applied();
     let marker = Marker {

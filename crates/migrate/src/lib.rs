@@ -12,6 +12,7 @@
 mod back;
 mod backup;
 mod opened;
+mod refound;
 mod source;
 mod takeover;
 #[cfg(test)]
@@ -25,6 +26,7 @@ use storage::human;
 
 pub use back::{Returned, back};
 pub use backup::backup;
+pub use refound::refound;
 pub use source::{Size, Source};
 pub use takeover::take_over;
 

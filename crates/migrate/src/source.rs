@@ -71,6 +71,13 @@ impl Source {
         read(disk, layout).map_err(|fault| explained(layout, &fault))
     }
 
+    /// The term of the last entry.
+    #[must_use]
+    pub fn last_term(&self) -> u64 {
+        let last = self.log.term_and_bytes(self.last_index());
+        last.map_or(self.applied.applied().1, |(term, _)| term)
+    }
+
     #[must_use]
     pub fn identity(&self) -> Identity {
         self.log.identity

@@ -163,7 +163,7 @@ impl Force {
 }
 
 impl Presence {
-    pub(super) fn is_quorum(self, more: usize) -> bool {
+    pub(crate) fn is_quorum(self, more: usize) -> bool {
         2 * (self.present + more) > self.voters
     }
 }

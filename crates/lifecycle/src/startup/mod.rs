@@ -37,9 +37,9 @@ use transport::url::Url;
 use super::repair::Opener;
 use super::settings::boot_params;
 use super::{Control, StartError};
+pub(super) use decision::Presence;
 use decision::{
-    Decision, Directory, Facts, Force, Options, Presence, Question, Refusal, Replies, Stored,
-    decide,
+    Decision, Directory, Facts, Force, Options, Question, Refusal, Replies, Stored, decide,
 };
 pub(super) use guard::Guard;
 pub(super) use notes::Fence;

@@ -54,7 +54,7 @@ impl Fence {
         Some(Fence { member, refusal })
     }
 
-    pub(super) fn holds_for(&self, member: u64) -> bool {
+    pub(crate) fn holds_for(&self, member: u64) -> bool {
         self.member.is_none_or(|fenced| fenced == member)
     }
 

@@ -1,0 +1,22 @@
+//! The decision and the disk operations of `quorate recover`, which share their rules with a start.
+//!
+//! [`Local`] and [`Survey`] collect the facts, [`plan::choose`] selects the data to continue with,
+//! and [`Swap`] replaces the member by one that is built from this data.
+
+mod local;
+pub mod plan;
+mod survey;
+mod swap;
+
+pub use local::{Local, Stored, migrate_from_etcd};
+pub use member::peer::client::position::{LogReport, Position};
+pub use survey::{Reply, Survey};
+pub(crate) use swap::refuse_unfinished;
+pub use swap::{Swap, is_prepared};
+
+use config::Config;
+use storage::datadir::Layout;
+
+fn layout(config: &Config) -> Layout {
+    Layout::new(&config.data_dir, config.wal_dir.clone())
+}
