@@ -13,7 +13,7 @@
 
 pub(crate) mod cluster;
 pub(crate) mod local;
-mod plan;
+pub(crate) mod plan;
 pub(crate) mod steps;
 
 use std::collections::BTreeMap;
@@ -38,9 +38,8 @@ const EXIT_LEARNER: u8 = 3;
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(20);
 
-const WITHOUT_QUORUM: &str = "Start the members that are down, and run this again. If a majority is \
-    permanently lost, as with one of two members: stop the rest, start the one with the newest data once \
-    with --force-new-cluster, and run this again";
+const WITHOUT_QUORUM: &str = "Start the members that are down, and run this again. If a majority \
+    is permanently lost, as with one of two members, run `quorate recover` on a surviving member";
 
 pub(crate) const ROW: Row = Row {
     name: "rejoin",
@@ -84,7 +83,7 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     (call.allocator.return_memory_at_rest)(None);
     cli::output::ignore_errors();
     let arguments = Arguments::new(call.given).map_err(|why| why.with_code(ROW.usage_status))?;
-    let place = Place::find(call.server_args)?;
+    let place = Place::of(call)?;
     CommandError::exit_with(rejoin(&arguments, &place)?)
 }
 
@@ -150,7 +149,7 @@ pub(crate) fn connect(
         };
         return Err(format!(
             "{why}. Specify the client URLs of the other members with --endpoints. If none is left, \
-             restore from a snapshot"
+             run `quorate recover`"
         ));
     }
     if endpoints.is_empty() {
@@ -161,9 +160,30 @@ pub(crate) fn connect(
         endpoints.sort();
         endpoints.dedup();
     }
+    let (cluster, listing) = connect_to(arguments, config, &endpoints)?;
+    // After a recovery, former members may still run beside the one that the endpoints name.
+    if !arguments.endpoints.is_empty() && known.iter().any(|one| one.id == listing.cluster_id) {
+        return Ok((cluster, listing));
+    }
+    match known.iter().find(|other| other.id != listing.cluster_id) {
+        None => Ok((cluster, listing)),
+        Some(other) => Err(format!(
+            "the endpoints belong to cluster {:x}, but a member of --initial-cluster to cluster \
+             {:x}; correct one of them",
+            listing.cluster_id, other.id
+        )),
+    }
+}
+
+/// Connects to client URLs, and checks that their cluster has a quorum.
+pub(crate) fn connect_to(
+    arguments: &Arguments,
+    config: &Config,
+    endpoints: &[String],
+) -> Result<(Cluster, Listing), String> {
     let is_tls = |url: &String| Url::parse(url).is_ok_and(|url| url.is_tls());
     let tls = endpoints.iter().any(is_tls).then(|| own_tls(config));
-    let mut cluster = Cluster::new(arguments, &endpoints, tls)?;
+    let mut cluster = Cluster::new(arguments, endpoints, tls)?;
     let listing = cluster.list().map_err(|why| match why {
         NoListing::Unreachable(why) => format!(
             "no member is reachable at its client URL ({why}); check --endpoints, --cacert, --cert and --key"
@@ -175,19 +195,12 @@ pub(crate) fn connect(
             format!("the cluster denied access ({why}); specify a user with the root role with --user")
         }
     })?;
-    match known.iter().find(|other| other.id != listing.cluster_id) {
-        None => Ok((cluster, listing)),
-        Some(other) => Err(format!(
-            "the endpoints belong to cluster {:x}, but a member of --initial-cluster to cluster \
-             {:x}; correct one of them",
-            listing.cluster_id, other.id
-        )),
-    }
+    Ok((cluster, listing))
 }
 
 /// A member's client URLs, with the host of its peer URL in the place of `0.0.0.0` and `[::]`, and
 /// of a loopback address if that member is on another machine.
-fn dialable(client_urls: &[String], peer_urls: &[String]) -> Vec<String> {
+pub(crate) fn dialable(client_urls: &[String], peer_urls: &[String]) -> Vec<String> {
     let peer = peer_urls.iter().filter_map(|url| Url::parse(url).ok());
     let peer = peer
         .min_by_key(Url::is_loopback)
@@ -395,7 +408,7 @@ fn peer_urls<'a>(members: impl Iterator<Item = &'a Member>) -> Vec<String> {
     members.flat_map(|m| m.peer_ur_ls.clone()).collect()
 }
 
-fn texts(urls: &[Url]) -> Vec<String> {
+pub(crate) fn texts(urls: &[Url]) -> Vec<String> {
     urls.iter().map(ToString::to_string).collect()
 }
 

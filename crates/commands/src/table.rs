@@ -16,7 +16,9 @@ pub(crate) const GROUPS: &[(&str, &[Row])] = &[
         crate::check_config::ROW,
         crate::status::ROW,
         crate::console::ROW,
+        crate::leave::ROW,
         crate::rejoin::ROW,
+        crate::recover::ROW,
     ]),
     ("Data", &[
         crate::etcd_tools::ETCDCTL,

@@ -14,7 +14,8 @@ use crate::backup::copy_store;
 use crate::opened::Opened;
 
 /// Fills `store` with the data and the whole log of `from`, which stays unchanged. `member` is the
-/// only member of the result. `bump` maps the last revision to the number to add to it.
+/// only member of the result. `bump` maps the last revision to the number to add to it. Returns
+/// the former members.
 ///
 /// # Errors
 /// The data is corrupt or has a corruption alarm; those of the disk.
@@ -25,7 +26,7 @@ pub fn refound(
     member: &Member,
     term: u64,
     bump: impl FnOnce(i64) -> u64,
-) -> Result<(), Fault> {
+) -> Result<Vec<Member>, Fault> {
     let Opened {
         mut catalog,
         mut state,
@@ -42,7 +43,7 @@ pub fn refound(
         return Err(Fault::new(FaultKind::Corrupted, text));
     }
     view.rows(|_, _, _| ControlFlow::Continue(()))?;
-    let bump = bump(view.revision());
+    let (bump, former) = (bump(view.revision()), view.members().list());
     drop(view);
     while let Some(job) = state.hash_job() {
         state.hashed(&job.run()?);
@@ -52,5 +53,6 @@ pub fn refound(
     state.checkpointed(done);
     let mut job = state.refound(std::slice::from_ref(member), term, bump)?;
     job.run(&mut catalog)?;
-    (disk.sync_dir(store)).map_err(|error| Fault::sync_failed(store.display(), &error))
+    (disk.sync_dir(store)).map_err(|error| Fault::sync_failed(store.display(), &error))?;
+    Ok(former)
 }

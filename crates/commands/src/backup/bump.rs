@@ -4,7 +4,7 @@ use cli::say;
 
 /// The number to add.
 #[derive(Clone, Copy)]
-pub(super) enum Bump {
+pub(crate) enum Bump {
     Exactly(u64),
     /// A revision that clients may have seen, and a step. Whole steps make members agree that are restored
     /// while the old cluster still writes.
@@ -12,7 +12,7 @@ pub(super) enum Bump {
 }
 
 impl Bump {
-    pub(super) fn at(self, revision: i64) -> u64 {
+    pub(crate) fn at(self, revision: i64) -> u64 {
         match self {
             Bump::Exactly(bump) => bump,
             Bump::Beyond(seen, step) => {

@@ -1,15 +1,15 @@
 //! `quorate backup`: the table of commands. `backup` makes the decisions; `docs/backup.md` is the manual.
 
-mod bump;
+pub(crate) mod bump;
 mod changes;
 mod copies;
 mod founding;
 mod list;
-mod restore;
+pub(crate) mod restore;
 mod scratch;
 mod snapshot;
-mod source;
-mod times;
+pub(crate) mod source;
+pub(crate) mod times;
 mod undo;
 mod verify;
 

@@ -23,7 +23,7 @@ use crate::table::{Action, Connection, Row};
 
 const PEER_URL: &str = "http://localhost:2380";
 /// Leaves room for more restores, and for all writes.
-const BUMP_MAX: u64 = 1 << 50;
+pub(crate) const BUMP_MAX: u64 = 1 << 50;
 
 pub(super) const ROW: Row = Row {
     name: "restore",

@@ -23,9 +23,9 @@ use super::times::{self, show};
 const CLOCKS_MS: u64 = 3_000;
 
 /// A repository, as it was listed.
-pub(super) struct Source {
-    pub(super) archive: Archive,
-    pub(super) inventory: Inventory,
+pub(crate) struct Source {
+    pub(crate) archive: Archive,
+    pub(crate) inventory: Inventory,
     /// The names in one copy show damage, which `inventory` may hide.
     pub(super) has_damaged_copy: bool,
     /// See [`archive::Listing`].
@@ -35,7 +35,7 @@ pub(super) struct Source {
     pub(super) allows_unverified: bool,
 }
 
-pub(super) fn is_given(given: &ArgMatches, flag: &str) -> bool {
+pub(crate) fn is_given(given: &ArgMatches, flag: &str) -> bool {
     given
         .value_source(flag)
         .is_some_and(|source| source != ValueSource::DefaultValue)
@@ -56,7 +56,7 @@ pub(super) fn urls(given: &ArgMatches) -> Vec<String> {
     urls
 }
 
-pub(super) fn line(given: &ArgMatches) -> Option<u32> {
+pub(crate) fn line(given: &ArgMatches) -> Option<u32> {
     is_given(given, "line").then(|| u32::try_from(given.unsigned("line")).unwrap_or(u32::MAX))
 }
 
@@ -130,6 +130,18 @@ fn bytes_of(plan: &Plan) -> u64 {
 }
 
 impl Source {
+    /// Lists a single repository, which may be empty.
+    pub(crate) fn list(archive: Archive, has_identity: bool) -> Result<Source, String> {
+        Ok(Source {
+            inventory: archive.listing(Scope::All)?.all,
+            archive,
+            has_damaged_copy: false,
+            copies: Vec::new(),
+            has_identity,
+            allows_unverified: false,
+        })
+    }
+
     pub(super) fn open(given: &ArgMatches) -> Result<Source, CommandError> {
         Source::open_scope(given, Scope::All)
     }
@@ -286,7 +298,7 @@ impl Source {
     }
 
     /// Builds the state of a plan in `dir`, and prints its point.
-    pub(super) fn restore(
+    pub(crate) fn restore(
         &self,
         plan: &Plan,
         disk: Arc<dyn Disk>,
@@ -324,7 +336,7 @@ impl Source {
         Ok(restored)
     }
 
-    pub(super) fn explain(&self, failure: &Failure) -> String {
+    pub(crate) fn explain(&self, failure: &Failure) -> String {
         match failure {
             Failure::Broken(problem) => problem.text(&show),
             Failure::Wrong(problem) => {

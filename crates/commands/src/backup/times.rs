@@ -10,7 +10,7 @@ use chrono::{
 const FORMS: &str = r#"expected a form such as "2026-12-26 14:03:07", "2026-12-26 14:03:07 +01:00", "14:03", "yesterday 14:03" or "10 minutes ago""#;
 
 /// In the local zone. [`read`] gives the same time back.
-pub(super) fn show(time_ms: u64) -> String {
+pub(crate) fn show(time_ms: u64) -> String {
     show_in(&Local, time_ms)
 }
 

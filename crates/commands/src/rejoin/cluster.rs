@@ -36,6 +36,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 
 pub(crate) fn flags() -> Vec<Arg> {
     let mut flags = vec![
+        super::local::dir_flag(),
         flags::list(
             "cluster-endpoints",
             "client URLs of other members (default: ask the members in --initial-cluster)",
@@ -65,7 +66,7 @@ impl Arguments {
         let endpoints = given.list("cluster-endpoints").into_iter();
         Ok(Arguments {
             endpoints: endpoints.map(str::to_owned).collect(),
-            sets_aside: given.is_on("set-aside"),
+            sets_aside: given.ids().any(|id| id == "set-aside") && given.is_on("set-aside"),
             session: session_of(given)?,
         })
     }
@@ -164,6 +165,44 @@ impl Cluster {
             None if may_pass(&why) => NoListing::NoQuorum(why.to_string()),
             None => NoListing::Refused(why.to_string()),
         })
+    }
+
+    /// Moves the leadership to one of `targets` if `from` has it. Returns the new leader then.
+    ///
+    /// # Errors
+    /// The cluster's reason.
+    pub(crate) fn transfer_leadership(
+        &mut self,
+        from: u64,
+        targets: &[u64],
+    ) -> Result<Option<u64>, String> {
+        let (quorum, deadline) = (&mut self.quorum, Instant::now() + CHANGE_TIMEOUT);
+        let (mut has_led, mut reason) = (false, "no new leader was elected".to_owned());
+        for &target_id in targets
+            .iter()
+            .cycle()
+            .take_while(|_| Instant::now() < deadline)
+        {
+            let leader = self.runtime.block_on(async {
+                let listing = quorum.list().await?;
+                let status = quorum.call(&pb::StatusRequest {}).await?;
+                if status.leader == from {
+                    has_led = true;
+                    let request = pb::MoveLeaderRequest { target_id };
+                    quorum.call_leader(&listing, &request).await?;
+                }
+                Ok::<_, Error>(status.leader)
+            });
+            match leader {
+                Ok(leader) if ![0, from].contains(&leader) => return Ok(has_led.then_some(leader)),
+                Ok(_) => {}
+                Err(why) => reason = cause(&why),
+            }
+            std::thread::sleep(PAUSE);
+        }
+        Err(format!(
+            "cannot transfer the leadership ({reason}); run `etcdctl move-leader`, and then this again"
+        ))
     }
 
     /// Removes a member, unless it is gone.

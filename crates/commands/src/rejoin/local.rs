@@ -4,9 +4,12 @@
 //! that the service can start with them. The main thread stays root, for the client's certificates.
 
 use std::os::unix::fs::DirBuilderExt as _;
+use std::process::Command;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 
+use clap::parser::ValueSource;
+use cli::flags::Given as _;
 use cli::{CommandError, say};
 use config::{Config, Env};
 use ctl::promotion::Progress;
@@ -16,6 +19,7 @@ use machine::user::User;
 
 use super::steps;
 use crate::signals::Signals;
+use crate::table::Invocation;
 use crate::unit::Unit;
 
 const INTERRUPTED: &str = "interrupted; run this again to resume";
@@ -37,7 +41,27 @@ pub(crate) struct Learner<'a> {
     thread: JoinHandle<Result<(), String>>,
 }
 
+/// The flag that [`Place::of`] reads.
+pub(crate) fn dir_flag() -> clap::Arg {
+    cli::flags::text("dir", "read the member's options from DIR/etcd.conf").value_name("DIR")
+}
+
 impl Place {
+    /// The member that `--dir` or the server options of a command line name.
+    pub(crate) fn of(call: &Invocation<'_>) -> Result<Place, CommandError> {
+        let is_given = call.given.value_source("dir") == Some(ValueSource::CommandLine);
+        let why = match (call.given.text("dir"), call.server_args) {
+            (_, args) if !is_given => return Place::find(args),
+            // An unset shell variable must not select the member of etcd.service.
+            ("", _) => "--dir is empty".to_owned(),
+            (dir, []) => return Place::find(&[format!("{}/etcd.conf", dir.trim_end_matches('/'))]),
+            (_, [word, ..]) => format!(
+                "unexpected {word:?}: with --dir, all server options come from DIR/etcd.conf"
+            ),
+        };
+        Err(CommandError::from(why).with_code(2))
+    }
+
     /// Reads the member's options from `args` and variables, or else from its service's file.
     pub(crate) fn find(args: &[String]) -> Result<Place, CommandError> {
         let unit = Unit::find();
@@ -84,6 +108,28 @@ impl Place {
             unit,
             user: user.filter(|user| !user.uid.is_root()),
         })
+    }
+
+    /// Whether these are the options of `etcd.service`.
+    pub(crate) fn has_service(&self) -> bool {
+        self.unit.is_some()
+    }
+
+    /// Runs `systemctl ARGS etcd.service`. Returns false instead if the member has no service.
+    pub(crate) fn systemctl(&self, args: &[&str]) -> Result<bool, String> {
+        if !self.has_service() {
+            return Ok(false);
+        }
+        let why = match Command::new("systemctl")
+            .args(args)
+            .arg("etcd.service")
+            .output()
+        {
+            Ok(done) if done.status.success() => return Ok(true),
+            Ok(done) => String::from_utf8_lossy(&done.stderr).trim().to_owned(),
+            Err(why) => why.to_string(),
+        };
+        Err(format!("`systemctl {} etcd` failed: {why}", args.join(" ")))
     }
 
     pub(crate) fn is_service_active(&self) -> bool {

@@ -93,7 +93,10 @@ pub(super) fn choose(
 }
 
 /// The member with the peer URLs of `config`.
-fn own_member<'a>(config: &Config, listing: &'a Listing) -> Result<Option<&'a Member>, String> {
+pub(crate) fn own_member<'a>(
+    config: &Config,
+    listing: &'a Listing,
+) -> Result<Option<&'a Member>, String> {
     let sharing = |resolve: &dyn Fn(&str) -> Option<String>| -> Vec<&'a Member> {
         let is_own = |url: Url| {
             let mut own = config.urls.advertise_peer.chunks(1);

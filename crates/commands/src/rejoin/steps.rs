@@ -10,6 +10,7 @@ use std::time::Duration;
 use config::{Config, Report};
 use futures_util::future::join_all;
 use lifecycle::DryRunDisk;
+use lifecycle::recover::Survey;
 use member::cluster::bootstrap::old_etcd_among;
 use member::peer::client::RemoteCluster;
 use member::peer::client::{PeerClient, RequestError};
@@ -82,6 +83,12 @@ pub(crate) fn obstacles(config: &Config) -> Vec<String> {
     let mut report = Report::default();
     lifecycle::rehearse(&config, &[], &mut report);
     report.into_mistakes()
+}
+
+/// Whether [`Reserved::set_aside`] has moved a member out of the way before.
+pub(crate) fn has_set_aside(config: &Config) -> bool {
+    let names = OsDisk.list(&config.data_dir).unwrap_or_default();
+    names.iter().any(|name| name.starts_with(ASIDE))
 }
 
 /// Size of the store's files. Those of a snapshot count while they arrive.
@@ -203,6 +210,12 @@ impl Peers {
         let found = self.run(async |client| old_etcd_among(&members, client).await);
         let (member, version) = found.ok()??;
         Some((member.peer_urls().join(","), version))
+    }
+
+    /// The replies of `members`, of those in the options, and of those that they list.
+    pub(crate) fn survey(&self, config: &Config, members: &[Member]) -> Result<Survey, String> {
+        let survey = self.run(async |client| Survey::take(client, config, members).await);
+        survey.map_err(|why| format!("cannot ask the other members: {why}"))
     }
 
     fn run<T>(&self, ask: impl AsyncFnOnce(&PeerClient) -> T) -> io::Result<T> {

@@ -28,6 +28,7 @@ mod peers_mixed;
 mod process;
 mod proxy;
 mod quota;
+mod recover;
 mod reference;
 mod rejoin;
 mod repair;

@@ -1,0 +1,291 @@
+//! `quorate leave`: removes this member from its cluster.
+//!
+//! ```text
+//!   check --> transfer the leadership --> remove --> stop --> set the data aside
+//! ```
+//!
+//! Each step is skipped if it is done, so the command can be repeated.
+
+use std::time::{Duration, Instant};
+
+use cli::{CommandError, say};
+use ctl::quorum::Listing;
+use lifecycle::recover::{Local, Survey};
+use proto::etcdserverpb::Member;
+
+use crate::rejoin::cluster::{self, Arguments};
+use crate::rejoin::local::Place;
+use crate::rejoin::plan::own_member;
+use crate::rejoin::steps::{self, Found, Peers, Reserved};
+use crate::rejoin::{connect_to, dialable, texts};
+use crate::table::{Action, Invocation, Row, Syntax};
+
+/// Time for a removed member to exit by itself.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
+const PAUSE: Duration = Duration::from_millis(50);
+const LAST_VOTER: &str = "this member is the last voter, so it cannot leave. Add another member \
+    first, or just stop this one to shut the cluster down";
+
+pub(crate) const ROW: Row = Row {
+    name: "leave",
+    summary: "Remove this member from its cluster",
+    usage: "[flags] [FILE | SERVER-FLAGS]",
+    description: "\
+Transfers the leadership if this member has it, removes the member, and moves its data to
+`aside.N` in the data directory. It stops and disables `etcd.service` if that runs the member.
+It refuses if the remaining members would have no quorum. The member may be running or stopped.
+If the command is interrupted, run it again.
+
+It reads the member's options as `quorate rejoin` does.",
+    flags: || {
+        let flags = cluster::flags().into_iter();
+        flags.filter(|flag| flag.get_id() != "set-aside").collect()
+    },
+    usage_status: 2,
+    syntax: Syntax::WithServerOptions,
+    examples: &[
+        ("Remove the member of etcd.service", "quorate leave"),
+        (
+            "Remove the member whose options are in m3/etcd.conf",
+            "quorate leave --dir m3",
+        ),
+    ],
+    exit_statuses: &[
+        (0, "The member has left"),
+        (1, "The command failed or was refused"),
+        (2, "Invalid command line"),
+    ],
+    action: Action::Run(run),
+    ..Row::DEFAULT
+};
+
+fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
+    cli::output::ignore_errors();
+    let arguments = Arguments::new(call.given).map_err(|why| why.with_code(ROW.usage_status))?;
+    let place = Place::of(call)?;
+    let remaining = remove(&arguments, &place)?;
+    retire(&place)?;
+    say!("This member has left. To add it again, run `quorate rejoin` before you start it.");
+    remaining.inspect(|remaining| say!("{}", remaining.tolerance()));
+    Ok(())
+}
+
+/// Removes the member unless it is gone. `None`: it left earlier, and knows no other member.
+fn remove(arguments: &Arguments, place: &Place) -> Result<Option<Remaining>, String> {
+    let config = &place.config;
+    let found = place.as_user(|| steps::inspect(config))?;
+    let local = place.as_user(|| Ok(Local::read(config, found.has_data)))?;
+    let peers = place.as_user(|| Peers::new(config))?;
+    let survey = peers.survey(config, local.members())?;
+    let has_left = !found.has_data && steps::has_set_aside(config);
+
+    let mut endpoints = arguments.endpoints.clone();
+    if endpoints.is_empty() {
+        let own_urls = texts(&config.urls.advertise_peer);
+        let lists = survey.clusters().map(|(_, reply)| reply);
+        let lists = lists.filter(|list| found.identity.is_none_or(|own| own.cluster_id == list.id));
+        let mut voters: Vec<_> = lists.flat_map(|list| &list.members).collect();
+        if voters.is_empty() {
+            voters.extend(local.members());
+        }
+        voters.retain(|member| !member.is_learner);
+        let (own, others): (Vec<_>, Vec<_>) = voters.into_iter().partition(|member| {
+            (found.identity).map_or(member.peer_urls() == own_urls, |own| {
+                own.member_id == member.id
+            })
+        });
+        endpoints.extend(
+            others
+                .iter()
+                .flat_map(|m| dialable(&m.client_urls, m.peer_urls())),
+        );
+        endpoints.sort();
+        endpoints.dedup();
+        match () {
+            () if !endpoints.is_empty() => {}
+            () if others.is_empty() && !own.is_empty() => return Err(LAST_VOTER.into()),
+            () if has_left => return Ok(None),
+            () => {
+                return Err(
+                    "no other member responds; check this member's options, or give the \
+                            client URLs of the others with --endpoints"
+                        .into(),
+                );
+            }
+        }
+    }
+    let (mut cluster, listing) = connect_to(arguments, config, &endpoints)?;
+    let own = identify(place, &found, &listing, &survey)?;
+    let remaining = Remaining::ask(&peers, &listing, own);
+    match own {
+        Some(own) => {
+            remaining.check()?;
+            if let Some(leader) = cluster.transfer_leadership(own, &remaining.running)? {
+                say!("Transferred the leadership to member {leader:x}.");
+            }
+            let removed = cluster.remove(own);
+            removed.map_err(|why| format!("member {own:x} was not removed: {why}"))?;
+            say!(
+                "Removed member {own:x} from cluster {:x}.",
+                listing.cluster_id
+            );
+        }
+        None if found.identity.is_some() || has_left => say!("The member was already removed."),
+        None => say!("The cluster has no member with this member's peer URLs."),
+    }
+    // A cluster may reject the certificate of a removed member, which then can't count the others.
+    Ok(Some(remaining).filter(|remaining| remaining.check().is_ok()))
+}
+
+/// This member's ID, if the cluster lists it.
+fn identify(
+    place: &Place,
+    found: &Found,
+    listing: &Listing,
+    survey: &Survey,
+) -> Result<Option<u64>, String> {
+    let dir = place.config.data_dir.display();
+    let own = match (found.identity, own_member(&place.config, listing)?) {
+        (Some(stored), _) if stored.cluster_id != listing.cluster_id => {
+            return Err(format!(
+                "{dir} holds a member of cluster {:x}, but the endpoints belong to cluster {:x}",
+                stored.cluster_id, listing.cluster_id
+            ));
+        }
+        (Some(stored), Some(listed)) if stored.member_id != listed.id => {
+            return Err(format!(
+                "{dir} holds member {:x}, but the peer URLs are those of member {:x}; correct \
+                 --data-dir or --initial-advertise-peer-urls",
+                stored.member_id, listed.id
+            ));
+        }
+        (Some(stored), _) => listing.member(stored.member_id),
+        (None, None) if listing.members.iter().any(|m| m.name == place.config.name) => {
+            return Err(
+                "the cluster lists this member's name with other peer URLs; correct \
+                        --data-dir or --initial-advertise-peer-urls"
+                    .into(),
+            );
+        }
+        (None, listed) => listed,
+    };
+    match own {
+        Some(own) if !found.is_in_use && survey.responds(listing.cluster_id, &own.peer_ur_ls) => {
+            Err(format!(
+                "member {:x} is running, but not from {dir}; run this on its machine, with its options",
+                own.id
+            ))
+        }
+        own => Ok(own.map(|own| own.id)),
+    }
+}
+
+/// Stops the removed member, and sets its data aside.
+fn retire(place: &Place) -> Result<(), String> {
+    let config = &place.config;
+    if place.systemctl(&["disable"])? && place.systemctl(&["stop"])? {
+        say!("Stopped and disabled etcd.service.");
+    }
+    place.as_user(|| {
+        let deadline = Instant::now() + EXIT_TIMEOUT;
+        while steps::inspect(config)?.is_in_use {
+            if Instant::now() > deadline {
+                return Err(
+                    "the removed member is still running; stop it, and run this again".into(),
+                );
+            }
+            std::thread::sleep(PAUSE);
+        }
+        if steps::inspect(config)?.has_data {
+            for dir in Reserved::new(config)?.set_aside()? {
+                say!("Moved its data to {}.", dir.display());
+            }
+        }
+        Ok(())
+    })
+}
+
+/// The voters other than this member.
+struct Remaining {
+    voters: usize,
+    /// The IDs of those that respond.
+    running: Vec<u64>,
+}
+
+impl Remaining {
+    fn ask(peers: &Peers, listing: &Listing, own: Option<u64>) -> Remaining {
+        let voters = (listing.members.iter()).filter(|m| !m.is_learner && Some(m.id) != own);
+        let responds = |member: &&Member| {
+            let replies = peers.ask(&member.peer_ur_ls);
+            replies
+                .iter()
+                .flatten()
+                .any(|reply| reply.id == listing.cluster_id)
+        };
+        Remaining {
+            voters: voters.clone().count(),
+            running: voters.filter(responds).map(|member| member.id).collect(),
+        }
+    }
+
+    fn quorum(&self) -> usize {
+        self.voters / 2 + 1
+    }
+
+    fn check(&self) -> Result<(), String> {
+        match (self.voters, self.running.len()) {
+            (0, _) => Err(LAST_VOTER.into()),
+            (voters, running) if running < self.quorum() => Err(format!(
+                "the remaining members would have no quorum: {running} of {voters} voters \
+                 running. Start or remove the members that are down first"
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    fn tolerance(&self) -> String {
+        let count = |count: usize, noun: &str| match count {
+            0 => format!("no {noun}"),
+            1 => format!("1 {noun}"),
+            _ => format!("{count} {noun}s"),
+        };
+        let (voters, spare) = (
+            count(self.voters, "voter"),
+            self.running.len() - self.quorum(),
+        );
+        match self.voters - self.running.len() {
+            0 => format!(
+                "The cluster has {voters} and tolerates {}.",
+                count(spare, "failure")
+            ),
+            down => format!(
+                "The cluster has {voters}, {down} of them down, and tolerates {}.",
+                count(spare, "further failure")
+            ),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_member_leaves_only_a_quorum_behind() {
+        for (voters, running, expected) in [
+            (0, 0, "last voter"),
+            (1, 0, "no quorum"),
+            (2, 1, "no quorum"),
+            (4, 2, "no quorum"),
+            (1, 1, "1 voter and tolerates no failure."),
+            (3, 2, "1 of them down, and tolerates no further failure."),
+            (4, 4, "4 voters and tolerates 1 failure."),
+            (5, 5, "tolerates 2 failures."),
+        ] {
+            let rest = super::Remaining {
+                voters,
+                running: (0..running).collect(),
+            };
+            let text = rest.check().map_or_else(|why| why, |()| rest.tolerance());
+            assert!(text.contains(expected), "{text}");
+        }
+    }
+}

@@ -1,0 +1,331 @@
+//! `quorate recover`: makes a cluster of one from the newest data after a loss of quorum.
+//!
+//! ```text
+//!   assess --> confirm --> stop and lock --> assess again --> build --> swap --> start
+//! ```
+//!
+//! The result has a new cluster ID, so it rejects the former members. `lifecycle::recover` has the
+//! decision and the crash-safe swap.
+
+mod backups;
+mod build;
+mod report;
+
+use std::io::{self, BufRead as _, IsTerminal as _, Read as _};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use archive::Identity;
+use backup::Line;
+use clap::{Arg, ArgMatches};
+use cli::flags::{Given as _, repeated, switch, unsigned};
+use cli::{CommandError, say, show};
+use config::Config;
+use ctl::restore::FOUNDING_TERM;
+use lifecycle::recover::plan::{self, Choice, Facts, Refusal};
+use lifecycle::recover::{Local, Survey, Swap, is_prepared, migrate_from_etcd};
+use state::membership::Member;
+
+use crate::backup::restore::BUMP_MAX;
+use crate::backup::source::{self, is_given};
+use crate::rejoin::local::{Place, dir_flag};
+use crate::rejoin::steps::{self, Peers, Reserved};
+use crate::rejoin::texts;
+use crate::table::{Action, Invocation, Row, Syntax};
+use backups::{Backups, Repository};
+
+/// Election timeouts within which a leader without a quorum steps down, and its followers notice.
+const LEADER_TIMEOUTS: u64 = 5;
+const PAUSE: Duration = Duration::from_millis(200);
+
+pub(crate) const ROW: Row = Row {
+    name: "recover",
+    summary: "Rebuild a cluster that has lost its quorum",
+    usage: "[flags] [FILE | SERVER-FLAGS]",
+    description: "\
+Compares this member's data with the surviving members and the backup repository, and shows what
+may be lost. After confirmation it makes this member a new cluster of one with the newest data,
+and prints the command for the other members. The old data is kept in `aside.N`. It refuses while
+a quorum is alive. If the command is interrupted, run it again.
+
+It reads the member's options as `quorate rejoin` does. It stops and starts `etcd.service` if
+that runs the member; otherwise stop the member first.",
+    flags,
+    usage_status: 2,
+    syntax: Syntax::WithServerOptions,
+    examples: &[
+        (
+            "Show where the newest data is, and what may be lost",
+            "quorate recover --dry-run",
+        ),
+        ("Recover the member of etcd.service", "quorate recover"),
+        (
+            "Recover from encrypted backups, without a prompt",
+            "quorate recover --yes --from-backup --identity key.txt",
+        ),
+    ],
+    exit_statuses: &[
+        (
+            0,
+            "The member is a cluster of one, or the dry run found no obstacle",
+        ),
+        (1, "The recovery failed or was refused"),
+        (2, "Invalid command line"),
+    ],
+    action: Action::Run(run),
+    ..Row::DEFAULT
+};
+
+fn flags() -> Vec<Arg> {
+    vec![
+        dir_flag(),
+        switch("dry-run", "show the plan, and change nothing"),
+        switch("yes", "do not ask for confirmation"),
+        switch("from-backup", "ignore this member's data, for example if it is corrupt"),
+        switch("skip-backups", "do not read the backup repository"),
+        unsigned("line", "backup timeline, as shown by `quorate backup list`"),
+        repeated("identity", "age secret key for encrypted backups; repeatable").value_name("FILE"),
+        unsigned(
+            "bump-revision",
+            "raise the revision and compact, so that clients refresh their caches; 0 keeps the history",
+        )
+        .default_value("1000000000"),
+    ]
+}
+
+fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
+    cli::output::ignore_errors();
+    let identities = read_flags(call.given);
+    let identities =
+        identities.map_err(|why| CommandError::from(why).with_code(ROW.usage_status))?;
+    let place = Place::of(call)?;
+    let config = &place.config;
+    if config.force_new_cluster || lifecycle::is_proxy(config)? {
+        let why = "these options start a proxy or have --force-new-cluster; correct them first";
+        return Err(why.to_owned().into());
+    }
+    let is_read = !config.backups.url.is_empty() && !call.given.is_on("skip-backups");
+    let repository = is_read.then(|| place.as_user(|| Repository::new(config, identities)));
+    let recovery = Recovery {
+        given: call.given,
+        place: &place,
+        peers: place.as_user(|| Peers::new(config))?,
+        repository: repository.transpose()?,
+    };
+    Ok(cli::memory::watched(|| recovery.run())?)
+}
+
+/// Checks the flags, and reads the secret keys as the calling user.
+fn read_flags(given: &ArgMatches) -> Result<Vec<Identity>, String> {
+    if given.unsigned("bump-revision") > BUMP_MAX {
+        return Err(format!("--bump-revision must be at most {BUMP_MAX}"));
+    }
+    if given.is_on("skip-backups") && (given.is_on("from-backup") || is_given(given, "line")) {
+        return Err("--skip-backups conflicts with --from-backup and --line".into());
+    }
+    let mut identities = Vec::new();
+    for file in given.get_many::<String>("identity").into_iter().flatten() {
+        let read = Identity::read_all(Path::new(if file == "-" { "/dev/stdin" } else { file }));
+        identities.extend(read.map_err(|why| format!("--identity: {why}"))?);
+    }
+    Ok(identities)
+}
+
+struct Recovery<'a> {
+    given: &'a ArgMatches,
+    place: &'a Place,
+    peers: Peers,
+    repository: Option<Repository>,
+}
+
+/// The facts, and the data that they select.
+struct Assessment {
+    facts: Facts,
+    backups: Option<Backups>,
+    choice: Choice,
+}
+
+impl Recovery<'_> {
+    fn run(&self) -> Result<(), String> {
+        let (place, config) = (self.place, &self.place.config);
+        if is_prepared(config) {
+            return self.resume();
+        }
+        let facts = place.as_user(|| self.facts(false))?;
+        if is_recovered(&facts) {
+            return self.resume();
+        }
+        report::members(config, &facts);
+        let first = place.as_user(|| self.assess(facts, true))?;
+        report::plan(config, &first, self.given.unsigned("bump-revision") > 0);
+        if !first.facts.is_running && !place.is_service_active() {
+            place.as_user(|| check_start(config))?;
+        }
+        if self.given.is_on("dry-run") {
+            say!("Dry run: nothing was changed.");
+            return Ok(());
+        }
+        if first.facts.is_running && !place.is_service_active() {
+            return Err("this member is running; stop it, and run this command again".into());
+        }
+        self.confirm()?;
+        place.systemctl(&["stop"])?;
+        let replaced = place.as_user(|| self.replace(first.choice));
+        if replaced.is_err() && first.facts.is_running && !is_prepared(config) {
+            // A recovery on another member needs this one's log position.
+            let _ = place.systemctl(&["start", "--no-block"]);
+        }
+        self.conclude(&replaced?)
+    }
+
+    /// Completes a recovery that was confirmed earlier.
+    fn resume(&self) -> Result<(), String> {
+        let (place, config) = (self.place, &self.place.config);
+        say!("An earlier run has already built the recovered member.");
+        if self.given.is_on("dry-run") {
+            say!("Dry run: nothing was changed. Run this without --dry-run to finish.");
+            return Ok(());
+        }
+        if is_prepared(config) {
+            place.systemctl(&["stop"])?;
+            place.as_user(|| finish(config, &Reserved::new(config)?))?;
+        }
+        self.conclude(&configured_members(config))
+    }
+
+    /// `is_locked`: this process holds the data directory.
+    fn facts(&self, is_locked: bool) -> Result<Facts, String> {
+        let config = &self.place.config;
+        let found = steps::inspect(config)?;
+        let local = Local::read(config, found.has_data);
+        let members = match local.members() {
+            [] => configured_members(config),
+            stored => stored.to_vec(),
+        };
+        let mut facts = Facts {
+            local,
+            is_running: found.is_in_use && !is_locked,
+            own_urls: texts(&config.urls.advertise_peer),
+            members,
+            survey: Survey::default(),
+            ignores_local: self.given.is_on("from-backup"),
+        };
+        let limit = Duration::from_millis(LEADER_TIMEOUTS * config.raft.election_ms.max(1_000));
+        let begun = Instant::now();
+        loop {
+            facts.survey = self.peers.survey(config, &facts.members)?;
+            let has_leader = matches!(facts.check_quorum_is_lost(), Err(Refusal::HasLeader(_)));
+            if !has_leader || begun.elapsed() > limit {
+                return Ok(facts);
+            }
+            std::thread::sleep(PAUSE);
+        }
+    }
+
+    fn assess(&self, facts: Facts, prints: bool) -> Result<Assessment, String> {
+        let config = &self.place.config;
+        let explain = |why| report::refusal(self.place, &facts, &why);
+        facts.check_quorum_is_lost().map_err(explain)?;
+        let list = |repository| Backups::list(repository, &facts, source::line(self.given));
+        let backups = self.repository.as_ref().map(list).transpose()?;
+        if prints {
+            report::backups(config, backups.as_ref());
+        }
+        let newest = backups.as_ref().and_then(Backups::position);
+        let choice = plan::choose(&facts, newest).map_err(explain)?;
+        if let (Choice::Backup, Some(backups)) = (choice, &backups) {
+            backups.plan()?;
+        }
+        Ok(Assessment {
+            facts,
+            backups,
+            choice,
+        })
+    }
+
+    fn confirm(&self) -> Result<(), String> {
+        if self.given.is_on("yes") {
+            return Ok(());
+        }
+        if !io::stdin().is_terminal() {
+            return Err("standard input is not a terminal; add --yes to confirm".into());
+        }
+        show!("Recover now? [y/N] ");
+        let mut answer = String::new();
+        let _ = io::stdin().lock().take(100).read_line(&mut answer);
+        match answer.trim().to_ascii_lowercase().as_str() {
+            "y" | "yes" => Ok(()),
+            _ => Err("not confirmed; nothing was changed".into()),
+        }
+    }
+
+    /// Replaces the stopped member. Returns the other members of the old cluster.
+    fn replace(&self, confirmed: Choice) -> Result<Vec<Member>, String> {
+        let config = &self.place.config;
+        check_start(config)?;
+        if confirmed == Choice::Local {
+            migrate_from_etcd(config).map_err(|fault| fault.to_string())?;
+        }
+        let lock = Reserved::new(config)?;
+        // Members may have returned while the prompt was open.
+        let now = self.assess(self.facts(true)?, false)?;
+        if now.choice != confirmed || is_prepared(config) {
+            return Err("the newest data is somewhere else now; run this command again".into());
+        }
+        say!("Building the new member.");
+        let others = Swap::new(config).prepare(|old, new| build::member(self, &now, old, new))?;
+        finish(config, &lock)?;
+        Ok(others)
+    }
+
+    fn conclude(&self, former: &[Member]) -> Result<(), String> {
+        say!("Recovered: this member is now a cluster of one, which tolerates no failure.");
+        let started = self.place.systemctl(&["start"]);
+        match started {
+            Ok(true) => say!("Started etcd.service."),
+            _ => say!("{}", self.place.how_to_start()),
+        }
+        report::next_steps(self.place, former, is_given(self.given, "dir"));
+        started.map(drop)
+    }
+}
+
+fn finish(config: &Config, lock: &Reserved) -> Result<(), String> {
+    for dir in Swap::new(config).finish(|| lock.set_aside())? {
+        say!("Moved the old data to {}.", dir.display());
+    }
+    Ok(())
+}
+
+/// Whether the directory has the result of a recovery, which has not been started yet.
+fn is_recovered(facts: &Facts) -> bool {
+    let stored = facts.local.stored().filter(|_| !facts.is_running);
+    stored.is_some_and(|stored| {
+        Line::is_successor(stored.identity.cluster_id) && stored.last.term == FOUNDING_TERM
+    })
+}
+
+/// The members of `--initial-cluster`, without IDs.
+fn configured_members(config: &Config) -> Vec<Member> {
+    let named = config.bootstrap.initial_cluster.iter();
+    let members = named.map(|(name, urls)| Member {
+        name: name.clone(),
+        peer_urls: Some(texts(urls)),
+        ..Member::default()
+    });
+    members.collect()
+}
+
+/// Finds what would keep the recovered member from starting, such as an outdated address.
+fn check_start(config: &Config) -> Result<(), String> {
+    let mut alone = config.clone();
+    // A bootstrap right below existing data would be refused.
+    alone.data_dir.push("recover.check");
+    alone.bootstrap.initial_cluster =
+        [(config.name.clone(), config.urls.advertise_peer.clone())].into();
+    (alone.bootstrap.existing, alone.bootstrap.discovery) = (false, None);
+    match &steps::obstacles(&alone)[..] {
+        [] => Ok(()),
+        found => Err(format!("the member would not start: {}", found.join("; "))),
+    }
+}

@@ -1,0 +1,138 @@
+//! Finds the lost cluster's timeline in the member's backup repository.
+
+use archive::{Access, Archive, Identity, Location};
+use backup::{History, Inventory, Line, Plan, Point, Refusal, Target, Wish};
+use config::Config;
+use lifecycle::recover::Position;
+use lifecycle::recover::plan::Facts;
+
+use crate::backup::source::Source;
+use crate::backup::times::show;
+
+pub(super) struct Backups {
+    pub(super) source: Source,
+    /// `None`: the repository has no timeline of this cluster.
+    pub(super) line: Option<Line>,
+}
+
+/// The repository in the member's options.
+pub(super) struct Repository {
+    archive: Archive,
+    has_identity: bool,
+}
+
+impl Repository {
+    pub(super) fn new(config: &Config, identities: Vec<Identity>) -> Result<Repository, String> {
+        let access = Access {
+            variables: config.backups.variables.clone(),
+            file: config.backups.credentials_file.clone(),
+            uses_metadata: config.backups.uses_metadata,
+        };
+        let location = Location::parse(&config.backups.url).map_err(unreadable)?;
+        Ok(Repository {
+            has_identity: !identities.is_empty(),
+            archive: Archive::reader(vec![location], &access, identities).map_err(unreadable)?,
+        })
+    }
+}
+
+fn unreadable(why: String) -> String {
+    format!(
+        "cannot read the backup repository, which may have newer data: {why}\n\
+         To recover without it, add --skip-backups"
+    )
+}
+
+impl Backups {
+    /// `number` is the value of `--line`.
+    pub(super) fn list(
+        repository: &Repository,
+        facts: &Facts,
+        number: Option<u32>,
+    ) -> Result<Backups, String> {
+        let source = Source::list(repository.archive.clone(), repository.has_identity);
+        let source = source.map_err(unreadable)?;
+        let line = match number {
+            Some(number) => Some(numbered(&source.inventory, number, facts)?),
+            None => current(&source.inventory, facts.cluster_id())?,
+        };
+        Ok(Backups { source, line })
+    }
+
+    pub(super) fn history(&self) -> Option<&History> {
+        self.source.inventory.lines.get(&self.line?)
+    }
+
+    /// The newest point that can be restored.
+    pub(super) fn newest(&self) -> Option<Point> {
+        self.history()?.restorable()
+    }
+
+    pub(super) fn position(&self) -> Option<Position> {
+        let Point { term, index, .. } = self.newest()?;
+        Some(Position { term, index })
+    }
+
+    /// Plans the restore of [`Backups::newest`], and checks that it can be decrypted.
+    pub(super) fn plan(&self) -> Result<Plan, String> {
+        let wish = Wish {
+            target: self
+                .newest()
+                .map_or(Target::Newest, |end| Target::Index(end.index)),
+            line: self.line.map(|line| line.number),
+            occurrence: None,
+        };
+        let plan = backup::plan(&self.source.inventory, wish).map_err(|why| why.text(&show))?;
+        backup::try_key(&self.source.archive, &plan).map_err(|why| self.source.explain(&why))?;
+        Ok(plan)
+    }
+}
+
+fn numbered(inventory: &Inventory, number: u32, facts: &Facts) -> Result<Line, String> {
+    let line = inventory.lines.keys().find(|line| line.number == number);
+    let line = *line.ok_or_else(|| Refusal::NoLine(number).text(&show))?;
+    match facts.cluster_id() {
+        Some(own) if own != line.cluster_id && !facts.ignores_local => Err(format!(
+            "timeline {number} belongs to cluster {:x}, not to {own:x}. To restore it anyway, add \
+             --from-backup",
+            line.cluster_id
+        )),
+        _ => Ok(line),
+    }
+}
+
+/// The timeline that the cluster wrote last. Without an ID, that of any cluster.
+fn current(inventory: &Inventory, cluster_id: Option<u64>) -> Result<Option<Line>, String> {
+    let mut own = inventory.clone();
+    (own.lines).retain(|line, _| cluster_id.is_none_or(|id| id == line.cluster_id));
+    let wish = Wish {
+        target: Target::Newest,
+        line: None,
+        occurrence: None,
+    };
+    if let Err(why @ (Refusal::Lines(_) | Refusal::Newer(..))) = backup::plan(&own, wish) {
+        return Err(why.text(&show));
+    }
+    let Some((&line, history)) = own.lines.last_key_value() else {
+        return Ok(None);
+    };
+    let written = |history: &History| history.tip().map(|tip| tip.time_ms);
+    let mut later = inventory.lines.range(line..).skip(1);
+    let successor =
+        later.find(|(other, its)| line.is_replaced_by(**other) || written(its) > written(history));
+    match successor {
+        None => Ok(Some(line)),
+        Some((successor, _)) => Err(format!(
+            "the backups show that this cluster was already recovered or restored, as cluster {:x}.\n  \
+             If that cluster runs, join it: quorate rejoin --set-aside --endpoints=URL\n  \
+             If it is lost too, add: --from-backup --line {}\n  \
+             If it was only a test, add: --line {}",
+            successor.cluster_id,
+            inventory
+                .newest(*successor..)
+                .map_or(*successor, |(last, _)| last)
+                .number,
+            line.number
+        )),
+    }
+}

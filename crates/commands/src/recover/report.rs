@@ -1,0 +1,221 @@
+//! The texts of `quorate recover`: findings, possible losses, refusals and next steps.
+
+use std::collections::BTreeSet;
+
+use cli::{harmless, say};
+use config::Config;
+use lifecycle::recover::plan::{Choice, Facts, Refusal};
+use lifecycle::recover::{Local, Reply};
+use state::membership::Member;
+
+use super::Assessment;
+use super::backups::Backups;
+use crate::backup::times::show;
+use crate::rejoin::local::Place;
+use crate::rejoin::{dialable, texts};
+
+fn name(member: &Member) -> String {
+    match member.name.as_str() {
+        "" => format!("{:x}", member.id),
+        name => harmless(name),
+    }
+}
+
+/// The member at a peer URL.
+fn label(facts: &Facts, url: &String) -> String {
+    let listed = facts
+        .lists()
+        .flatten()
+        .find(|member| member.peer_urls().contains(url));
+    harmless(&listed.map_or(url.clone(), |member| format!("{} ({url})", name(member))))
+}
+
+pub(super) fn members(config: &Config, facts: &Facts) {
+    let state = match &facts.local {
+        Local::Empty => "no data".to_owned(),
+        Local::Unusable(why) => format!("unusable data: {why}"),
+        Local::Member(stored) => format!("log ends at {}", stored.last),
+    };
+    say!(
+        "Found:\n  {} (this member): {state}",
+        harmless(&config.name)
+    );
+    for (url, reply) in &facts.survey.0 {
+        let state = match reply {
+            Reply::Silent(_) if facts.own_urls.contains(url) => continue,
+            Reply::Member(reply) if facts.is_own(url, reply) => continue,
+            Reply::Silent(why) => format!("no response: {why}"),
+            Reply::Rejected(why) => format!("running, but the request failed: {why}"),
+            Reply::Member(reply) if Some(reply.id) != facts.cluster_id() => {
+                format!("belongs to another cluster, {:x}", reply.id)
+            }
+            Reply::Member(reply) => match reply.log {
+                Some(log) if log.is_corrupt => "running, with corrupt data".to_owned(),
+                Some(log) => format!("running, log ends at {}", log.last),
+                None => "running etcd or an earlier release, log position unknown".to_owned(),
+            },
+        };
+        say!("  {}: {}", label(facts, url), harmless(&state));
+    }
+}
+
+pub(super) fn backups(config: &Config, backups: Option<&Backups>) {
+    let state = match backups.map(|backups| backups.line.zip(backups.newest())) {
+        None if config.backups.url.is_empty() => "not configured".to_owned(),
+        None => "skipped; check with `quorate status` that uploads resume".to_owned(),
+        Some(None) => "nothing to restore for this cluster".to_owned(),
+        Some(Some((line, end))) => format!("timeline {} ends at {}", line.number, end.text(&show)),
+    };
+    say!("  backups: {state}");
+}
+
+/// Prints what will be done, and what may be lost.
+pub(super) fn plan(config: &Config, assessment: &Assessment, bumps: bool) {
+    let Assessment {
+        facts,
+        backups,
+        choice,
+    } = assessment;
+    let (backups, stored) = (backups.as_ref(), facts.local.stored());
+    let used = stored.filter(|_| *choice == Choice::Local);
+    let origin = if used.is_some() {
+        "its own data"
+    } else {
+        "the backups"
+    };
+    say!(
+        "\nPlan:\n  Make {} a new cluster of one, from {origin}.",
+        harmless(&config.name)
+    );
+    if let Some(stored) = used.filter(|stored| stored.last.index > stored.committed) {
+        say!(
+            "  Keep the log entries after index {}. They are not known to be committed, but may \
+             have been acknowledged.",
+            stored.committed
+        );
+    }
+    if bumps {
+        say!("  Raise the revision and compact the history, so that clients refresh their caches.");
+    }
+    if facts.local != Local::Empty {
+        say!(
+            "  Keep the old data in {}.",
+            config.data_dir.join("aside.N").display()
+        );
+    }
+
+    say!("\nWhat may be lost:");
+    let point = backups.and_then(Backups::newest).unwrap_or_default();
+    let end = used.map_or(point.index, |stored| stored.last.index);
+    match used {
+        Some(_) => say!("  Writes after index {end} that reached only the other members."),
+        None => say!("  All writes after {}.", point.text(&show)),
+    }
+    if let Some(stored) = stored.filter(|stored| stored.last.index > end) {
+        say!("  This member's log, which continues to {}.", stored.last);
+    }
+    if let Some(history) = backups.and_then(Backups::history)
+        && (history.tip().is_some_and(|tip| tip.index > end)
+            || used.is_none() && history.is_stale())
+    {
+        say!("  The cluster did continue after index {end}, but those backups are incomplete.");
+    }
+    if used.is_some_and(|stored| stored.is_disputed) {
+        say!("  This member's data differed from another member's, and may be corrupt.");
+    }
+    for (url, _) in facts.survivors().filter(|(_, reply)| reply.log.is_none()) {
+        say!(
+            "  {} may have newer data. Compare with `quorate recover --dry-run` there.",
+            label(facts, url)
+        );
+    }
+    say!(
+        "Members that do not respond must be down. Behind a network partition they may still \
+         accept writes.\n"
+    );
+}
+
+pub(super) fn refusal(place: &Place, facts: &Facts, why: &Refusal) -> String {
+    const ANYWAY: &str = "To replace the cluster anyway, stop the other members first";
+    let dir = place.config.data_dir.display();
+    match why {
+        Refusal::QuorumAlive => format!(
+            "a quorum is alive: a majority of the voters is running. Check it with `quorate \
+             status`. If only this member is broken, run `quorate rejoin`. {ANYWAY}"
+        ),
+        Refusal::QuorumPossible => format!(
+            "a quorum may be alive: a majority of the voters is running, but some reject requests. \
+             Wait until they have started, or fix the peer certificates. {ANYWAY}"
+        ),
+        Refusal::HasLeader(url) => format!(
+            "a quorum is alive: {} has a leader. Check the network between this machine and the \
+             other members",
+            label(facts, url)
+        ),
+        Refusal::StartSuffices if facts.is_running => format!(
+            "enough members are running for a quorum; check them with `quorate status`. {ANYWAY}"
+        ),
+        Refusal::StartSuffices => format!(
+            "no recovery is needed: starting this member restores the quorum. {} If its data is \
+             corrupt, recover on another member, or add --from-backup",
+            place.how_to_start()
+        ),
+        Refusal::Replaced(url) => {
+            let replies = facts.survey.clusters().filter(|(at, _)| *at == url);
+            let members = replies.flat_map(|(_, reply)| &reply.members);
+            let urls = members.flat_map(|m| dialable(&m.client_urls, m.peer_urls()));
+            format!(
+                "{} belongs to another cluster, which has a quorum. If that is the recovered \
+                 cluster, stop this member and run `{}` with its options. Otherwise stop that \
+                 cluster first",
+                label(facts, url),
+                rejoin_command(&urls.collect::<Vec<_>>())
+            )
+        }
+        Refusal::RunThere(url) => format!(
+            "{} is the best source of data; run `quorate recover` there. To give up its data, stop \
+             that member and run this again",
+            label(facts, url)
+        ),
+        Refusal::LocalUnusable => format!(
+            "the data in {dir} cannot be used. Check --data-dir and --wal-dir, recover on another \
+             member, or add --from-backup"
+        ),
+        Refusal::NoData => format!(
+            "found no data to recover from. Check --data-dir ({dir}) and --backup-url, run this on \
+             a member that has its data, or use `etcdutl snapshot restore`"
+        ),
+    }
+}
+
+fn rejoin_command(endpoints: &[String]) -> String {
+    let mut list = harmless(&endpoints.join(","));
+    if !list
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || ":/.,-_".contains(c))
+    {
+        list = format!("'{}'", list.replace('\'', r"'\''"));
+    }
+    format!("quorate rejoin --set-aside --endpoints={list}")
+}
+
+pub(super) fn next_steps(place: &Place, former: &[Member], uses_dir: bool) {
+    let config = &place.config;
+    let own_urls = texts(&config.urls.advertise_peer);
+    let command = rejoin_command(&dialable(&texts(&config.urls.advertise_client), &own_urls));
+    let others = former.iter().filter(|member| member.name != config.name);
+    let mut names: BTreeSet<_> = others.map(name).collect();
+    if names.is_empty() {
+        names.insert("each other member".into());
+    }
+    say!("\nNext, stop all other members. Then add them again, one at a time:");
+    for name in names {
+        say!("  on {name}: {command}");
+    }
+    match () {
+        () if uses_dir => say!("Add --dir with that member's directory."),
+        () if !place.has_service() => say!("Add that member's flags or configuration file."),
+        () => {}
+    }
+    say!("Start each member when its command says so. The first one needs the command twice.");
+}
