@@ -38,9 +38,10 @@ const FIXED: &[(u64, &[&str])] = &[
     (2435, &["diverge m0", "corrupt"]),
     // A restore returned the data of the diverged member.
     (476, &["diverge", "take a full backup", "await"]),
-    // These two have the remaining actions.
+    // These have the remaining actions.
     (68, &[]),
     (929, &[]),
+    (2554, &["recover", "let m0 leave"]),
 ];
 
 #[test]
@@ -86,7 +87,7 @@ fn fixed_seeds_keep_their_steps_and_use_every_action() {
     assert!(
         unused.is_empty(),
         "no fixed seed uses {unused:?}; add {:?}",
-        (0..2_000).max_by_key(gain)
+        (0..5_000).max_by_key(gain)
     );
 }
 

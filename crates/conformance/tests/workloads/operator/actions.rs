@@ -193,4 +193,18 @@ pub const ACTIONS: &[Action] = &[
         applies: |model| may_recover(model) && model.has_spare() && model.down.is_none(),
         plan: recovery::restore_snapshot,
     },
+    Action {
+        name: "recover",
+        weight: 3,
+        under_load: false,
+        applies: |model| model.has_all_actions && may_recover(model),
+        plan: recovery::recover,
+    },
+    Action {
+        name: "leave",
+        weight: 2,
+        under_load: true,
+        applies: |model| model.has_all_actions && may_stop_one(model),
+        plan: membership::leave,
+    },
 ];

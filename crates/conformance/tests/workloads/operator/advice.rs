@@ -102,6 +102,20 @@ fn add_again(world: &mut World, member: usize, message: &str) -> Outcome {
     rejoin(world, member, REPLACE)
 }
 
+/// Runs a command, again after a transient failure. Returns what it printed.
+pub fn insist(world: &World, line: &[String]) -> Outcome<String> {
+    retry(&line[0], || {
+        let done = world.run(line)?;
+        let said = done.out.lines().last().unwrap_or_default();
+        (world.journal).note(format!("{} exits {}: {said}", line[0], done.code));
+        match done.code {
+            0 => Ok(Ok(done.out)),
+            1 if TRANSIENT.iter().any(|text| said.contains(text)) => Err(done.out),
+            _ => Ok(Err(format!("`{}` fails: {}", line[0], done.out))),
+        }
+    })?
+}
+
 /// Runs a `quorate rejoin` command with the options of a stopped member, and starts the member.
 pub fn rejoin(world: &mut World, member: usize, command: &str) -> Outcome {
     world.hosts[member].flags.clear();

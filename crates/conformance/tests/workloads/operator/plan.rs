@@ -1,6 +1,7 @@
 //! Turns a seed into steps. The steps depend only on the [`Model`], never on what processes do.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use conformance::suite::Dice;
 
@@ -9,6 +10,9 @@ use super::world::{Outcome, World};
 
 /// Number of random steps. More follow while a member is down or diverged.
 const STEPS: u64 = 6;
+/// Seeds that never draw `recover` or `leave`. The regression seeds of CI and of
+/// `scripts/long-tests.sh` are among them, and keep the steps for which they were chosen.
+const FROZEN: [Range<u64>; 2] = [0..2_500, 441_928_470..441_928_540];
 
 /// How the first three members come to be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,6 +45,8 @@ pub struct Settings {
 #[derive(Debug)]
 pub struct Model {
     pub settings: Settings,
+    /// The seed is not in [`FROZEN`].
+    pub has_all_actions: bool,
     pub members: Vec<usize>,
     pub created: usize,
     /// The members that run etcd.
@@ -112,6 +118,7 @@ impl Plan {
         };
         let mut model = Model {
             settings,
+            has_all_actions: !FROZEN.iter().any(|seeds| seeds.contains(&seed)),
             members: vec![0, 1, 2],
             created: 3,
             etcd: (0..3).filter(|_| origin == Origin::Etcd).collect(),

@@ -5,7 +5,7 @@ use conformance::suite::Dice;
 use super::{Planned, step};
 use crate::operator::advice;
 use crate::operator::plan::{Model, Origin, one_in};
-use crate::operator::world::{Addresses, DNS_USER, Outcome, ROOT_USER, World, retry};
+use crate::operator::world::{Addresses, DNS_USER, Outcome, ROOT_USER, World, require, retry};
 
 /// Starts three members, and enables authentication.
 pub fn bootstrap(world: &mut World) -> Outcome {
@@ -112,6 +112,28 @@ pub fn remove(model: &mut Model, dice: &mut Dice) -> Planned {
         retry(&format!("the removed m{member} exits"), || {
             host.exit_status().ok_or("it runs")
         })?;
+        world.stop(member)
+    })
+}
+
+pub fn leave(model: &mut Model, dice: &mut Dice) -> Planned {
+    let member = model.victim(dice);
+    model.members.retain(|other| *other != member);
+    step(format!("let m{member} leave"), move |world| {
+        let line = [
+            vec!["leave".into()],
+            world.credentials(),
+            world.options(member),
+        ]
+        .concat();
+        // The second run finds nothing left to do.
+        (0..2).try_for_each(|_| advice::insist(world, &line).map(drop))?;
+        world.members.remove(&member);
+        let has_data = world.hosts[member].data_dir().join("member").exists();
+        require(
+            !has_data,
+            format!("the data of m{member} is still in place"),
+        )?;
         world.stop(member)
     })
 }

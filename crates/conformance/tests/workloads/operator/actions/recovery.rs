@@ -9,7 +9,7 @@ use super::{Planned, disk, step};
 use crate::operator::advice::{self, Start};
 use crate::operator::checks;
 use crate::operator::plan::{Model, one_in, pick};
-use crate::operator::world::{Addresses, Outcome, World, retry};
+use crate::operator::world::{Addresses, Outcome, World, owned, retry};
 
 /// The manual allows the loss of writes that only the lost members had. There are none: the last checks
 /// have read all writes from the survivor.
@@ -46,6 +46,40 @@ pub fn force(model: &mut Model, dice: &mut Dice) -> Planned {
                 disk::remove(&world.hosts[member].data_dir())?;
             }
             advice::rejoin(world, member, advice::REPLACE)
+        })
+    })
+}
+
+/// No write is lost, even on a member that was down or is wiped: the last checks have awaited the backup.
+pub fn recover(model: &mut Model, dice: &mut Dice) -> Planned {
+    let (members, survivor) = (model.members.clone(), model.victim(dice));
+    let [wipes, moves] = [3, 3].map(|count| one_in(dice, count));
+    let text =
+        format!("recover on m{survivor} (all wiped: {wipes}, all at new addresses: {moves})");
+    step(text, move |world| {
+        for &member in &members {
+            world.kill(member);
+            world.hosts[member].flags.clear();
+            if moves {
+                world.hosts[member].at = Addresses::free();
+            }
+        }
+        if wipes {
+            lose(world, &members)?;
+        }
+        let line = [owned(&["recover", "--yes"]), world.options(survivor)].concat();
+        let said = advice::insist(world, &line)?;
+        world.bring_up(&[survivor])?;
+        world.start_load();
+        let mut others = members.into_iter().filter(|member| *member != survivor);
+        others.try_for_each(|member| {
+            let prefix = format!("  on {}: ", world.hosts[member].name);
+            let command = said.lines().find_map(|line| line.strip_prefix(&prefix));
+            advice::rejoin(
+                world,
+                member,
+                command.ok_or(format!("no command for m{member}: {said}"))?,
+            )
         })
     })
 }
