@@ -136,7 +136,7 @@ test('it says what to do while members die, and shows keys without a leader', as
   await sees('98 KiB');
   await go('cluster');
   await sees('No quorum: 1 of 3 voting members reachable');
-  await sees('quorate --force-new-cluster');
+  await sees('quorate recover');
   assert.equal(await page.getByText(/rejoin|replace/).count(), 0);
   await members[0].kill();
   await sees('The server is not responding.');

@@ -82,13 +82,13 @@ templates! {
     CheckCredentials => "Pass valid credentials with --user, or --cert and --key. Some etcd \
         releases require the root role.",
     CheckQuorum => "Logging in requires a quorum. Start any stopped members and check the \
-        network. If a majority is permanently lost, follow docs/disaster-recovery.md.",
+        network. If a majority is permanently lost, run quorate recover on a surviving member.",
     AskVoter => "Add a voting member to --endpoints.",
     EnableConsole => "They need the console API. Run this command on a member's host against \
         127.0.0.1, use TLS, or set --console=on.",
-    ForceNewCluster => "Bring the unreachable members back if you can. Only if they are \
-        permanently lost, follow docs/disaster-recovery.md: stop all members, then start the most \
-        up-to-date survivor, {3}, once with this flag. Writes that it has not committed are lost.",
+    Recover => "Bring the unreachable members back if you can. Only if they are permanently \
+        lost, run this on the host of {3}, which has the latest data. It shows what may be lost, \
+        and asks for confirmation. See docs/disaster-recovery.md.",
     RestoreBackup => "Bring the unreachable members back if you can. If they are permanently \
         lost, restore a backup: see docs/disaster-recovery.md.",
     RestoreQuorumFirst => "Restore the quorum first.",

@@ -155,8 +155,7 @@ impl<'a> Rules<'a> {
         let backups = member.and_then(|member| member.report.as_ref()?.backups.as_ref()?.as_ref());
         let url = shell_quote(backups.map_or("", |backups| &backups.url));
         let commands: &[&str] = match remedy {
-            // Deliberately not valid shell: without its options a member starts an empty cluster.
-            ForceNewCluster => &["quorate --force-new-cluster <its usual options>"],
+            Recover => &["quorate recover"],
             Restart | RestartOrRejoin => &["systemctl restart etcd"],
             StartOrRemove => &[&format!("etcdctl member remove {id}")],
             Promote => &[&format!("etcdctl member promote {id}")],
@@ -205,7 +204,7 @@ impl<'a> Rules<'a> {
         } else {
             let intact = (self.voters.iter()).filter(|voter| voter.reports(|r| !r.is_quarantined));
             let (remedy, survivor) = match intact.max_by_key(|voter| voter.applied()) {
-                Some(survivor) => (ForceNewCluster, survivor.label()),
+                Some(survivor) => (Recover, survivor.label()),
                 None => (RestoreBackup, String::new()),
             };
             let values: [&dyn ToString; _] = [&reachable, &total, &required, &survivor];

@@ -110,7 +110,17 @@ fn hanging_members_and_a_lost_quorum_are_diagnosed_and_repaired() {
 
     let command = report["findings"][0]["commands"][0].as_str().unwrap();
     cluster.stop(0).unwrap();
-    cluster.start_with(0, &[command.split(' ').nth(1).unwrap()]);
+    let own = &cluster.members[0];
+    let (name, dir, peer) = (&own.name, own.data_dir(), own.peer_url());
+    let line = format!(
+        "{command} --yes --name {name} --data-dir {} --listen-peer-urls {peer} \
+         --initial-advertise-peer-urls {peer} --listen-client-urls http://{first} \
+         --advertise-client-urls http://{first}",
+        dir.display()
+    );
+    let recovered = shell(ours, &line);
+    assert_eq!(recovered.code, 0, "{recovered:?}");
+    cluster.start(0).unwrap();
     expect(ours, first, 0, &[]);
 }
 

@@ -35,7 +35,7 @@ pub fn warn_if_outdated(config: &Config, me: u64, members: &[ClusterMember]) {
             "initial-advertise-peer-urls" = advertised,
             "the other members dial this member at peer URLs that it does not advertise. If its \
              address has changed, run `etcdctl member update {id} --peer-urls={advertised}`. If \
-             the cluster has no quorum to do so, start one member once with --force-new-cluster, \
+             the cluster has no quorum to do so, run `quorate recover` on one member, \
              and run `quorate rejoin --set-aside` for the others"
         );
     }

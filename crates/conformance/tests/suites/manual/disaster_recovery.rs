@@ -11,6 +11,10 @@ const EXAMPLE_TIME: &str = "2026-12-26 14:03:07 +01:00";
 
 /// The page's table of substitutions, applied in this order. Here `$CONF` holds the flags.
 const WITHOUT_SYSTEMD: &[(&str, &str)] = &[
+    (
+        "quorate recover --yes",
+        "systemctl stop etcd\nquorate recover --yes\nsystemctl start etcd",
+    ),
     ("systemctl kill --signal=KILL etcd", "kill -9 $(cat /pid)"),
     (
         "systemctl stop etcd",
@@ -26,7 +30,7 @@ const WITHOUT_SYSTEMD: &[(&str, &str)] = &[
         "quorate $(cat $CONF) >>/var/log/etcd.log 2>&1 & echo $! >/pid",
     ),
     ("quorate rejoin", "quorate rejoin $(cat $CONF)"),
-    ("ETCD_FORCE_NEW_CLUSTER", "--force-new-cluster"),
+    ("quorate recover", "quorate recover $(cat $CONF)"),
     ("ETCD_BACKUP_URL", "--backup-url"),
     ("etcd:etcd", "root:root"),
 ];
@@ -73,8 +77,8 @@ fn with_name(text: &str, machine: &Machine) -> String {
 }
 
 fn run_procedures(machines: &[Machine; 3], substitutions: &[(&str, &str)]) {
-    let [variables, replace, rest @ ..] = blocks::<14>("disaster-recovery.md");
-    let [compare, stop, force, unforce, rejoin_second, rest @ ..] = rest;
+    let [variables, replace, rest @ ..] = blocks::<13>("disaster-recovery.md");
+    let [compare, recover, stop, rejoin_second, rest @ ..] = rest;
     let [move_aside, restore, start, rest @ ..] = rest;
     let [list, restore_at, restore_snapshot, verify] = rest;
     let script = |machine: &Machine, block: &str| {
@@ -110,10 +114,10 @@ fn run_procedures(machines: &[Machine; 3], substitutions: &[(&str, &str)]) {
     run(one, lose);
     // This host keeps its old data, as after a long outage.
     run(three, &stop);
-    assert!(run(two, &compare).contains("RAFT APPLIED INDEX"));
-    run_everywhere(&[&stop]);
-    run(two, &force);
-    run(two, &unforce);
+    assert!(run(two, &compare).contains("What may be lost"));
+    run(two, &recover);
+    run(one, &stop);
+    run(three, &stop);
     run(three, &rejoin_second);
     run(one, &replace);
     assert_recovered("before-quorum-loss");
