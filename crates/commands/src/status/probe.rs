@@ -7,14 +7,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{Channel, Connections, Credentials, Endpoint, Options};
+use client::{Channel, Connections, Credentials, Endpoint, Options, Request};
 use futures_util::future::{join, join_all, join3};
 use health::{Failure, Member, Metrics, Overview, Probe, Read};
 use pki::x509::Certificate;
-use prost::Message;
 use proto::error::{self, Code};
 use proto::etcdserverpb as pb;
-use proto::methods::Method;
 use tokio::time::Instant;
 use transport::grpc::status::Status;
 use transport::http_client::Connection;
@@ -127,10 +125,7 @@ impl Target<'_> {
             self.record().metrics = Metrics(String::from_utf8_lossy(&page).into_owned());
         };
         let details = async {
-            if let Some(status) = self
-                .call_with_login::<pb::StatusResponse>(Method::Status, &pb::StatusRequest {})
-                .await
-            {
+            if let Some(status) = self.call_with_login(&pb::StatusRequest {}).await {
                 self.record().status = Some(status.clone());
                 join3(self.list_members(), self.overview(), self.read(&status)).await;
             }
@@ -140,10 +135,7 @@ impl Target<'_> {
 
     async fn list_members(&self) {
         if let Some(list) = self
-            .call_with_login::<pb::MemberListResponse>(
-                Method::MemberList,
-                &pb::MemberListRequest::default(),
-            )
+            .call_with_login(&pb::MemberListRequest::default())
             .await
         {
             self.discover(list.members.iter().map(Member::from).collect())
@@ -202,7 +194,7 @@ impl Target<'_> {
             count_only: true,
             ..Default::default()
         };
-        let read = match self.call::<()>(Method::Range, &request).await {
+        let read = match self.call(&request).await {
             Ok(_) => Some(Read::Served),
             // Permissions on keys are checked after the quorum has confirmed the read.
             Err(why) if is_denial(&why) => Some(Read::Served),
@@ -215,28 +207,18 @@ impl Target<'_> {
     }
 
     /// Logs in only if the server requires it. Records a failure.
-    async fn call_with_login<R: Message + Default>(
-        &self,
-        method: Method,
-        request: &impl Message,
-    ) -> Option<R> {
-        let mut response = self.call(method, request).await;
+    async fn call_with_login<Q: Request>(&self, request: &Q) -> Option<Q::Response> {
+        let mut response = self.call(request).await;
         if response.as_ref().is_err_and(is_denial)
             && let Credentials::User { name, password } = &self.round.prober.options.credentials
         {
             let (name, password) = (name.clone(), password.clone());
             self.record().failure = Failure::LoginTimeout;
-            response = match self
-                .call::<pb::AuthenticateResponse>(
-                    Method::Authenticate,
-                    &pb::AuthenticateRequest { name, password },
-                )
-                .await
-            {
+            response = match self.call(&pb::AuthenticateRequest { name, password }).await {
                 Ok(login) => {
                     self.record().failure = Failure::Timeout;
                     self.set_token(login.token);
-                    self.call(method, request).await
+                    self.call(request).await
                 }
                 Err(why) if why.message.starts_with(error::TIMEOUT.text) => return None,
                 Err(why) => Err(why),
@@ -254,11 +236,7 @@ impl Target<'_> {
     }
 
     /// Makes a single attempt, so that a refused connection is reported immediately.
-    async fn call<R: Message + Default>(
-        &self,
-        method: Method,
-        request: &impl Message,
-    ) -> Result<R, Status> {
+    async fn call<Q: Request>(&self, request: &Q) -> Result<Q::Response, Status> {
         let channel = Channel::new(Options {
             endpoints: vec![self.endpoint.clone()],
             credentials: self.token().map_or(Credentials::None, Credentials::Token),
@@ -266,7 +244,7 @@ impl Target<'_> {
         });
         let channel = channel.map_err(Status::internal)?;
         Ok(channel
-            .unary_once(method.info().path, request, None)
+            .unary_once(Q::METHOD.info().path, request, None)
             .await?)
     }
 
