@@ -26,7 +26,7 @@ pub struct Certificate<'a> {
     pub issuer: Name<'a>,
     pub subject: Name<'a>,
     /// Seconds since 1970.
-    pub(super) not_before: i64,
+    pub not_before: i64,
     pub not_after: i64,
     pub key: PublicKey<'a>,
     pub extensions: Extensions<'a>,

@@ -1,0 +1,370 @@
+//! The two CAs of a cluster, and the certificates that they sign.
+//!
+//! A rotation cross-signs each new CA with the old one, and every new certificate comes with that
+//! cross-certificate. Holders of either CA then accept each other, so members and clients may learn
+//! of the rotation in any order.
+
+use std::time::{Duration, SystemTime};
+
+use pki::x509::Certificate;
+use rcgen::{
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName,
+    DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose,
+    PKCS_ECDSA_P256_SHA256, PublicKeyData, RevokedCertParams, SignatureAlgorithm,
+};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+use serde::{Deserialize, Serialize};
+
+use crate::{DAY, Error, fingerprint, hex, random, secret, unhex};
+
+/// Version of the stored form; see `docs/formats/pki.md`.
+const FORMAT: u32 = 1;
+const CA_LIFETIME: u64 = 20 * 365 * DAY;
+/// Certificates are valid from this long ago, for machines whose clocks are behind.
+pub(crate) const BACKDATE: u64 = 3600;
+
+/// The CAs of a cluster, with their keys. It has no `Debug`, so that no key reaches a log.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Authority {
+    format: u32,
+    /// Random. A rotation keeps it.
+    pub id: String,
+    /// Grows at the start and at the end of a rotation.
+    generation: u64,
+    /// Signs only the certificates of the peer port.
+    pub peer: Ca,
+    /// Signs the certificates of clients, and of the client port.
+    pub client: Ca,
+}
+
+/// Members converge on the [`Authority`] with the greatest version.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Version(pub u64, pub String);
+
+/// One CA. Certificates and the key are PEM.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Ca {
+    /// Its common name, which has a random part.
+    pub name: String,
+    pub certificate: String,
+    key: String,
+    /// The same name and key, signed by the CA that this one has replaced.
+    cross: Option<String>,
+    /// The replaced CA, while it is still trusted.
+    previous: Option<String>,
+}
+
+/// What a certificate says. The issuer chooses all of it.
+#[derive(Clone, Copy, Debug)]
+pub struct Subject<'a> {
+    /// Empty for a certificate that names no user.
+    pub common_name: &'a str,
+    /// Empty for a certificate that cannot serve.
+    pub hosts: &'a [String],
+}
+
+/// The facts of a certificate in PEM.
+#[derive(Debug)]
+pub struct Issued {
+    pub common_name: String,
+    pub serial: String,
+    pub issuer: String,
+    pub not_before: u64,
+    pub not_after: u64,
+    /// Sorted.
+    pub(crate) hosts: Vec<String>,
+    key: Vec<u8>,
+}
+
+/// A private key: ECDSA on P-256, which every TLS library supports.
+pub struct Key(KeyPair);
+
+/// An uncompressed point on P-256.
+struct PublicKey(Vec<u8>);
+
+impl Authority {
+    /// Two new CAs.
+    pub fn new(now: u64) -> Result<Authority, Error> {
+        Ok(Authority {
+            format: FORMAT,
+            id: secret(),
+            generation: 1,
+            peer: Ca::new("peer", None, now)?,
+            client: Ca::new("client", None, now)?,
+        })
+    }
+
+    /// Checks one that was read from a file or from another member.
+    pub fn check(&self) -> Result<(), String> {
+        if self.format != FORMAT {
+            return Err(format!("format {} needs a later release", self.format));
+        }
+        for ca in [&self.peer, &self.client] {
+            let own = Issued::read(&ca.certificate).filter(|own| own.common_name == ca.name);
+            let pair = own.zip(Key::read(&ca.key));
+            let mut others = ca.cross.iter().chain(&ca.previous);
+            if !pair.is_some_and(|(own, key)| own.is_for(&key))
+                || others.any(|other| Issued::read(other).is_none())
+            {
+                return Err("a CA certificate is invalid or does not match its key".into());
+            }
+        }
+        Ok(())
+    }
+
+    pub fn version(&self) -> Version {
+        Version(self.generation, fingerprint(&self.peer.certificate))
+    }
+
+    /// Whether the replaced CAs are still trusted.
+    pub fn is_rotating(&self) -> bool {
+        self.peer.previous.is_some()
+    }
+
+    /// Replaces both CAs. The old ones stay trusted, and their keys are dropped.
+    pub fn rotated(&self, now: u64) -> Result<Authority, Error> {
+        assert!(!self.is_rotating(), "only one old CA can be trusted");
+        Ok(Authority {
+            generation: self.generation + 1,
+            peer: Ca::new("peer", Some(&self.peer), now)?,
+            client: Ca::new("client", Some(&self.client), now)?,
+            ..self.clone()
+        })
+    }
+
+    /// Stops trusting the replaced CAs.
+    pub fn finished(&self) -> Authority {
+        let mut next = self.clone();
+        next.generation += 1;
+        (next.peer.previous, next.client.previous) = (None, None);
+        next
+    }
+}
+
+impl Ca {
+    fn new(purpose: &str, replaced: Option<&Ca>, now: u64) -> Result<Ca, Error> {
+        let name = format!("Quorate {purpose} CA {}", &secret()[..16]);
+        let key = Key::generate()?;
+        let cross = replaced.map(|old| {
+            let mut params = ca_params(&name, now);
+            params.use_authority_key_identifier_extension = true;
+            params.signed_by(&key.0, &old.issuer()?)
+        });
+        Ok(Ca {
+            certificate: ca_params(&name, now).self_signed(&key.0)?.pem(),
+            cross: cross.transpose()?.map(|cross| cross.pem()),
+            previous: replaced.map(|old| old.certificate.clone()),
+            key: key.pem(),
+            name,
+        })
+    }
+
+    /// The certificates to trust.
+    pub fn trusted(&self) -> Vec<String> {
+        let all = std::iter::once(&self.certificate).chain(&self.previous);
+        all.cloned().collect()
+    }
+
+    /// Signs [`Key::public`]. Returns the chain in PEM.
+    pub fn issue(
+        &self,
+        subject: Subject<'_>,
+        public_key: &str,
+        now: u64,
+        lifetime: u64,
+    ) -> Result<String, Error> {
+        let key = PublicKey(unhex(public_key));
+        if key.0.len() != 65 || key.0[0] != 4 || hex(&key.0) != public_key {
+            return Err(rcgen::Error::CouldNotParseKeyPair.into());
+        }
+        let mut params = params(subject.common_name, now, lifetime);
+        params.subject_alt_names = CertificateParams::new(subject.hosts)?.subject_alt_names;
+        params.is_ca = IsCa::ExplicitNoCa;
+        params.use_authority_key_identifier_extension = true;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        // Also for servers: after a rollback, etcd's gateway is a client of its own member.
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        if !subject.hosts.is_empty() {
+            (params.extended_key_usages).push(ExtendedKeyUsagePurpose::ServerAuth);
+        }
+        let leaf = params.signed_by(&key, &self.issuer()?)?.pem();
+        Ok(leaf + self.cross.as_deref().unwrap_or_default())
+    }
+
+    /// A revocation list in DER, which every release of etcd reads.
+    pub(crate) fn revocation_list<'a>(
+        &self,
+        serials: impl Iterator<Item = &'a String>,
+        now: u64,
+    ) -> Result<Vec<u8>, Error> {
+        let entry = |serial: &String| RevokedCertParams {
+            serial_number: unhex(serial).into(),
+            revocation_time: time(now).into(),
+            reason_code: None,
+            invalidity_date: None,
+        };
+        let params = CertificateRevocationListParams {
+            this_update: time(now).into(),
+            next_update: time(now + CA_LIFETIME).into(),
+            crl_number: now.into(),
+            issuing_distribution_point: None,
+            revoked_certs: serials.map(entry).collect(),
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        Ok(params.signed_by(&self.issuer()?)?.der().to_vec())
+    }
+
+    fn issuer(&self) -> Result<Issuer<'static, KeyPair>, rcgen::Error> {
+        let key = KeyPair::from_pem(&self.key)?;
+        Ok(Issuer::new(ca_params(&self.name, 0), key))
+    }
+}
+
+fn ca_params(name: &str, now: u64) -> CertificateParams {
+    let mut params = params(name, now, CA_LIFETIME);
+    // A CA is not renewed, so it must outlast the correction of a clock that was ahead.
+    params.not_before = time(now.saturating_sub(365 * DAY)).into();
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    params
+}
+
+fn params(common_name: &str, now: u64, lifetime: u64) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.distinguished_name = DistinguishedName::new();
+    (params.distinguished_name).push(DnType::OrganizationName, "Quorate");
+    if !common_name.is_empty() {
+        (params.distinguished_name).push(DnType::CommonName, common_name);
+    }
+    params.not_before = time(now.saturating_sub(BACKDATE)).into();
+    params.not_after = time(now + lifetime.min(CA_LIFETIME)).into();
+    // Positive and without a leading zero, so that its encoding is these bytes.
+    let mut serial = random();
+    serial[0] = serial[0] & 0x3f | 0x40;
+    params.serial_number = Some(serial.to_vec().into());
+    params
+}
+
+fn time(seconds: u64) -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_secs(seconds)
+}
+
+impl Issued {
+    /// Reads the first certificate, without verifying it.
+    pub fn read(pem: &str) -> Option<Issued> {
+        let der = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
+        let parsed = Certificate::parse(&der).ok()?;
+        let names = &parsed.extensions.names;
+        let mut hosts: Vec<_> = names.hosts.iter().map(ToString::to_string).collect();
+        hosts.extend(names.addresses.iter().map(ToString::to_string));
+        hosts.sort();
+        Some(Issued {
+            serial: hex(parsed.serial),
+            not_before: parsed.not_before.try_into().ok()?,
+            not_after: parsed.not_after.try_into().ok()?,
+            key: parsed.key.der.to_vec(),
+            common_name: parsed.subject.common_name,
+            issuer: parsed.issuer.common_name,
+            hosts,
+        })
+    }
+
+    pub fn is_for(&self, key: &Key) -> bool {
+        self.key == key.0.subject_public_key_info()
+    }
+}
+
+impl Key {
+    pub fn generate() -> Result<Key, Error> {
+        Ok(Key(KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?))
+    }
+
+    /// Reads the first section of `pem`.
+    pub fn read(pem: &str) -> Option<Key> {
+        let key = KeyPair::from_pem(pem).ok()?;
+        (key.is_compatible(&PKCS_ECDSA_P256_SHA256)).then_some(Key(key))
+    }
+
+    pub fn pem(&self) -> String {
+        self.0.serialize_pem()
+    }
+
+    /// The public point, in hexadecimal.
+    pub fn public(&self) -> String {
+        hex(self.0.der_bytes())
+    }
+}
+
+impl PublicKeyData for PublicKey {
+    fn der_bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    fn algorithm(&self) -> &'static SignatureAlgorithm {
+        &PKCS_ECDSA_P256_SHA256
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pki::x509::{self, Options, Roots, Usage};
+    use rustls::pki_types::UnixTime;
+
+    use super::*;
+
+    const NOW: u64 = 1_800_000_000;
+
+    fn accepts(verifier: &Ca, issuer: &Ca, usage: Usage) -> bool {
+        let subject = Subject {
+            common_name: "shop",
+            hosts: &[],
+        };
+        let key = Key::generate().unwrap().public();
+        let chain = issuer.issue(subject, &key, NOW, 60).unwrap();
+        let chain: Vec<_> = CertificateDer::pem_slice_iter(chain.as_bytes())
+            .flatten()
+            .collect();
+        let chain: Vec<_> = chain
+            .iter()
+            .map(|der| Certificate::parse(der).unwrap())
+            .collect();
+        let mut roots = Roots::default();
+        for root in verifier.trusted() {
+            roots
+                .add(CertificateDer::from_pem_slice(root.as_bytes()).unwrap())
+                .unwrap();
+        }
+        let provider = rustls::crypto::aws_lc_rs::default_provider();
+        let options = Options {
+            roots: &roots,
+            usage,
+            now: UnixTime::since_unix_epoch(Duration::from_secs(NOW)),
+            algorithms: provider.signature_verification_algorithms.all,
+        };
+        x509::verify(&chain[0], &chain[1..], options).is_ok()
+    }
+
+    #[test]
+    fn neighbouring_stages_of_a_rotation_accept_each_other() {
+        let old = Authority::new(NOW).unwrap();
+        let (new, rival) = (old.rotated(NOW).unwrap(), old.rotated(NOW).unwrap());
+        let finished = new.finished();
+        for (a, b) in [(&old, &new), (&new, &rival), (&new, &finished)] {
+            assert!(accepts(&a.peer, &b.peer, Usage::Client));
+            assert!(accepts(&b.peer, &a.peer, Usage::Client));
+            assert_ne!(a.version(), b.version());
+            assert_eq!(b.check(), Ok(()));
+        }
+        assert!(!accepts(&finished.peer, &old.peer, Usage::Client));
+        assert!(old.version() < new.version() && rival.version() < finished.version());
+    }
+
+    #[test]
+    fn a_client_certificate_can_neither_serve_nor_pass_as_a_peer() {
+        let Authority { peer, client, .. } = Authority::new(NOW).unwrap();
+        assert!(accepts(&client, &client, Usage::Client));
+        assert!(!accepts(&client, &client, Usage::Server));
+        assert!(!accepts(&peer, &client, Usage::Client));
+    }
+}

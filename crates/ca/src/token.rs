@@ -1,0 +1,144 @@
+//! The text of a join token: Bech32m, so that it is one word and has a checksum.
+
+use std::fmt;
+
+use bech32::{Bech32m, Hrp};
+
+use crate::{hex, unhex};
+
+const PREFIX: &str = "quorate";
+const FORMAT: u8 = 1;
+/// Bech32m has at most 1,023 characters.
+const ADDRESS_BYTES_MAX: usize = 560;
+const ADDRESSES_MAX: usize = 3;
+
+/// Lets one machine join a cluster. It has no `Debug`, so that the secret reaches no log.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Token {
+    /// [`crate::fingerprint`] of the peer CA's certificate.
+    pub pin: String,
+    pub secret: String,
+    /// `host:port` of some members' peer ports.
+    pub addresses: Vec<String>,
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TokenError {
+    #[error(
+        "this is not a join token: a token begins with {PREFIX}1. `quorate token create` prints one"
+    )]
+    NotAToken,
+    #[error("the token is truncated or mistyped: its checksum is wrong. Copy it again")]
+    Checksum,
+    #[error("the token has an unknown format; install the release that the cluster runs")]
+    Format,
+}
+
+impl Token {
+    /// A token with a new secret, and with as many of the first addresses as fit.
+    pub fn new(pin: String, mut addresses: Vec<String>) -> Token {
+        addresses.truncate(ADDRESSES_MAX);
+        while addresses.join(",").len() > ADDRESS_BYTES_MAX {
+            addresses.pop();
+        }
+        Token {
+            pin,
+            secret: crate::secret(),
+            addresses,
+        }
+    }
+
+    /// Ignores what copying adds: line breaks, spaces, quotes, and the command before the token.
+    pub fn parse(text: &str) -> Result<Token, TokenError> {
+        let text = text
+            .replace(|c: char| !c.is_alphanumeric(), "")
+            .to_lowercase();
+        let start = text
+            .find(&format!("{PREFIX}1"))
+            .ok_or(TokenError::NotAToken)?;
+        let (_, bytes) = bech32::decode(&text[start..]).map_err(|_| TokenError::Checksum)?;
+        Token::from_bytes(&bytes).ok_or(TokenError::Format)
+    }
+
+    fn from_bytes(bytes: &[u8]) -> Option<Token> {
+        let (pin, rest) = bytes.strip_prefix(&[FORMAT])?.split_at_checked(32)?;
+        let (secret, addresses) = rest.split_at_checked(16)?;
+        let is_valid = addresses.iter().all(u8::is_ascii_graphic)
+            && (1..=ADDRESS_BYTES_MAX).contains(&addresses.len());
+        let addresses = str::from_utf8(addresses).ok().filter(|_| is_valid)?;
+        Some(Token {
+            pin: hex(pin),
+            secret: hex(secret),
+            addresses: addresses
+                .split(',')
+                .take(ADDRESSES_MAX)
+                .map(str::to_owned)
+                .collect(),
+        })
+    }
+}
+
+impl fmt::Display for Token {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let addresses = self.addresses.join(",").into_bytes();
+        let bytes = [
+            vec![FORMAT],
+            unhex(&self.pin),
+            unhex(&self.secret),
+            addresses,
+        ]
+        .concat();
+        bech32::encode_to_fmt::<Bech32m, _>(f, Hrp::parse_unchecked(PREFIX), &bytes)
+            .map_err(|_| fmt::Error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn token() -> Token {
+        Token {
+            pin: crate::fingerprint("ca"),
+            secret: "ab".repeat(16),
+            addresses: vec!["10.0.0.1:2380".into(), "[::1]:2380".into()],
+        }
+    }
+
+    #[test]
+    fn a_token_survives_copying_and_no_part_of_it_is_a_token() {
+        let text = token().to_string();
+        let (a, b) = text.split_at(70);
+        for copied in [
+            format!("\u{feff}{text}\r\n"),
+            format!("“{a}\n  {b}”"),
+            format!("{a}\\\n{b}"),
+            format!("sudo quorate join {text}"),
+            text.to_uppercase(),
+        ] {
+            assert!(Token::parse(&copied) == Ok(token()), "{copied}");
+        }
+        for end in 8..text.len() {
+            assert_eq!(Token::parse(&text[..end]).err(), Some(TokenError::Checksum));
+        }
+        assert_eq!(Token::parse(b).err(), Some(TokenError::NotAToken));
+    }
+
+    #[test]
+    fn the_longest_host_names_fit() {
+        let token = Token::new(token().pin, vec!["a".repeat(253) + ":65535"; 9]);
+        assert_eq!(Token::parse(&token.to_string()).unwrap().addresses.len(), 2);
+    }
+
+    #[test]
+    fn changed_tokens_are_read_or_rejected() {
+        let text = token().to_string();
+        let (_, bytes) = bech32::decode(&text).unwrap();
+        fuzz::target("join-token", &[text.as_bytes(), &bytes], |bytes| {
+            let parsed = Token::parse(&String::from_utf8_lossy(bytes)).ok();
+            if let Some(token) = parsed.or(Token::from_bytes(bytes)) {
+                assert!(Token::parse(&token.to_string()) == Ok(token));
+            }
+        });
+    }
+}
