@@ -247,9 +247,14 @@ impl Call {
             Ok(user) => user,
             Err(why) => return Either::Left(std::future::ready(Err(Error::from(why)))),
         };
-        let caller = user
+        let mut caller = user
             .as_ref()
             .map_or(User::NOBODY, |user| user.at(view.auth()));
+        // Each join token and issued certificate raises the auth revision. That must not fail the
+        // writes in flight of clients that have no token to refresh.
+        if self.member().settings().managed.is_some() && user.is_some() && self.token().is_none() {
+            caller.revision = u64::MAX;
+        }
         let applied = self.shard.propose(self, permit, caller, request);
         Either::Right(applied.map(|applied| {
             if let Ok(applied) = &applied {

@@ -62,6 +62,11 @@ struct Service(Rc<Shard>);
 
 impl Handler for Service {
     fn handle(self: Rc<Self>, head: Rc<Parts>, body: Incoming, caller: Rc<Caller>) -> Answering {
+        // The periodic check would leave a moment of full access after `auth disable`.
+        if self.0.member.settings().client_cert_optional && self.is_denied(&caller.remote) {
+            caller.disconnect();
+            return Box::pin(std::future::pending());
+        }
         let shard = self.0.clone();
         match (caller.protocols, transport::grpc::refusals::is_grpc(&head)) {
             (Protocols::Both | Protocols::Grpc, true) => {
@@ -81,6 +86,20 @@ impl Handler for Service {
 
     fn is_memory_tight(&self) -> bool {
         self.0.member.settings().memory.is_tight()
+    }
+
+    fn is_denied(&self, remote: &transport::listen::Remote) -> bool {
+        let (member, settings) = (&self.0.member, self.0.member.settings());
+        match (&settings.managed, &remote.certificate) {
+            (Some(managed), Some(names)) => managed.is_revoked(&names.serial),
+            (None, Some(_)) => false,
+            // Without authentication, nothing would ask this client for a password.
+            (_, None) => {
+                settings.client_cert_optional
+                    && remote.is_tls
+                    && !member.view.load().auth().is_enabled()
+            }
+        }
     }
 
     fn store_files(&self) -> usize {

@@ -148,6 +148,7 @@ pub trait Given {
     fn unsigned(&self, name: &str) -> u64;
     fn duration(&self, name: &str) -> Duration;
     fn list(&self, name: &str) -> Vec<&str>;
+    fn repeated(&self, name: &str) -> Vec<&str>;
     /// What [`rest`] has collected.
     fn args(&self) -> Vec<Vec<u8>>;
 }
@@ -171,6 +172,13 @@ impl Given for ArgMatches {
 
     fn duration(&self, name: &str) -> Duration {
         self.get_one(name).copied().unwrap_or_default()
+    }
+
+    fn repeated(&self, name: &str) -> Vec<&str> {
+        self.get_many(name)
+            .unwrap_or_default()
+            .map(String::as_str)
+            .collect()
     }
 
     fn list(&self, name: &str) -> Vec<&str> {

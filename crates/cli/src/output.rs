@@ -69,3 +69,23 @@ pub fn harmless(text: &str) -> String {
     };
     text.chars().map(escaped).collect()
 }
+
+/// Aligns the cells of a table. Returns its lines.
+pub fn columns<const N: usize>(rows: &[[String; N]]) -> Vec<String> {
+    // One long cell must not make all rows long.
+    let width = |column: usize| {
+        rows.iter()
+            .map(|row| row[column].chars().count())
+            .filter(|width| *width <= 48)
+            .max()
+    };
+    let widths: Vec<usize> = (0..N).map(|column| width(column).unwrap_or(0)).collect();
+    let lines = rows.iter().map(|row| {
+        let cells = row
+            .iter()
+            .zip(&widths)
+            .map(|(cell, width)| format!("{cell:width$}  "));
+        cells.collect::<String>().trim_end().to_owned()
+    });
+    lines.collect()
+}

@@ -29,8 +29,6 @@ pub use endpoint::{Connections, Endpoint, shuffle};
 pub use error::Error;
 pub use relay::{Relay, Relayed};
 pub use stream::{Sender, Stream};
-/// The address of `host:port`.
-pub use transport::dns::first_address;
 /// Certificates and rules for TLS.
 pub use transport::tls::ToolOptions as TlsOptions;
 /// URLs as etcd accepts them.

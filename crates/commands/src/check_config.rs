@@ -53,23 +53,23 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     }
     let unit = Unit::find();
     let options = unit.as_ref().map(Unit::options).unwrap_or_default();
-    let rehearse = |path: &str, config: &config::Config, report: &mut config::Report| {
-        rehearse(
+    let preflight = |path: &str, config: &config::Config, report: &mut config::Report| {
+        preflight(
             unit.as_ref().filter(|unit| unit.reads(path)),
             config,
             report,
         );
     };
-    let exit = config::check(file, &Env::of_this_process(), &options, &rehearse);
+    let exit = config::check(file, &Env::of_this_process(), &options, &preflight);
     exit.act();
     CommandError::exit_with(exit.code)
 }
 
 /// Runs the startup checks as the service's user.
-fn rehearse(unit: Option<&Unit>, config: &config::Config, report: &mut config::Report) {
+fn preflight(unit: Option<&Unit>, config: &config::Config, report: &mut config::Report) {
     if let Some(user) = unit.and_then(Unit::enter) {
         report.warn(format!("checked as {user}, the user of etcd.service"));
     }
     let directories = unit.map(Unit::directories).unwrap_or_default();
-    lifecycle::rehearse(config, &directories, report);
+    lifecycle::preflight(config, &directories, report);
 }

@@ -2,7 +2,6 @@
 
 use cli::flags::{self, Given as _};
 use cli::{CommandError, say};
-use ctl::session::Session;
 
 use crate::table::{Action, Connection, Invocation, Row};
 
@@ -14,10 +13,10 @@ Serves the web console for a Quorate or etcd cluster on 127.0.0.1 and prints a s
 This process holds the client certificate and the password, so the browser needs neither. It runs
 until it is interrupted.",
     flags: || {
-        vec![flags::number(
-            "port",
-            "port on 127.0.0.1 (default: any free port)",
-        )]
+        vec![
+            crate::admin::dir_flag(),
+            flags::number("port", "port on 127.0.0.1 (default: any free port)"),
+        ]
     },
     connection: Connection::Used(&[]),
     examples: &[
@@ -41,6 +40,6 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     let port = u16::try_from(given.number("port"));
     let port = port.map_err(|_| "--port must be a number from 0 to 65535".to_owned())?;
     let announce = |link: &str| say!("Open this link, which works once: {link}");
-    let Err(why) = console::standalone::run(Session::new(given)?.options, port, announce);
+    let Err(why) = console::standalone::run(crate::admin::session(given)?.options, port, announce);
     Err(why.into())
 }

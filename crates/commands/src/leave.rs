@@ -18,6 +18,7 @@ use crate::rejoin::local::Place;
 use crate::rejoin::plan::own_member;
 use crate::rejoin::steps::{self, Found, Peers, Reserved};
 use crate::rejoin::{connect_to, dialable, texts};
+use crate::setup;
 use crate::table::{Action, Invocation, Row, Syntax};
 
 /// Time for a removed member to exit by itself.
@@ -63,9 +64,19 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     cli::output::ignore_errors();
     let arguments = Arguments::new(call.given).map_err(|why| why.with_code(ROW.usage_status))?;
     let place = Place::of(call)?;
-    let remaining = remove(&arguments, &place)?;
+    let remaining = match setup::has_left(&place.config) {
+        true => None,
+        false => remove(&arguments, &place)?,
+    };
     retire(&place)?;
-    say!("This member has left. To add it again, run `quorate rejoin` before you start it.");
+    if let Some(dir) = place.config.managed_dir.clone() {
+        place.as_user(|| setup::retire(&ca::Dir(dir)))?;
+        say!(
+            "This member has left, and its keys are deleted. To add it again, run `quorate join` with a new token."
+        );
+    } else {
+        say!("This member has left. To add it again, run `quorate rejoin` before you start it.");
+    }
     remaining.inspect(|remaining| say!("{}", remaining.tolerance()));
     Ok(())
 }

@@ -5,8 +5,10 @@
 
 #![warn(unreachable_pub)]
 
+mod admin;
 mod agent;
 mod backup;
+mod cert;
 mod check_config;
 mod completion;
 mod console;
@@ -15,6 +17,8 @@ mod etcd_tools;
 mod gateway;
 mod grpc_proxy;
 mod help;
+mod init;
+mod join;
 mod leave;
 mod man;
 mod migrate;
@@ -24,11 +28,13 @@ mod rejoin;
 mod runtime;
 mod server;
 mod service;
+mod setup;
 mod signals;
 mod status;
 mod table;
 #[cfg(test)]
 mod tests;
+mod token;
 mod unit;
 mod verify;
 mod version;

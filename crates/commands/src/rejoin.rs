@@ -224,6 +224,9 @@ pub(crate) fn dialable(client_urls: &[String], peer_urls: &[String]) -> Vec<Stri
 
 /// The member's files for clients. The other members usually trust the same authority.
 fn own_tls(config: &Config) -> TlsOptions {
+    if let Some(root) = crate::admin::root_tls(config) {
+        return root;
+    }
     let own = config.client_tls.clone();
     let is_asked = own.client_cert_auth || own.trusted_ca_file.is_some();
     let pair = own.client_cert_file.zip(own.client_key_file);
@@ -358,9 +361,13 @@ impl Work<'_> {
         let listing = stopped.and(promoted)?;
         let start = place.how_to_start();
         if listing.member(id).is_some_and(|member| member.is_learner) {
+            let promote = match place.config.managed_dir {
+                Some(_) => "That also promotes it.",
+                None => "Then run this command again to promote it.",
+            };
             say!(
                 "Member {id:x} has caught up, and is stopped. It is still a learner: as a voter it \
-                 would be needed for the quorum.\n{start} Then run this command again to promote it."
+                 would be needed for the quorum.\n{start} {promote}"
             );
             return Ok(EXIT_LEARNER);
         }

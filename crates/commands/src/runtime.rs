@@ -9,5 +9,12 @@ pub(crate) fn with_log(
     let log = logging::Logger::open(&logging::LogConfig::default());
     log.map_err(|why| format!("cannot open the log: {why}"))?
         .install();
+    block_on(work)
+}
+
+/// Runs `work` on this thread.
+pub(crate) fn block_on<T>(
+    work: impl Future<Output = Result<T, CommandError>>,
+) -> Result<T, CommandError> {
     transport::runtime()?.block_on(work)
 }

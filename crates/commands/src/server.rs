@@ -67,7 +67,11 @@ pub(crate) fn run(args: &[String], allocator: Allocator) -> ExitCode {
 }
 
 /// Opens the log, logs the notes about the configuration, and runs the member or the v2 proxy.
-fn serve(allocator: Allocator, config: config::Config, notes: &[config::Note]) -> ExitCode {
+pub(crate) fn serve(
+    allocator: Allocator,
+    config: config::Config,
+    notes: &[config::Note],
+) -> ExitCode {
     if let Err(why) = image_user::resume(&config) {
         eprintln!("{why}");
         return ExitCode::FAILURE;

@@ -141,23 +141,7 @@ fn table(listing: &Listing) -> String {
             .map(|text| harmless(text))
         }));
     }
-    // One long cell must not make all rows long.
-    let width = |column: usize| {
-        rows.iter()
-            .map(|row| row[column].chars().count())
-            .filter(|width| *width <= 48)
-            .max()
-    };
-    let widths: Vec<usize> = (0..rows[0].len())
-        .map(|column| width(column).unwrap_or(0))
-        .collect();
-    let lines = rows.iter().map(|row| {
-        let cells = row
-            .iter()
-            .zip(&widths)
-            .map(|(cell, width)| format!("{cell:width$}  "));
-        cells.collect::<String>().trim_end().to_owned()
-    });
+    let lines = cli::output::columns(&rows).into_iter();
     let left_out = listing.left_out.iter().map(|left_out| {
         format!(
             "ignored: {}: {}",

@@ -10,7 +10,6 @@ use std::time::{Duration, UNIX_EPOCH};
 use cli::flags::{self, Given as _};
 use cli::{CommandError, say, show};
 use ctl::Format;
-use ctl::session::Session;
 use health::{Health, shell_quote};
 
 use crate::table::{Action, Connection, Invocation, Row};
@@ -31,10 +30,10 @@ Shows the members, leader, lag, failure tolerance, size, memory, alarms, backups
 expiry of a Quorate or etcd cluster, and a remedy for each problem. One endpoint is enough. It
 works without a quorum. Unless --command-timeout is set, it finishes within 3 seconds.",
     flags: || {
-        vec![flags::switch(
-            "watch",
-            "repeat every 2 seconds until interrupted",
-        )]
+        vec![
+            crate::admin::dir_flag(),
+            flags::switch("watch", "repeat every 2 seconds until interrupted"),
+        ]
     },
     connection: Connection::Used(&["write-out"]),
     examples: &[
@@ -68,7 +67,7 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
 }
 
 fn report(call: &Invocation<'_>) -> Result<Health, CommandError> {
-    let session = Session::new(call.given)?;
+    let session = crate::admin::session(call.given)?;
     if matches!(session.format(), Format::Fields | Format::Protobuf) {
         return Err("--write-out must be simple, table or json"
             .to_owned()
@@ -89,9 +88,7 @@ fn report(call: &Invocation<'_>) -> Result<Health, CommandError> {
         let mut diagnosis = health::diagnose(&probes, now.as_secs() as i64);
         let findings = diagnosis.state.assessment.findings.iter_mut();
         for command in findings.flat_map(|finding| &mut finding.commands) {
-            if command.starts_with("etcdctl ") {
-                *command = format!("quorate {command}{}", connection_flags(call));
-            }
+            *command = for_this_cluster(command, call);
         }
         let text = render::text(&diagnosis, has_color);
         match session.format() {
@@ -106,6 +103,39 @@ fn report(call: &Invocation<'_>) -> Result<Health, CommandError> {
             return Ok(diagnosis.state.assessment.health);
         }
         std::thread::sleep(WATCH_INTERVAL);
+    }
+}
+
+/// Completes a suggested command, so that it reaches the same cluster.
+fn for_this_cluster(command: &str, call: &Invocation<'_>) -> String {
+    let dir = call
+        .given
+        .get_one::<String>("dir")
+        .map(|dir| shell_quote(dir));
+    let (is_etcdctl, is_cert) = (
+        command.starts_with("etcdctl "),
+        command.starts_with("quorate cert "),
+    );
+    match dir {
+        Some(dir) if is_etcdctl => {
+            format!("QUORATE_ETCDCTL_CONF={dir}/etcdctl.conf quorate {command}")
+        }
+        Some(dir) if is_cert => format!("{command} --dir {dir}"),
+        // These run for another member, whose directory is not known here.
+        Some(_) if command == "systemctl stop etcd" => "kill <its process>".to_owned(),
+        Some(_) if command.starts_with("systemctl ") => {
+            "quorate join --dir <its directory>".to_owned()
+        }
+        Some(_)
+            if ["quorate recover", "quorate rejoin"]
+                .iter()
+                .any(|name| command.starts_with(name)) =>
+        {
+            format!("{command} --dir <its directory>")
+        }
+        None if is_etcdctl => format!("quorate {command}{}", connection_flags(call)),
+        None if is_cert => format!("{command}{}", connection_flags(call)),
+        _ => command.to_owned(),
     }
 }
 

@@ -11,6 +11,12 @@ use crate::Allocator;
 /// The commands by task, in the order of `quorate help`.
 #[rustfmt::skip]
 pub(crate) const GROUPS: &[(&str, &[Row])] = &[
+    ("Set up", &[
+        crate::init::ROW,
+        crate::join::ROW,
+        crate::token::ROW,
+        crate::cert::ROW,
+    ]),
     ("Cluster", &[
         crate::server::ROW,
         crate::check_config::ROW,

@@ -96,6 +96,12 @@ impl Unit {
         state.any(|state| !["inactive", "failed"].contains(&state))
     }
 
+    /// Whether the service has exited with an error, even if systemd will restart it.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.words("SubState")
+            .any(|state| ["failed", "auto-restart"].contains(&state))
+    }
+
     fn words(&self, setting: &'static str) -> impl Iterator<Item = &str> {
         let values = self
             .0
@@ -103,4 +109,18 @@ impl Unit {
             .filter_map(move |line| line.strip_prefix(setting)?.strip_prefix('='));
         values.flat_map(str::split_whitespace)
     }
+}
+
+/// Runs `systemctl ARGS etcd.service`.
+pub(crate) fn systemctl(args: &[&str]) -> Result<(), String> {
+    let why = match std::process::Command::new("systemctl")
+        .args(args)
+        .arg("etcd.service")
+        .output()
+    {
+        Ok(done) if done.status.success() => return Ok(()),
+        Ok(done) => String::from_utf8_lossy(&done.stderr).trim().to_owned(),
+        Err(why) => why.to_string(),
+    };
+    Err(format!("`systemctl {} etcd` failed: {why}", args.join(" ")))
 }

@@ -25,18 +25,18 @@ pub struct Service {
 /// The variable in which Debian's service has flags.
 const FLAGS: &str = "DAEMON_ARGS";
 
-/// Runs the command. `rehearse` gets the file's name and its configuration, if that is valid, and
+/// Runs the command. `preflight` gets the file's name and its configuration, if that is valid, and
 /// adds what a start would meet.
 pub fn check(
     file: Option<&str>,
     process: &Env<'_>,
     unit: &Service,
-    rehearse: &dyn Fn(&str, &Config, &mut Report),
+    preflight: &dyn Fn(&str, &Config, &mut Report),
 ) -> Exit {
     let path = file.unwrap_or_else(|| usual_file(process, unit));
     let mut report = Report::default();
     match read_file(path, process, unit, &mut report) {
-        Ok(Some(config)) => rehearse(path, &config, &mut report),
+        Ok(Some(config)) => preflight(path, &config, &mut report),
         Ok(None) => {}
         Err(exit) => return exit,
     }

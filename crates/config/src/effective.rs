@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use state::version::Version;
+use transport::tls::Anonymous;
 use transport::tls::{Options as Tls, TlsVersion};
 use transport::url::Url;
 
@@ -84,6 +85,9 @@ pub struct Config {
     pub tls_versions: (Option<TlsVersion>, Option<TlsVersion>),
     /// Validity of generated certificates in years.
     pub self_signed_years: u64,
+    /// Has the cluster's CAs, if the member issues its own certificates.
+    pub managed_dir: Option<PathBuf>,
+    pub managed_cert_lifetime: Duration,
     /// Accepted origins of CORS. `*`: all.
     pub cors: Vec<String>,
     /// Host names accepted in plain HTTP requests. `*`: all.
@@ -410,6 +414,8 @@ impl Config {
             peer_tls: peer_tls(&given),
             cipher_suites: given.list("cipher-suites"),
             tls_versions: checked.tls_versions,
+            managed_dir: path(&given, "managed-dir"),
+            managed_cert_lifetime: duration(&given, "managed-cert-lifetime"),
             self_signed_years: given.uint("self-signed-cert-validity").max(1),
             cors: given.list("cors"),
             host_whitelist: given.list("host-whitelist"),
@@ -703,10 +709,16 @@ fn client_tls(given: &Given) -> Tls {
         allowed_cns: given.list("client-cert-allowed-cn"),
         allowed_hostnames: given.list("client-cert-allowed-hostname"),
         skip_client_san_verification: false,
+        is_managed: path(given, "managed-dir").is_some(),
+        anonymous: match given.flag("client-cert-optional") {
+            true => Anonymous::Anybody,
+            false => Anonymous::Nobody,
+        },
     }
 }
 
 fn peer_tls(given: &Given) -> Tls {
+    let is_managed = path(given, "managed-dir").is_some();
     Tls {
         cert_file: path(given, "peer-cert-file"),
         key_file: path(given, "peer-key-file"),
@@ -720,7 +732,14 @@ fn peer_tls(given: &Given) -> Tls {
         auto_tls: given.flag("peer-auto-tls"),
         allowed_cns: given.list("peer-cert-allowed-cn"),
         allowed_hostnames: given.list("peer-cert-allowed-hostname"),
-        skip_client_san_verification: given.flag("peer-skip-client-san-verification"),
+        // A managed certificate is bound to a member id instead of an address.
+        skip_client_san_verification: is_managed || given.flag("peer-skip-client-san-verification"),
+        is_managed,
+        anonymous: if is_managed {
+            Anonymous::Joining
+        } else {
+            Anonymous::Nobody
+        },
     }
 }
 

@@ -52,6 +52,7 @@ pub use help::{VERSION_ETCD, current_options, option_sections, version};
 pub use hints::command_of_a_client;
 pub use logging::{Level, Note};
 pub use shell_file::{Assignment, assignments};
+pub use tls::MANAGED_CERT_LIFETIMES;
 pub use yaml::read_documents;
 
 use std::io;

@@ -5,6 +5,9 @@ use transport::url::Url;
 
 use super::Config;
 
+/// Valid values of `--managed-cert-lifetime`, in seconds.
+pub const MANAGED_CERT_LIFETIMES: std::ops::RangeInclusive<u64> = 10..=3650 * 24 * 3600;
+
 impl Config {
     /// TLS setup of one role. If no client URL uses TLS, no file is read for clients, as in etcd.
     pub fn tls(&self, role: Role) -> Setup {

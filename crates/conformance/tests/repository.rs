@@ -20,6 +20,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("proto", &[]),
     ("protojson", &["go", "proto"]),
     ("pki", &["go"]),
+    ("ca", &["pki"]),
     ("health", &["proto"]),
     ("storage", &["proto"]),
     ("state", &["go", "proto", "storage"]),
@@ -90,6 +91,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "commands",
         &[
+            "ca",
             "health",
             "pki",
             "archive",
@@ -123,6 +125,7 @@ const ARROWS: &[(&str, &[&str])] = &[
 ];
 
 const MEMBER: &[&str] = &[
+    "ca",
     "health",
     "contain",
     "go",
@@ -140,6 +143,7 @@ const MEMBER: &[&str] = &[
     "transport",
 ];
 const API: &[&str] = &[
+    "ca",
     "protojson",
     "contain",
     "go",
@@ -155,6 +159,7 @@ const API: &[&str] = &[
     "transport",
 ];
 const LIFECYCLE: &[&str] = &[
+    "ca",
     "go",
     "api",
     "archive",
@@ -199,7 +204,7 @@ const STOREYS: &[&[&str]] = &[
     &["member"],
     &["backups"],
     &[
-        "audit", "auth", "marks", "memory", "programs", "stages", "traces",
+        "audit", "auth", "managed", "marks", "memory", "programs", "stages", "traces",
     ],
     &["peer::client", "peer::dial", "peer::queues"],
     &[

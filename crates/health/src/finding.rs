@@ -65,6 +65,8 @@ templates! {
     SlowNetwork => "Round trips from {0} to its peers take {1} ms on average.",
     CertificateExpired => "A certificate of {0} has expired.",
     CertificateExpiring => "A certificate of {0} expires within {1} day(s).",
+    ClientCertificateExpired => "The client certificate of {0} has expired.",
+    ClientCertificateExpiring => "The client certificate of {0} expires within {1} day(s).",
     BackupsDisabled => "Backups are disabled.",
     BackupsInconsistent => "The members have different backup settings.",
     BackupsFailing => "Backups are failing on {0}: {1}",
@@ -119,6 +121,8 @@ templates! {
     TuneTimeouts => "Check the network, or raise --heartbeat-interval and --election-timeout.",
     RenewCertificate => "Replace the certificate files. The member reloads them without a \
         restart.",
+    CheckRenewal => "Automatic renewal is failing. Check the member's log, disk and clock.",
+    RenewClientCertificate => "Renew it and deploy the new files, or revoke it if it is unused.",
     ConfigureBackups => "Set the same ETCD_BACKUP_URL on every member: see docs/backup.md.",
     CheckRepository => "Check that the member can write to the backup repository. Uploads resume \
         automatically.",

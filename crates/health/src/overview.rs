@@ -140,6 +140,12 @@ pub struct Report {
     pub backups: Option<Option<Backups>>,
     /// Unix time at which the first of the member's certificates expires.
     pub certificates_end: Option<i64>,
+    /// In seconds, if the member renews its certificates itself.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub certificate_lifetime: Option<u64>,
+    /// User and expiry of the issued client certificates that expire first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub client_certificates: Vec<(String, i64)>,
 }
 
 fn present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Option<Backups>>, D::Error> {

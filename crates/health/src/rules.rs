@@ -90,6 +90,7 @@ pub fn assess(mut overview: Overview, now: i64) -> Assessed {
         rules.certificates(member, report, now);
         rules.backups(member, report);
     }
+    rules.client_certificates(now);
     rules.configuration();
     Assessed {
         assessment: rules.result,
@@ -322,7 +323,39 @@ impl<'a> Rules<'a> {
             ..=CERTIFICATE_DAYS_MIN => CertificateExpiring,
             _ => return,
         };
-        self.add((Warning, kind, RenewCertificate), Some(member), &[&days]);
+        let remedy = match report.certificate_lifetime {
+            // Renewal is due at half of the lifetime.
+            Some(lifetime) if end > now && end.abs_diff(now) > lifetime / 4 => return,
+            Some(_) => CheckRenewal,
+            None => RenewCertificate,
+        };
+        self.add((Warning, kind, remedy), Some(member), &[&days]);
+    }
+
+    fn client_certificates(&mut self, now: i64) {
+        let newest = self
+            .reports()
+            .max_by_key(|report| (report.certificate_lifetime.is_some(), report.applied));
+        for (name, end) in newest.iter().flat_map(|report| &report.client_certificates) {
+            let days = end.abs_diff(now).div_ceil(86_400);
+            let kind = match days {
+                _ if *end <= now => ClientCertificateExpired,
+                ..=CERTIFICATE_DAYS_MIN => ClientCertificateExpiring,
+                _ => continue,
+            };
+            let (remedy, commands) = match self.has_quorum() {
+                true => (
+                    RenewClientCertificate,
+                    vec![format!("quorate cert renew {}", shell_quote(name))],
+                ),
+                false => (RestoreQuorumFirst, Vec::new()),
+            };
+            let finding = Finding::new((Warning, kind, remedy), None, &[name, &days]);
+            self.result.add(Finding {
+                commands,
+                ..finding
+            });
+        }
     }
 
     fn backups(&mut self, member: &Member, report: &Report) {

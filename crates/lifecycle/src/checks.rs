@@ -19,6 +19,7 @@ pub(super) struct Checked {
     pub services: Option<services::Settings>,
     pub backups: Option<member::backups::Settings>,
     pub traces: Option<Traces>,
+    pub managed: Option<std::sync::Arc<member::managed::Managed>>,
 }
 
 pub(super) struct Failure {
@@ -46,6 +47,14 @@ pub(super) const CHECKS: &[Check] = &[
     },
     |config, checked| {
         checked.services = by_name::settings(config)?;
+        Ok(())
+    },
+    |config, checked| {
+        checked.managed = super::managed::open(config)?;
+        if checked.managed.is_some() {
+            // Root logs in with its certificate. A user without a password could never get one.
+            checked.root_password.get_or_insert_with(ca::secret);
+        }
         Ok(())
     },
     |config, checked| {

@@ -20,6 +20,7 @@ mod dry_run_disk;
 mod leadership;
 mod lines;
 mod listeners;
+mod managed;
 mod neighbours;
 mod preflight;
 mod presence;
@@ -34,7 +35,8 @@ mod takeover;
 pub use certificates::load as load_certificates;
 pub use control::Control;
 pub use dry_run_disk::DryRunDisk;
-pub use preflight::rehearse;
+pub use managed::tool_tls;
+pub use preflight::preflight;
 pub use running::{End, Remains, Running};
 pub use start::{StartError, start};
 

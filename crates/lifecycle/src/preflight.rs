@@ -2,7 +2,7 @@
 //! certificates, the data directory and the ports could be opened.
 //!
 //! It changes nothing on disk and connects to no member. It may run beside the member whose
-//! configuration it checks. Start with [`rehearse`].
+//! configuration it checks. Start with [`preflight`].
 
 use std::io;
 use std::os::unix::fs::FileTypeExt as _;
@@ -28,7 +28,7 @@ use super::{certificates, is_proxy, takeover};
 
 /// Reports the problems that a member, or a v2 proxy, would have when starting on this machine.
 /// The service manager creates `directories` before the start.
-pub fn rehearse(config: &Config, directories: &[PathBuf], report: &mut Report) {
+pub fn preflight(config: &Config, directories: &[PathBuf], report: &mut Report) {
     let mut preflight = Preflight {
         config,
         disk: Arc::new(DryRunDisk::new(directories)),

@@ -78,6 +78,9 @@ impl Admission {
         if self.is_compared {
             comparison::before_serving(member).await;
         }
+        if let Some(managed) = &member.settings().managed {
+            managed.learn_revocations(&member.view.load());
+        }
         if let Some(password) = &self.root_password {
             root_password::enable_authentication(member, password).await;
         }

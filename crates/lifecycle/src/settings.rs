@@ -134,7 +134,12 @@ pub(super) fn auto_compaction(config: &Config) -> AutoCompaction {
     }
 }
 
-pub(super) fn settings(config: &Config, tokens: TokenKind, memory: Arc<Memory>) -> Settings {
+pub(super) fn settings(
+    config: &Config,
+    tokens: TokenKind,
+    memory: Arc<Memory>,
+    managed: Option<Arc<member::managed::Managed>>,
+) -> Settings {
     let token_bytes = memory.share(32, auth::Options::default().token_bytes);
     Settings {
         memory,
@@ -163,6 +168,8 @@ pub(super) fn settings(config: &Config, tokens: TokenKind, memory: Arc<Memory>) 
             client_cert_auth: config.client_tls.client_cert_auth,
             token_bytes,
         },
+        managed,
+        client_cert_optional: config.client_tls.anonymous == transport::tls::Anonymous::Anybody,
         member_dir: config.data_dir.join("member"),
         command_line: config.command_line.clone(),
     }

@@ -38,7 +38,7 @@ use super::listeners::Sockets;
 use super::running::{Admission, Data, End, Running};
 use super::settings::{settings, transport_options, watch_limits};
 use super::startup::{Opened, Starter};
-use super::{Control, takeover};
+use super::{Control, managed, takeover};
 
 /// Reasons for giving up a start. The texts are for the operator.
 #[derive(Debug, thiserror::Error)]
@@ -100,6 +100,7 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
         sockets.name_ports(&mut config);
     }
     log_start(&config);
+    managed::bind(checked.managed.as_deref(), || managed::stored_id(&config));
     let tls = sockets.secure(&config, files).map_err(StartError::Config)?;
     let disk = disk(&config);
     let dialer = dial::to_members(&config, tls.members.clone());
@@ -120,6 +121,7 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
         control: &control,
     })?;
 
+    managed::bind(checked.managed.as_deref(), || Some(beginning.identity));
     let cores = std::thread::available_parallelism()
         .map_or(1, usize::from)
         .min(64);
@@ -138,7 +140,7 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
             txn_ops_max: config.limits.txn_ops_max,
             quota_bytes: config.quota_bytes,
         },
-        settings: settings(&config, tokens, memory.clone()),
+        settings: settings(&config, tokens, memory.clone(), checked.managed),
         view: booted.apply.published().view,
         core: inboxes.core(),
         peer_client,
@@ -321,6 +323,7 @@ fn spawn_tasks(
         false => 0,
     };
     runtime.spawn(monitor::run(member.clone()));
+    runtime.spawn(member::cluster::managed::run(member.clone()));
     runtime.spawn(corruption::run(member.clone(), checks));
     runtime.spawn(bootstrap::answer_prior_membership(member.clone(), remotes));
     runtime.spawn(member::overview::record_samples(member.clone()));

@@ -18,6 +18,7 @@ pub mod cluster;
 pub mod defragment;
 mod error;
 mod events;
+pub mod managed;
 mod marks;
 mod member;
 pub mod memory;

@@ -105,6 +105,10 @@ pub struct Settings {
     pub feature_gates: FeatureGates,
     /// Passwords and tokens.
     pub auth: auth::Options,
+    /// `None`: the operator provides the certificates.
+    pub managed: Option<Arc<crate::managed::Managed>>,
+    /// Whether a password may stand in for a client certificate.
+    pub client_cert_optional: bool,
     /// Directory of this member's data, for the log.
     pub member_dir: PathBuf,
     /// The whole configuration, for `/debug/vars`.
@@ -135,6 +139,8 @@ impl Default for Settings {
             nospace_heals: true,
             feature_gates: FeatureGates::default(),
             auth: auth::Options::default(),
+            managed: None,
+            client_cert_optional: false,
             member_dir: PathBuf::new(),
             command_line: Vec::new(),
         }

@@ -45,6 +45,7 @@ pub fn report(member: &Member) -> Report {
     let mean = |now: (u64, f64), before: (u64, f64)| {
         (now.0 > before.0).then(|| (now.1 - before.1) / (now.0 - before.0) as f64)
     };
+    let managed = member.settings().managed.as_ref();
     let sides = member.tls.each().into_iter().filter(|side| side.is_used());
     Report {
         program: concat!("Quorate ", env!("CARGO_PKG_VERSION")).to_owned(),
@@ -65,6 +66,10 @@ pub fn report(member: &Member) -> Report {
         damaged_files: member.metrics.damaged_files.get(),
         repaired_files: member.metrics.repaired_files.get(),
         backups: Some(member.backups.as_ref().map(|backups| backups.report())),
+        certificate_lifetime: managed.map(|managed| managed.lifetime),
+        client_certificates: managed
+            .map(|managed| managed.first_to_expire(&view))
+            .unwrap_or_default(),
         certificates_end: sides.flat_map(|side| side.ends()).map(|(_, end)| end).min(),
     }
 }

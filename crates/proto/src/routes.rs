@@ -81,6 +81,8 @@ table! {
     // Those of etcd 3.3 and 3.2.
     GatewayBeta     Prefix("/v3beta/")             [OfMethod]                         [OfMethod],
     GatewayAlpha    Prefix("/v3alpha/")            [OfMethod]                         [OfMethod],
+    // Its records have a fixed limit, `ca::registry::RECORDS_MAX`.
+    Pki             Exact("/quorate/pki")          []                                 [],
     Metrics         Exact("/metrics")              []                                 [Members],
     Health          Exact("/health")               []                                 [],
     Livez           Below("/livez")                []                                 [],

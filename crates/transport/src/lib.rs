@@ -104,6 +104,11 @@ pub trait Handler: 'static {
         false
     }
 
+    /// Whether a client that has passed the handshake must lose its connection.
+    fn is_denied(&self, _remote: &Remote) -> bool {
+        false
+    }
+
     /// Number of files that the store keeps open. Connections get the rest.
     fn store_files(&self) -> usize {
         0
@@ -279,6 +284,9 @@ async fn serve<H: Handler>(
     let Ok(Some((mut opening, remote))) = opened else {
         return;
     };
+    if handler.is_denied(&remote) {
+        return;
+    }
     let caller = Rc::new(Caller::new(connection.protocols, remote));
     let serving: Pin<Box<dyn Future<Output = _>>> = match opening.protocol() {
         Some(Protocol::Http1) => Box::pin(http1::serve(

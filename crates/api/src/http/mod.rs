@@ -9,6 +9,7 @@ mod console;
 mod debug;
 mod health;
 mod metrics;
+mod pki;
 mod process;
 mod routes;
 mod v2;

@@ -114,7 +114,7 @@ pub(crate) fn begin_http(
 }
 
 /// Adds the user who makes the call, if a token or a certificate names one.
-fn push_user(line: &mut Line, call: &Call) {
+pub(crate) fn push_user(line: &mut Line, call: &Call) {
     if call.token().is_none() && call.caller.remote.certificate.is_none() {
         return;
     }

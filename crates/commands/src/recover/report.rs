@@ -217,5 +217,8 @@ pub(super) fn next_steps(place: &Place, former: &[Member], uses_dir: bool) {
         () if !place.has_service() => say!("Add that member's flags or configuration file."),
         () => {}
     }
-    say!("Start each member when its command says so. The first one needs the command twice.");
+    say!("Start each member when its command says so.");
+    if config.managed_dir.is_none() {
+        say!("The first one needs the command twice.");
+    }
 }

@@ -4,7 +4,6 @@
 //! that the service can start with them. The main thread stays root, for the client's certificates.
 
 use std::os::unix::fs::DirBuilderExt as _;
-use std::process::Command;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 
@@ -120,16 +119,7 @@ impl Place {
         if !self.has_service() {
             return Ok(false);
         }
-        let why = match Command::new("systemctl")
-            .args(args)
-            .arg("etcd.service")
-            .output()
-        {
-            Ok(done) if done.status.success() => return Ok(true),
-            Ok(done) => String::from_utf8_lossy(&done.stderr).trim().to_owned(),
-            Err(why) => why.to_string(),
-        };
-        Err(format!("`systemctl {} etcd` failed: {why}", args.join(" ")))
+        crate::unit::systemctl(args).map(|()| true)
     }
 
     pub(crate) fn is_service_active(&self) -> bool {
@@ -138,6 +128,10 @@ impl Place {
 
     /// The sentence that says how to go on.
     pub(crate) fn how_to_start(&self) -> String {
+        if let Some(dir) = &self.config.managed_dir {
+            let flag = crate::setup::dir_argument(dir, self.has_service());
+            return format!("Start it with `quorate join{flag}`, which needs no token now.");
+        }
         match (&self.unit, &self.user) {
             (Some(_), _) => "Start it as usual: systemctl start etcd.".to_owned(),
             (None, Some(user)) => format!("Start it as usual, as the user {}.", user.name),
@@ -154,9 +148,7 @@ impl Place {
         &self,
         step: impl FnOnce() -> Result<T, String> + Send,
     ) -> Result<T, String> {
-        let user = self.user.as_ref();
-        let done = std::thread::scope(|scope| scope.spawn(|| with_user(user, step)).join());
-        done.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        as_user(self.user.as_ref(), step)
     }
 
     /// Starts the learner `id`. From now on a signal stops it in good order.
@@ -206,7 +198,7 @@ impl Learner<'_> {
 }
 
 /// Makes the directories that systemd would make before a start, if they were lost with the data.
-fn make_directories(unit: &Unit, user: Option<&User>) -> Result<(), String> {
+pub(crate) fn make_directories(unit: &Unit, user: Option<&User>) -> Result<(), String> {
     let Some(user) = user else { return Ok(()) };
     for dir in unit.directories().iter().filter(|dir| !dir.exists()) {
         let owner = (Some(user.uid.as_raw()), Some(user.gid.as_raw()));
@@ -216,6 +208,15 @@ fn make_directories(unit: &Unit, user: Option<&User>) -> Result<(), String> {
         made.map_err(|why| format!("cannot create {}: {why}", dir.display()))?;
     }
     Ok(())
+}
+
+/// Takes one step on a thread of `user`.
+pub(crate) fn as_user<T: Send>(
+    user: Option<&User>,
+    step: impl FnOnce() -> Result<T, String> + Send,
+) -> Result<T, String> {
+    let done = std::thread::scope(|scope| scope.spawn(|| with_user(user, step)).join());
+    done.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 /// Gives this thread the user for good, and takes the step.

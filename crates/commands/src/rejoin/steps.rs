@@ -22,7 +22,7 @@ use storage::etcd;
 use storage::fault::FaultKind;
 use storage::wal::Identity;
 use storage::wal::Wal;
-use transport::tls::{Role, Setup};
+use transport::tls::Setup;
 
 /// Time limit for the answer of one member.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -81,7 +81,7 @@ pub(crate) fn obstacles(config: &Config) -> Vec<String> {
     config.data_dir = empty(&config.data_dir);
     config.wal_dir = config.wal_dir.as_deref().map(empty);
     let mut report = Report::default();
-    lifecycle::rehearse(&config, &[], &mut report);
+    lifecycle::preflight(&config, &[], &mut report);
     report.into_mistakes()
 }
 
@@ -181,7 +181,7 @@ impl Peers {
     /// # Errors
     /// The certificates for other members can't be loaded.
     pub(crate) fn new(config: &Config) -> Result<Peers, String> {
-        let members = config.tls(Role::Members);
+        let members = lifecycle::tool_tls(config)?;
         let (tls, _) = lifecycle::load_certificates(config, &Setup::default(), &members)?;
         Ok(Peers(dial::to_members(config, tls.members.clone())))
     }

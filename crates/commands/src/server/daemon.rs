@@ -51,7 +51,10 @@ fn run_once(config: &Config, signals: &Signals) -> Option<ExitCode> {
     signals.serving();
     let end = running.serve(None, || {
         service_manager::tell_ready();
-        greet(config);
+        // `quorate init` and `quorate join` print their own summary.
+        if config.managed_dir.is_none() {
+            greet(config);
+        }
     });
     if matches!(end, End::Requested) {
         tracing::info!(signal = name(), "received signal; shutting down");

@@ -2,10 +2,16 @@
 
 use super::Row;
 use super::Status::Works;
-use crate::value::Kind::{Bool, List, Origins, Strings, Text, Uint};
+use crate::value::Kind::{Bool, Duration, List, Origins, Strings, Text, Uint};
 
 #[rustfmt::skip]
 pub(super) const SECURITY: &[Row] = &[
+    Row::new("managed-dir", Text, "", "", Works,
+        "Directory that `quorate init` or `quorate join` has set up. The member renews the certificates in it, and enables authentication at every start."),
+    Row::new("managed-cert-lifetime", Duration, "2160h0m0s", "", Works,
+        "Validity of the certificates in --managed-dir, from 10s to 87600h. They are renewed after half of it."),
+    Row::new("client-cert-optional", Bool, "false", "", Works,
+        "While authentication is enabled, also accept TLS clients without a certificate. They log in with a password."),
     Row::new("cert-file", Text, "", "234567", Works,
         "TLS certificate file for the client URLs.").yaml("client-transport-security.cert-file"),
     Row::new("key-file", Text, "", "234567", Works,

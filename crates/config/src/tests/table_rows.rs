@@ -66,6 +66,9 @@ const OURS: &[&str] = &[
     "services-password",
     "root-password",
     "root-password-file",
+    "managed-dir",
+    "managed-cert-lifetime",
+    "client-cert-optional",
 ];
 
 #[test]

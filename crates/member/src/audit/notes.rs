@@ -41,6 +41,7 @@ pub enum Api {
     Rpc(Method),
     V2,
     Debug,
+    Pki,
 }
 
 impl Api {
@@ -50,6 +51,7 @@ impl Api {
             Api::Rpc(method) => method.info().path,
             Api::V2 => "v2",
             Api::Debug => "debug",
+            Api::Pki => "pki",
         }
     }
 }

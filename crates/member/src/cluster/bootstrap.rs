@@ -27,7 +27,7 @@ use storage::disk::Disk;
 use storage::wal::{Identity, Wal};
 use transport::url::Url;
 
-use super::discover;
+use super::{addresses, discover};
 use crate::Member as Running;
 use crate::peer::client::{PeerClient, RemoteCluster, Versions};
 
@@ -204,8 +204,13 @@ async fn joining(config: &Config, peer_client: &PeerClient) -> Result<Bootstrapp
                 .get_key_value(&founder.name)
         })
         .collect();
-    let member_id =
-        assign_ids(&cluster.members, &local, &config.name, &resolve).map_err(|why| {
+    // `quorate join` has written the list, and other members may have come or gone since.
+    let is_own =
+        |listed: &&Member| config.managed_dir.is_some() && addresses::is_advertised(config, listed);
+    let own = cluster.members.iter().find(is_own).map(|own| Ok(own.id));
+    let member_id = own
+        .unwrap_or_else(|| assign_ids(&cluster.members, &local, &config.name, &resolve))
+        .map_err(|why| {
             format!(
                 "error validating peerURLs {}: {why}",
                 show_cluster(&cluster)

@@ -61,6 +61,22 @@ pub async fn add(
     Ok((added, all))
 }
 
+/// Adds a learner that has a join token. It has just reached every voter, so the strict check would
+/// only make it wait for the connections to age.
+pub(crate) async fn add_joining(
+    member: &Member,
+    learner: &ClusterMember,
+) -> Result<Vec<ClusterMember>, ChangeError> {
+    let context = learner_to_json(learner, member.settings().learners_max);
+    let change = ConfChange {
+        id: Some(member.ids.next()),
+        r#type: Some(ConfChangeType::ConfChangeAddLearnerNode as i32),
+        node_id: Some(learner.id),
+        context: Some(context.into()),
+    };
+    propose(member, change).await
+}
+
 /// Removes a member. Its id can't be used again.
 pub async fn remove(member: &Arc<Member>, id: u64) -> Result<Vec<ClusterMember>, ChangeError> {
     change(member, ConfChangeType::ConfChangeRemoveNode, id, Vec::new()).await
@@ -192,6 +208,10 @@ async fn change(
             );
         })?;
     }
+    propose(member, change).await
+}
+
+async fn propose(member: &Member, change: ConfChange) -> Result<Vec<ClusterMember>, ChangeError> {
     let begun = Instant::now();
     match member.ask(Request::ChangeMembers { change }).await {
         Ok(Reply::Applied(applied)) => match applied.outcome {

@@ -8,5 +8,6 @@ pub mod comparison;
 pub mod corruption;
 mod discover;
 pub mod forward;
+pub mod managed;
 pub mod monitor;
 pub mod root_password;

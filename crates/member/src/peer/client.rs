@@ -215,6 +215,25 @@ impl PeerClient {
         read_json(&self.first(urls, request, timeout).await?)
     }
 
+    /// `GET /members/authority/<generation>/<fingerprint>` of a member: its CAs, if they are newer.
+    pub(crate) async fn authority(
+        &self,
+        urls: &[String],
+        me: Identity,
+        own: &ca::Version,
+        timeout: Duration,
+    ) -> Result<ca::protocol::Exchange, RequestError> {
+        // Without TLS, anybody could respond with CAs of their own.
+        let urls: Vec<_> = urls
+            .iter()
+            .filter(|url| url.starts_with("https://"))
+            .cloned()
+            .collect();
+        let head = Request::get(format!("/members/authority/{}/{}", own.0, own.1));
+        let (request, _proof) = self.as_member(me, head);
+        read_json(&self.first(&urls, request, timeout).await?)
+    }
+
     /// `GET /downgrade/enabled` of a member.
     pub async fn downgrade_enabled(
         &self,

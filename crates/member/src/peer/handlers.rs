@@ -22,6 +22,7 @@ use super::response::{Rejection, allow, not_found, refuse, with_type};
 use crate::Member;
 use crate::cluster::changes;
 use crate::cluster::forward;
+use crate::cluster::managed::rotation;
 use crate::reads;
 
 /// Largest body of a request, in bytes. Source: upstream `maxLeaseHTTPRequestSize`.
@@ -93,10 +94,18 @@ pub(crate) async fn answer_member(
     allow(method, Method::GET)?;
     match name {
         "report" => report(member, rest),
+        "authority" => authority(member, rest).ok_or_else(not_found),
         "digest" => digest(member, rest).await,
         "history" => coverage(member, caller, rest).await,
         _ => Err(not_found()),
     }
+}
+
+fn authority(member: &Member, version: &str) -> Option<PeerResponse> {
+    let (generation, fingerprint) = version.split_once('/')?;
+    let theirs = ca::Version(generation.parse().ok()?, fingerprint.to_owned());
+    let exchange = rotation::respond(member.settings().managed.as_ref()?, &theirs);
+    serde_json::to_vec(&exchange).ok().map(json)
 }
 
 fn report(member: &Member, id: &str) -> Outcome {
@@ -196,7 +205,8 @@ async fn promote(member: &Arc<Member>, id: &str, token: Option<&HeaderValue>) ->
 /// certificates.
 fn may_promote(member: &Member, token: Option<&HeaderValue>) -> Result<(), &'static RpcError> {
     let view = member.view.load();
-    if !view.auth().is_enabled() {
+    // With managed certificates the sender is a member, which has checked its client.
+    if !view.auth().is_enabled() || member.settings().managed.is_some() {
         return Ok(());
     }
     let token = token.map(HeaderValue::as_bytes);

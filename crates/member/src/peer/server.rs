@@ -35,6 +35,8 @@ use super::repair::serve as repair;
 use super::response::{Rejection, TEXT, refuse, with_type};
 use crate::Member;
 
+mod binding;
+mod joining;
 mod starting;
 
 /// Time limit per peer URL for a member to confirm its request.
@@ -51,6 +53,7 @@ const HANDSHAKES_MAX: usize = 256;
 pub struct Ports {
     pub(super) runtime: tokio::runtime::Runtime,
     pub(super) listeners: Vec<(Listener, Url)>,
+    is_managed: bool,
 }
 
 impl Ports {
@@ -68,7 +71,11 @@ impl Ports {
             let listener = runtime.block_on(Listener::bind(url, options))?;
             listeners.push((listener, url.clone()));
         }
-        Ok(Ports { runtime, listeners })
+        Ok(Ports {
+            runtime,
+            listeners,
+            is_managed: config.managed_dir.is_some(),
+        })
     }
 
     /// The listeners, in the order of the configured URLs.
@@ -96,6 +103,7 @@ struct Port {
     raft: rafthttp::Handlers,
     write_timeout: Duration,
     connections: Semaphore,
+    joining: joining::Joining,
 }
 
 /// Accepts connections for ever.
@@ -112,6 +120,7 @@ pub(crate) async fn accept_for_ever(
         raft,
         write_timeout,
         connections: Semaphore::new(CONNECTIONS_MAX),
+        joining: joining::Joining::new(),
     });
     loop {
         match listener.accept().await {
@@ -131,8 +140,17 @@ impl Port {
     async fn serve(&self, accepted: Accepted) {
         // Count established connections only: the TLS listener itself limits pending handshakes.
         // Errors are already logged.
-        let Ok(Some((stream, _))) = Box::pin(accepted.open()).await else {
+        let Ok(Some((stream, remote))) = Box::pin(accepted.open()).await else {
             return;
+        };
+        let certified = match (&self.member.settings().managed, &remote.certificate) {
+            (None, _) => None,
+            (Some(_), Some(names)) => {
+                Some(ca::Binding::parse(&names.common_name).unwrap_or_default())
+            }
+            (Some(managed), None) => {
+                return Box::pin(self.joining.serve(&self.member, managed, stream, &remote)).await;
+            }
         };
         let Ok(_open) = self.connections.try_acquire() else {
             return;
@@ -144,7 +162,7 @@ impl Port {
         }
         let io = TokioIo::new(Timed::new(stream, None, self.write_timeout));
         let service = service_fn(|request| async {
-            let answer = self.answer_unless_refused(request).await;
+            let answer = self.answer_unless_refused(request, certified).await;
             Ok::<_, Infallible>(answer)
         });
         // Errors are logged elsewhere: by the stream on this connection, or
@@ -157,7 +175,11 @@ impl Port {
     }
 
     /// Web pages can reach this port, too. Members use any host name, so only pages are checked.
-    async fn answer_unless_refused(&self, request: Request<Incoming>) -> Response<Body> {
+    async fn answer_unless_refused(
+        &self,
+        request: Request<Incoming>,
+        certified: Option<ca::Binding>,
+    ) -> Response<Body> {
         let settings = self.member.settings();
         let lists = Lists {
             hosts: &settings.host_whitelist,
@@ -169,7 +191,7 @@ impl Port {
         };
         let answer = match access.as_ref().and_then(|access| access.refusal(false)) {
             Some(refusal) => Err(refuse(refusal.status, refusal.body.trim_end())),
-            None => self.answer(request).await,
+            None => self.answer(request, certified).await,
         };
         let mut answer = answer.unwrap_or_else(|rejection| rejection.map(Body::from));
         let headers = answer.headers_mut();
@@ -181,10 +203,21 @@ impl Port {
         answer
     }
 
-    async fn answer(&self, request: Request<Incoming>) -> Result<Response<Body>, Rejection> {
+    /// `certified` is the member in the caller's managed certificate.
+    async fn answer(
+        &self,
+        request: Request<Incoming>,
+        certified: Option<ca::Binding>,
+    ) -> Result<Response<Body>, Rejection> {
+        if let Some(certified) = certified {
+            binding::check(&self.member, &request, certified)?;
+        }
         let path = request.uri().path();
         if path == "/raft" || path.starts_with("/raft/") {
-            return self.raft.answer(request).await;
+            return self
+                .raft
+                .answer(request, certified.map(|own| own.member_id))
+                .await;
         }
         if path.starts_with(proof::PATH) {
             return confirm(&self.member.peer_client, path).map(|answer| answer.map(Body::from));

@@ -65,7 +65,9 @@ impl Peers {
         snapshots: SnapshotReceiver,
         ports: Ports,
     ) -> io::Result<Peers> {
-        let Ports { runtime, listeners } = ports;
+        let Ports {
+            runtime, listeners, ..
+        } = ports;
         let (stop, stopped) = oneshot::channel();
         let thread = std::thread::Builder::new()
             .name("peers".into())

@@ -104,7 +104,9 @@ impl Store {
         users.map(|(name, _)| text(name)).collect()
     }
 
-    pub(crate) fn role(&self, name: &str) -> Option<&authpb::Role> {
+    /// The role of this name.
+    #[must_use]
+    pub fn role(&self, name: &str) -> Option<&authpb::Role> {
         self.roles.get(name.as_bytes()).map(|role| &role.record)
     }
 

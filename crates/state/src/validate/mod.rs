@@ -13,8 +13,7 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::request_op::Request;
 
-use crate::mvcc::read::{Keys, has_filters};
-use crate::mvcc::tree::End;
+use crate::mvcc::read::has_filters;
 
 /// Default limit on the number of operations in a transaction.
 pub const TXN_OPS_MAX: usize = 128;
@@ -218,12 +217,6 @@ fn nested_changes<'a>(all: &mut Changes<'a>, nested: &'a pb::TxnRequest) -> Chec
     all.deletions.extend(success.deletions);
     all.deletions.extend(failure.deletions);
     Ok(())
-}
-
-/// Whether the range is empty because of its bounds, regardless of the existing keys.
-#[must_use]
-pub fn is_empty_range(key: &[u8], range_end: &[u8]) -> bool {
-    matches!(Keys::new(key, range_end), Keys::Range(from, End::Key(end)) if end <= from)
 }
 
 #[cfg(test)]

@@ -16,8 +16,9 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, timeout_at};
-use tokio_rustls::{TlsAcceptor, TlsStream};
+use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor, TlsStream};
 
+use super::JOIN_PROTOCOL;
 use super::hosts::Names;
 use super::identity::TlsIdentity;
 use super::limiter::{Bounds, HandshakeLimiter, PendingHandshake};
@@ -148,7 +149,16 @@ impl Acceptor {
         let loaded = self.side.fresh().await;
         let config = loaded.server.clone();
         let config = config.expect("an acceptor is made for a side with a certificate");
-        let accept = TlsAcceptor::from(config).accept(socket);
+        let accept = match loaded.joining.clone() {
+            None => TlsAcceptor::from(config).accept(socket),
+            Some(joining) => {
+                let begun = Box::pin(LazyConfigAcceptor::new(Default::default(), socket)).await;
+                let begun = begun.map_err(|why| go_errors::of_io(&why))?;
+                let is_joining = (begun.client_hello().alpn())
+                    .is_some_and(|offered| offered.eq([JOIN_PROTOCOL]));
+                begun.into_stream(if is_joining { joining } else { config })
+            }
+        };
         let (stream, refusal) = with_refusal(accept.into_fallible()).await;
         let stream = stream.map_err(|(why, socket)| {
             *failed = Some(socket);

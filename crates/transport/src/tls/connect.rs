@@ -18,13 +18,13 @@ use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsConnector, TlsStream};
 
-use super::Role;
-use super::files::{Files, Kind};
+use super::files::{Contents, Files, Kind};
 use super::hosts::Names;
 use super::identity::TlsIdentity;
 use super::loaded::{Loaded, Terms};
 use super::suites::Offer;
 use super::verify::with_refusal;
+use super::{Anonymous, JOIN_PROTOCOL, Role};
 use crate::url::Url;
 
 /// Time for a handshake. Source: upstream `NewTransport`, `TLSHandshakeTimeout`.
@@ -98,21 +98,53 @@ impl Connector {
     /// # Errors
     /// A file cannot be read or does not hold what it should.
     pub fn for_tool(options: &ToolOptions) -> Result<Self, String> {
+        Connector::fixed(options, &options.files().read()?)
+    }
+
+    /// For [`JOIN_PROTOCOL`]. Without a `trusted` CA in PEM, it accepts any server.
+    ///
+    /// # Errors
+    /// `trusted` is not a certificate.
+    pub fn for_joining(trusted: Option<&str>) -> Result<Self, String> {
+        let options = ToolOptions {
+            skips_verification: trusted.is_none(),
+            protocols: vec![JOIN_PROTOCOL.to_vec()],
+            ..ToolOptions::default()
+        };
+        let trusted = trusted.map(|pem| (Kind::Authorities, pem.as_bytes()));
+        Connector::fixed(&options, &Contents::of(trusted.as_slice()))
+    }
+
+    fn fixed(options: &ToolOptions, contents: &Contents) -> Result<Self, String> {
         let terms = Terms {
             role: Role::Clients,
             offer: Offer::new(&[], (None, None))?,
             demands_certificate: false,
+            anonymous: Anonymous::Nobody,
             common_names: Vec::new(),
             hosts: Vec::new(),
             is_self_signed: options.skips_verification,
             is_http1_only: false,
         };
-        let loaded = Loaded::new(&terms, &options.files().read()?)?;
+        let loaded = Loaded::new(&terms, contents)?;
         let mut config = ClientConfig::clone(&loaded.client);
         config.alpn_protocols = options.protocols.clone();
         Ok(Connector {
             settings: Settings::Fixed(Arc::new(config)),
         })
+    }
+
+    fn unless_denied<S>(&self, stream: TlsStream<S>) -> io::Result<TlsStream<S>> {
+        if let Settings::Member(identity) = &self.settings
+            && let Some([leaf, ..]) = stream.get_ref().1.peer_certificates()
+            && Names::of(leaf)
+                .is_some_and(|names| identity.denied.load().contains(&names.common_name))
+        {
+            return Err(io::Error::other(
+                "the server has the certificate of a removed member",
+            ));
+        }
+        Ok(stream)
     }
 
     /// Does the TLS handshake on a new connection to `url`, which must be an `https` or `unixs`
@@ -144,7 +176,7 @@ impl Connector {
             }
         };
         match tokio::time::timeout(TIMEOUT, secure).await {
-            Ok(secured) => secured.map(TlsStream::from),
+            Ok(secured) => self.unless_denied(secured?.into()),
             Err(_) => Err(io::Error::new(
                 io::ErrorKind::TimedOut,
                 "net/http: TLS handshake timeout",

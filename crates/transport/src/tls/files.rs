@@ -178,7 +178,7 @@ impl Contents {
         ))
     }
 
-    #[cfg(test)]
+    /// Content that is in no file.
     pub fn of(files: &[(Kind, &[u8])]) -> Self {
         let file = |(kind, bytes): &(Kind, &[u8])| (*kind, PathBuf::from("/f"), bytes.to_vec());
         Contents {

@@ -17,6 +17,8 @@ pub struct Names {
     /// DNS names. The first label may be `*`.
     pub hosts: Vec<String>,
     pub addresses: Vec<IpAddr>,
+    /// The serial number, in hexadecimal.
+    pub serial: String,
 }
 
 impl From<&Certificate<'_>> for Names {
@@ -26,6 +28,11 @@ impl From<&Certificate<'_>> for Names {
             common_name: certificate.subject.common_name.clone(),
             hosts: names.hosts.iter().map(|host| (*host).to_owned()).collect(),
             addresses: names.addresses.clone(),
+            serial: certificate
+                .serial
+                .iter()
+                .map(|byte| format!("{byte:02x}"))
+                .collect(),
         }
     }
 }
@@ -187,6 +194,7 @@ mod tests {
     fn names(hosts: &[&str], addresses: &[&str]) -> Names {
         Names {
             common_name: "ignored.example.com".into(),
+            serial: String::new(),
             hosts: hosts.iter().map(|host| (*host).to_owned()).collect(),
             addresses: addresses
                 .iter()

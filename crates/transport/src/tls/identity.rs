@@ -63,12 +63,15 @@ pub struct TlsIdentity {
     terms: Terms,
     files: Files,
     skips_addresses: bool,
+    is_managed: bool,
     current: ArcSwap<Loaded>,
     /// Metadata of the files when they were last read.
     stamps: ArcSwap<Stamps>,
     /// Result of the last reading. Locked while files are read, by threads that may block.
     reloading: Mutex<Read>,
     rejected: Mutex<Rejected>,
+    /// See [`TlsIdentity::deny`].
+    pub(super) denied: ArcSwap<Vec<String>>,
     pub counts: Counts,
 }
 
@@ -114,6 +117,7 @@ impl TlsIdentity {
             role,
             offer: Offer::new(&setup.cipher_suites, setup.versions)?,
             demands_certificate: tls.client_cert_auth || tls.trusted_ca_file.is_some(),
+            anonymous: tls.anonymous,
             common_names: tls.allowed_cns.clone(),
             hosts: tls.allowed_hostnames.clone(),
             is_self_signed,
@@ -127,6 +131,7 @@ impl TlsIdentity {
         }
         Ok(Arc::new(TlsIdentity {
             terms,
+            is_managed: tls.is_managed,
             skips_addresses: tls.skip_client_san_verification,
             current: ArcSwap::from_pointee(loaded),
             stamps: ArcSwap::from_pointee(stamps),
@@ -136,6 +141,7 @@ impl TlsIdentity {
             }),
             files,
             rejected: Mutex::default(),
+            denied: ArcSwap::default(),
             counts: Counts::default(),
         }))
     }
@@ -193,6 +199,11 @@ impl TlsIdentity {
         let theirs = theirs.authorities.iter().flatten();
         let mut theirs = theirs.filter_map(|authority| Certificate::parse(authority).ok());
         theirs.any(|ca| keys.contains(&ca.key.der) || x509::verify(&ca, &[], options()).is_ok())
+    }
+
+    /// Connects to no server whose certificate has one of these common names.
+    pub fn deny(&self, common_names: Vec<String>) {
+        self.denied.store(common_names.into());
     }
 
     pub(super) fn skips_addresses(&self) -> bool {
@@ -304,6 +315,7 @@ impl TlsIdentity {
         for (kind, end) in &self.current.load().ends {
             let soon = match kind {
                 Kind::Revoked => LIST_ENDS_SOON_S,
+                Kind::Certificate if self.is_managed => 0,
                 _ => ENDS_SOON_S,
             };
             if end - now > soon || reported.iter().any(|(k, e, _)| (k, e) == (kind, end)) {

@@ -10,10 +10,10 @@ use rustls::server::{NoServerSessionStorage, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ServerConfig, SignatureScheme};
 
-use super::Role;
 use super::files::{Contents, Kind, Pair};
 use super::suites::Offer;
 use super::verify::{ClientVerifier, Revoked, Rules, ServerVerifier, Trust, of_this_system};
+use super::{Anonymous, JOIN_PROTOCOL, Role};
 use pki::x509::{Certificate, Roots};
 
 /// Settings that do not change while the member runs.
@@ -23,6 +23,7 @@ pub struct Terms {
     pub offer: Offer,
     /// Whether a client must present a certificate.
     pub demands_certificate: bool,
+    pub anonymous: Anonymous,
     pub common_names: Vec<String>,
     pub hosts: Vec<String>,
     /// Whether the certificate was generated. Then those of the other members were too, and there
@@ -36,6 +37,8 @@ pub struct Terms {
 pub struct Loaded {
     /// Settings for incoming connections. `None` if there is no certificate to serve with.
     pub server: Option<Arc<ServerConfig>>,
+    /// The same for [`Anonymous::Joining`].
+    pub joining: Option<Arc<ServerConfig>>,
     /// Settings for outgoing connections.
     pub client: Arc<ClientConfig>,
     /// Expiry times in seconds since 1970. If a file has several certificates, the earliest.
@@ -82,6 +85,10 @@ impl Loaded {
             revoked,
         });
         let roots = authorities.clone().map(roots).transpose()?;
+        let joining = own
+            .as_ref()
+            .filter(|_| terms.anonymous == Anonymous::Joining);
+        let joining = joining.map(|own| for_joining(terms, own)).transpose()?;
         let server = match &own {
             Some(own) => Some(server(terms, own, &roots, &rules)?),
             None => None,
@@ -89,6 +96,7 @@ impl Loaded {
         let client = client(terms, as_client.or(own), roots, rules)?;
         Ok(Loaded {
             server,
+            joining,
             client,
             ends,
             authorities,
@@ -121,6 +129,7 @@ fn server(
                 None => Arc::new(of_this_system()?),
             },
             rules: rules.clone(),
+            is_mandatory: terms.anonymous != Anonymous::Anybody,
             provider: provider.clone(),
         };
         builder.with_client_cert_verifier(Arc::new(verifier))
@@ -137,6 +146,16 @@ fn server(
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     Ok(Arc::new(config))
+}
+
+fn for_joining(terms: &Terms, own: &Arc<CertifiedKey>) -> Result<Arc<ServerConfig>, String> {
+    let terms = Terms {
+        demands_certificate: false,
+        ..terms.clone()
+    };
+    let mut config = server(&terms, own, &None, &Arc::default())?;
+    Arc::make_mut(&mut config).alpn_protocols = vec![JOIN_PROTOCOL.to_vec()];
+    Ok(config)
 }
 
 fn client(

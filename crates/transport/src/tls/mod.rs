@@ -39,7 +39,7 @@ pub use connect::{Connector, ToolOptions};
 pub use hosts::Names;
 pub use identity::{Counts, TlsIdentity};
 pub use limiter::PendingHandshake;
-pub use options::{Generated, Options, Setup, TlsVersion};
+pub use options::{Anonymous, Generated, JOIN_PROTOCOL, Options, Setup, TlsVersion};
 pub use suites::{CIPHER_SUITES, not_offered};
 
 /// The other end of the connections of a [`TlsIdentity`].

@@ -55,7 +55,23 @@ pub struct Options {
     pub allowed_hostnames: Vec<String>,
     /// Whether to skip the comparison of client addresses with certificates.
     pub skip_client_san_verification: bool,
+    pub anonymous: Anonymous,
+    /// Whether the certificate is renewed automatically, so that its expiry needs no advance warning.
+    pub is_managed: bool,
 }
+
+/// Who may connect without a certificate, where certificates are verified.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Anonymous {
+    #[default]
+    Nobody,
+    /// Callers that offer the ALPN protocol [`JOIN_PROTOCOL`].
+    Joining,
+    Anybody,
+}
+
+/// HTTP/1.1 for a machine that has no certificate yet.
+pub const JOIN_PROTOCOL: &[u8] = b"quorate-join/1";
 
 /// A TLS version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -498,6 +498,7 @@ fn damaged_files_are_refused_and_never_a_panic() {
         role: Role::Members,
         offer: Offer::new(&[], (None, None)).expect("all"),
         demands_certificate: true,
+        anonymous: Anonymous::Nobody,
         common_names: vec!["a".into()],
         hosts: Vec::new(),
         is_self_signed: false,

@@ -173,15 +173,21 @@ pub fn of_this_system() -> Result<Roots, String> {
     Ok(roots)
 }
 
-/// Verifies the certificates of clients, and of members that connect to us. Each must send one.
+/// Verifies the certificates of clients, and of members that connect to us.
 #[derive(Debug)]
 pub struct ClientVerifier {
     pub roots: Arc<Roots>,
+    /// Whether each must send one.
+    pub is_mandatory: bool,
     pub rules: Arc<Rules>,
     pub provider: Arc<CryptoProvider>,
 }
 
 impl ClientCertVerifier for ClientVerifier {
+    fn client_auth_mandatory(&self) -> bool {
+        self.is_mandatory
+    }
+
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.roots.subjects()
     }

@@ -8,6 +8,11 @@ fn panics(lines: &mut Lines, now: &Now) {
     let (member, metrics) = (now.member, now.metrics);
     let boundaries = [
         member.backups.as_ref().map(|backups| backups.boundary()),
+        member
+            .settings()
+            .managed
+            .as_ref()
+            .map(|managed| &managed.boundary),
         Some(&metrics.console),
         Some(&metrics.services),
         member.traces.as_ref().map(|traces| traces.boundary()),

@@ -49,7 +49,7 @@ pub(crate) async fn answer(exchange: Exchange<'_>) -> Response<Body> {
     else {
         return super::not_found();
     };
-    if let Some(refusal) = refuse_certificate(shard, caller) {
+    if let Some(refusal) = refuse_certificate(shard, caller, request) {
         return refusal;
     }
     let headers = request.headers();
@@ -78,7 +78,18 @@ pub(super) async fn call(exchange: Exchange<'_>, path: &str) -> Response<Body> {
 }
 
 /// Refuses a client that may expect to be the user whom its certificate names.
-fn refuse_certificate(shard: &Shard, caller: &Caller) -> Option<Response<Body>> {
+///
+/// A managed certificate does name the user, except in a browser, which sends it for any page.
+fn refuse_certificate(
+    shard: &Shard,
+    caller: &Caller,
+    request: &http::Request<()>,
+) -> Option<Response<Body>> {
+    if shard.member.settings().managed.is_some()
+        && !transport::origins::sender(request, true).may_be_page()
+    {
+        return None;
+    }
     let certificate = caller.remote.certificate.as_ref()?;
     let is_expected =
         !certificate.common_name.is_empty() && shard.member.view.load().auth().is_enabled();

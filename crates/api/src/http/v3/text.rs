@@ -63,7 +63,7 @@ pub(crate) async fn answer(exchange: Exchange<'_>) -> Response<Body> {
         &client.caller,
         &exchange.path[PREFIX.len()..],
     );
-    if let Some(refusal) = super::refuse_certificate(shard, caller) {
+    if let Some(refusal) = super::refuse_certificate(shard, caller, request) {
         return refusal;
     }
     let query = Query::of(request);

@@ -18,16 +18,11 @@ await() {
 fn the_tutorial_survives_a_failover_and_undoes_a_deletion() {
     let quorate = need!(SUITE, programs::quorate());
     let machine = need!(SUITE, Machine::one());
-    let has_openssl = machine
-        .run("openssl version | grep '^OpenSSL [3-9]'")
-        .status
-        .success();
-    need!(SUITE, has_openssl.then_some(()).ok_or("no OpenSSL 3"));
     machine.bring(&quorate.path, "/usr/bin/quorate");
 
     let [
-        certificates,
-        start,
+        init,
+        join,
         status,
         write,
         kill,
@@ -41,9 +36,13 @@ fn the_tutorial_survives_a_failover_and_undoes_a_deletion() {
     let uploaded = |revision| is_backed_up("file://$PWD/backup", revision);
     // The condition to wait for, the block, and a part of its output.
     let steps = [
-        ("true", certificates, ""),
-        ("true", start, ""),
-        ("quorate status", status, "leader"),
+        ("true", init, ""),
+        ("grep done m1/setup.json", join, ""),
+        (
+            "grep done m2/setup.json && grep done m3/setup.json && quorate status",
+            status,
+            "leader",
+        ),
         ("true", write, "OK\n/app/color\nblue\n"),
         (&uploaded(2), kill, ""),
         (
@@ -73,5 +72,6 @@ fn the_tutorial_survives_a_failover_and_undoes_a_deletion() {
     for ((_, block, expected), output) in steps.iter().zip(outputs) {
         assert!(output.contains(expected), "{block}\n{output}");
     }
+    assert!(output.contains("tolerates 1 failure"), "{output}");
     machine.insist("! grep -sx quorate /proc/*/comm && test ! -e /quorate-tutorial");
 }

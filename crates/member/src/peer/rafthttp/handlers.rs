@@ -108,6 +108,7 @@ impl Handlers {
     pub(crate) async fn answer(
         &self,
         request: Request<Incoming>,
+        certified: Option<u64>,
     ) -> Result<Response<Body>, Rejection> {
         if request.uri().path() == "/raft/probing" {
             return Ok(with_type(TEXT, probe::answer()).map(Body::from));
@@ -120,15 +121,19 @@ impl Handlers {
         }
         gate.pass().await;
         match request.uri().path() {
-            "/raft" => self.message(request).await,
-            "/raft/snapshot" => self.snapshot(request).await,
+            "/raft" => self.message(request, certified).await,
+            "/raft/snapshot" => self.snapshot(request, certified).await,
             path if path.starts_with("/raft/stream/") => self.stream(&request),
             _ => Err(not_found()),
         }
     }
 
     /// Handles `POST /raft`: one message.
-    async fn message(&self, request: Request<Incoming>) -> Result<Response<Body>, Rejection> {
+    async fn message(
+        &self,
+        request: Request<Incoming>,
+        certified: Option<u64>,
+    ) -> Result<Response<Body>, Rejection> {
         let context = &self.context;
         allow(request.method(), Method::POST)?;
         let cluster = |refused: Rejection| with(refused, CLUSTER_ID, context.own.cluster());
@@ -152,7 +157,7 @@ impl Handlers {
             Message::decode(body).map_err(|_| unreadable("error unmarshalling raft message"))?;
         let metrics = context.member.links.metrics(message.from());
         metrics.received_bytes.add(bytes);
-        self.admit(&message).map_err(cluster)?;
+        self.admit(&message, certified).map_err(cluster)?;
         // Snapshots have a path of their own. Without the data that
         // follows there, drop the message.
         let is_for_raft = codec::kind_of(&message) != MessageType::MsgSnap
@@ -171,7 +176,11 @@ impl Handlers {
     }
 
     /// Handles `POST /raft/snapshot`.
-    async fn snapshot(&self, request: Request<Incoming>) -> Result<Response<Body>, Rejection> {
+    async fn snapshot(
+        &self,
+        request: Request<Incoming>,
+        certified: Option<u64>,
+    ) -> Result<Response<Body>, Rejection> {
         let context = &self.context;
         allow(request.method(), Method::POST)?;
         let cluster = |refused: Rejection| with(refused, CLUSTER_ID, context.own.cluster());
@@ -181,7 +190,7 @@ impl Handlers {
         let mut place = held(&self.snapshots);
         let mut forbidden = None;
         let admit = |message: &Message| {
-            if let Err(refused) = self.admit(message) {
+            if let Err(refused) = self.admit(message, certified) {
                 forbidden = Some(refused);
                 return Err((StatusCode::FORBIDDEN, String::new()));
             }
@@ -300,9 +309,17 @@ impl Handlers {
 
     /// Rejects a message that comes from a removed member, or is addressed to another member.
     /// Source: upstream `EtcdServer.Process`.
-    fn admit(&self, message: &Message) -> Result<(), Rejection> {
+    fn admit(&self, message: &Message, certified: Option<u64>) -> Result<(), Rejection> {
         let local = self.context.own.member_id;
         let (from, to) = (message.from(), message.to());
+        // A follower forwards these with their original sender.
+        let is_forwarded = matches!(
+            codec::kind_of(message),
+            MessageType::MsgProp | MessageType::MsgReadIndex | MessageType::MsgTransferLeader
+        );
+        if !is_forwarded && certified.is_some_and(|id| id != from) {
+            return Err(refuse(StatusCode::UNAUTHORIZED, UNPROCESSED));
+        }
         if self.is_removed(from) {
             tracing::warn!(
                 "local-member-id" = id_to_hex(local),

@@ -35,7 +35,11 @@ impl Ports {
             let accepted = stream::repeat(listener).then(accept);
             accepted.for_each_concurrent(CONNECTIONS_MAX, |accepted| async move {
                 // An error concerns only the other end.
-                let _ = tokio::time::timeout(HEADER, serve(accepted, client, cluster_id)).await;
+                let _ = tokio::time::timeout(
+                    HEADER,
+                    serve(accepted, client, cluster_id, self.is_managed),
+                )
+                .await;
             })
         });
         tokio::select! {
@@ -57,10 +61,13 @@ async fn accept(listener: &Listener) -> Accepted {
     }
 }
 
-async fn serve(accepted: Accepted, client: &PeerClient, cluster_id: u64) {
-    let Ok(Some((stream, _))) = Box::pin(accepted.open()).await else {
+async fn serve(accepted: Accepted, client: &PeerClient, cluster_id: u64, is_managed: bool) {
+    let Ok(Some((stream, remote))) = Box::pin(accepted.open()).await else {
         return;
     };
+    if is_managed && remote.certificate.is_none() {
+        return;
+    }
     let service = service_fn(|request: Request<Incoming>| {
         let answer = match request.uri().path() {
             path if path.starts_with(proof::PATH) => confirm(client, path),

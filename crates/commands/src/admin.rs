@@ -1,0 +1,178 @@
+//! What `quorate token` and `quorate cert` share: root's session, and their requests.
+
+use std::path::Path;
+use std::time::Duration;
+
+use ca::protocol::{ADMIN_PATH, Command};
+use clap::{Arg, ArgMatches};
+use cli::flags::{self, Given as _};
+use cli::line::{Line, Syntax};
+use cli::{CommandError, harmless, say};
+use client::http1::Http;
+use client::{Credentials, Endpoint, TlsOptions};
+use config::{Config, Env};
+use ctl::Format;
+use ctl::session::Session;
+use http::{Request, StatusCode, header};
+use proto::etcdserverpb as pb;
+use serde::de::DeserializeOwned;
+
+use crate::table::Invocation;
+
+/// A rotation waits for all members twice.
+const TIMEOUT: Duration = Duration::from_secs(30);
+const NOT_MANAGED: &str =
+    "this cluster does not manage its certificates; only a cluster created by `quorate init` does";
+
+pub(crate) const EXIT_STATUSES: &[(u8, &str)] = &[
+    (0, "Success"),
+    (1, "The command failed, or a flag is invalid"),
+    (2, "No endpoints"),
+    (128, "Invalid or conflicting arguments"),
+];
+
+pub(crate) fn dir_flag() -> Arg {
+    flags::text(
+        "dir",
+        "connect as root to the member that runs from this directory",
+    )
+}
+
+/// The session of the connection flags, or of [`dir_flag`].
+pub(crate) fn session(given: &ArgMatches) -> Result<Session, CommandError> {
+    let session = Session::new(given)?;
+    let Some(dir) = given.get_one::<String>("dir") else {
+        return Ok(session);
+    };
+    let conf = Path::new(dir).join("etcd.conf");
+    as_root(
+        session,
+        &crate::setup::read_config(&conf, &Env::without_variables())?,
+    )
+}
+
+/// Root's session with a managed member of this machine, whatever the environment says.
+pub(crate) fn local_session(config: &Config) -> Result<Session, CommandError> {
+    let mut line = Line::read(ctl::etcdctl::table(), Syntax::Cobra, &["version".into()]);
+    as_root(Session::new(&line.matches()?)?, config)
+}
+
+fn as_root(mut session: Session, config: &Config) -> Result<Session, CommandError> {
+    let urls = config.urls.advertise_client.iter();
+    session.options.endpoints = urls
+        .map(|url| Endpoint::in_list(&url.to_string()))
+        .collect();
+    session.options.tls = Some(root_tls(config).ok_or(NOT_MANAGED.to_owned())?);
+    session.options.credentials = Credentials::None;
+    Ok(session)
+}
+
+/// Root's files, if the member is managed.
+pub(crate) fn root_tls(config: &Config) -> Option<TlsOptions> {
+    let files = ca::Dir(config.managed_dir.clone()?).admin();
+    Some(TlsOptions {
+        certificate: Some((files.certificate, files.key)),
+        authorities: Some(files.ca),
+        ..TlsOptions::default()
+    })
+}
+
+/// Sends a command to the first endpoint that can serve it.
+pub(crate) async fn send<T: DeserializeOwned>(
+    session: &Session,
+    command: &Command,
+) -> Result<T, CommandError> {
+    let http = Http::new(session.options.tls.as_ref(), session.options.dial_timeout)?;
+    let mut request = Request::post(ADMIN_PATH);
+    if let Some(token) = auth_token(session).await? {
+        request = request.header(header::AUTHORIZATION, token);
+    }
+    let request = request.body(
+        serde_json::to_vec(command)
+            .expect("texts and numbers")
+            .into(),
+    );
+    let request: Request<bytes::Bytes> = request.map_err(|why| why.to_string())?;
+    let mut last = String::new();
+    for endpoint in session.endpoints() {
+        let response = tokio::time::timeout(TIMEOUT, http.send(endpoint, request.clone())).await;
+        let response = response.map_or(Err("timeout".to_owned()), |sent| {
+            sent.map_err(|why| why.text)
+        });
+        last = match response.map(|response| (response.status(), response.into_body())) {
+            Ok((StatusCode::OK, body)) => {
+                return Ok(serde_json::from_slice(&body)
+                    .map_err(|why| format!("invalid response: {why}"))?);
+            }
+            Ok((StatusCode::NOT_FOUND, _)) => NOT_MANAGED.to_owned(),
+            Ok((status, body)) => {
+                let text = harmless(String::from_utf8_lossy(&body).trim_end());
+                if status != StatusCode::SERVICE_UNAVAILABLE {
+                    return Err(text.into());
+                }
+                text
+            }
+            Err(why) => format!(
+                "no response from {endpoint}: {why}. Check that the member is running and has a quorum. Run \
+                 this as root on a member, pass its --dir, or pass --endpoints, --cacert, --cert and --key",
+            ),
+        };
+    }
+    Err(last.into())
+}
+
+async fn auth_token(session: &Session) -> Result<Option<String>, CommandError> {
+    Ok(match session.options.credentials.clone() {
+        Credentials::None => None,
+        Credentials::Token(token) => Some(token),
+        Credentials::User { name, password } => {
+            let request = pb::AuthenticateRequest { name, password };
+            let response: pb::AuthenticateResponse = session.call(&request).await?;
+            Some(response.token)
+        }
+    })
+}
+
+/// The only argument.
+pub(crate) fn argument(call: &Invocation<'_>, what: &str) -> Result<String, CommandError> {
+    let [argument] = call
+        .args()
+        .try_into()
+        .map_err(|_| CommandError::bad_args(format!("expected exactly one {what}")))?;
+    Ok(argument)
+}
+
+/// Reads a flag such as `90d` or `1h30m`.
+pub(crate) fn seconds(given: &ArgMatches, flag: &str) -> Result<u64, String> {
+    let text = given.text(flag).trim();
+    let days = text
+        .strip_suffix('d')
+        .and_then(|days| days.parse::<u16>().ok());
+    let seconds = days.map(|days| u64::from(days) * ca::DAY);
+    let seconds = seconds.or_else(|| Some(flags::parse_duration(text).ok()?.as_secs()));
+    seconds.filter(|seconds| *seconds > 0).ok_or(format!(
+        "invalid --{flag} {text:?}: expected a duration such as 30m, 12h or 90d"
+    ))
+}
+
+pub(crate) fn show_time(seconds: u64) -> String {
+    go::rfc3339::seconds(Duration::from_secs(seconds)).to_string()
+}
+
+/// Prints `rows` as JSON or as a table, as `--write-out` says.
+pub(crate) fn print<T: serde::Serialize, const N: usize>(
+    session: &Session,
+    rows: &[T],
+    head: [&str; N],
+    cells: impl Fn(&T) -> [String; N],
+) {
+    if matches!(session.format(), Format::Json) {
+        return say!("{}", serde_json::json!(rows));
+    }
+    let mut table = vec![head.map(str::to_owned)];
+    table.extend(
+        rows.iter()
+            .map(|row| cells(row).map(|cell| harmless(&cell))),
+    );
+    say!("{}", cli::output::columns(&table).join("\n"));
+}

@@ -1,0 +1,95 @@
+//! `quorate init`: creates a secure cluster with this machine as its first member.
+
+use ca::Authority;
+use cli::CommandError;
+use cli::flags::{self, Given as _};
+use config::Config;
+use lifecycle::recover::Local;
+
+use crate::setup::{self, Site, Stage, State};
+use crate::table::{Action, Invocation, Row};
+
+pub(crate) const ROW: Row = Row {
+    name: "init",
+    summary: "Create a secure cluster on this machine",
+    description: "\
+Creates the cluster's CAs, and writes `etcd.conf`, the certificates and root's defaults for
+`etcdctl`. Then it enables and starts `etcd.service`, and prints the command for the next machine.
+The member has mutual TLS on both ports, authentication and automatic compaction.
+
+With `--dir`, it needs neither root nor systemd, and root's client files are in `DIR/admin`. The
+same command restarts the member or completes an interrupted run. It never overwrites data or an
+edited configuration.",
+    flags: || {
+        let own = vec![
+            flags::text(
+                "cert-lifetime",
+                "validity of the members' certificates, which renew themselves",
+            )
+            .default_value("90d"),
+            flags::switch(
+                "use-existing-data",
+                "start from a backup or snapshot that was restored to the subdirectory data",
+            ),
+        ];
+        [setup::flags(), own].concat()
+    },
+    usage_status: 2,
+    examples: &[
+        (
+            "Set up etcd.service",
+            "quorate init --address 192.168.126.135",
+        ),
+        (
+            "Run a member from a directory",
+            "quorate init --dir m1 --address 127.0.0.1",
+        ),
+    ],
+    exit_statuses: setup::EXIT_STATUSES,
+    action: Action::Run(run),
+    ..Row::DEFAULT
+};
+
+fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
+    cli::output::ignore_errors();
+    let given = call.given;
+    let site = Site::open(given.get_one("dir"))?;
+    let has_joined = site.state()?.is_some_and(|state| state.token.is_some());
+    if has_joined && site.dir.file(ca::Dir::AUTHORITY).exists() {
+        let flag = site.flag();
+        return Err(format!(
+            "this member has already joined a cluster; `quorate join{flag}` starts it"
+        )
+        .into());
+    }
+    if let Some((config, state)) = site.existing(given.is_on("use-existing-data"))? {
+        setup::check_unchanged(given, &site, &config)?;
+        return setup::start(site, config, state, call.allocator);
+    }
+    let mut draft = setup::draft(given, &site, None)?;
+    draft.lifetime = crate::admin::seconds(given, "cert-lifetime")?;
+    let (config, uses_data) = (draft.config(&site)?, given.is_on("use-existing-data"));
+    site.check_empty(&config, uses_data)?;
+    if uses_data {
+        site.as_user(|| check_sole_member(&config))?;
+    }
+    let state = State::new(Stage::Begun, None);
+    site.begin(&state)?;
+    let authority = Authority::new(ca::now()).map_err(String::from)?;
+    let config = setup::commit(&site, &draft, &authority)?;
+    setup::start(site, config, state, call.allocator)
+}
+
+/// Other members would not trust the new CAs.
+fn check_sole_member(config: &Config) -> Result<(), String> {
+    let why = match Local::read(config, crate::rejoin::steps::inspect(config)?.has_data) {
+        Local::Member(stored) if stored.members.len() == 1 => return Ok(()),
+        Local::Member(_) => "its cluster has other members".to_owned(),
+        Local::Empty => "it is empty".to_owned(),
+        Local::Unusable(why) => why,
+    };
+    Err(format!(
+        "cannot use {}: {why}. Restore a backup or snapshot there, without --initial-cluster",
+        config.data_dir.display()
+    ))
+}

@@ -1,0 +1,230 @@
+//! `quorate join`: adds this machine to a cluster that `quorate init` has created.
+
+mod contact;
+
+use std::io::{IsTerminal as _, Read as _};
+use std::time::{Duration, Instant};
+
+use ca::protocol::{JoinRequest, JoinResponse};
+use ca::{Token, fingerprint};
+use cli::flags::{self, Given as _};
+use cli::{CommandError, Progress, harmless};
+use config::Config;
+use machine::text_file;
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::TcpListener;
+
+use crate::runtime::block_on;
+use crate::setup::{self, Site, Stage, State};
+use crate::table::{Action, Invocation, Row};
+use contact::{Contact, Failure};
+
+/// Longest wait for an election, or for another machine that is joining.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(60);
+const PAUSE: Duration = Duration::from_millis(300);
+const INPUT_BYTES_MAX: u64 = 64 << 10;
+
+pub(crate) const ROW: Row = Row {
+    name: "join",
+    summary: "Add this machine to a cluster, with a token",
+    usage: "[TOKEN | -] [flags]",
+    description: "\
+Verifies the cluster against the CA that the token pins, and checks the connections to and from
+every member. Only then does it spend the token. It writes the same files as `quorate init`, starts
+the member as a learner, and promotes it when it has caught up. `-` reads the token from standard
+input, which keeps it out of the process list.
+
+The same command restarts the member or completes an interrupted run. Once `etcd.conf` is written,
+the token may be omitted.",
+    flags: || {
+        let own = vec![
+            flags::rest(),
+            flags::text("token-file", "read the token from this file"),
+        ];
+        [setup::flags(), own].concat()
+    },
+    usage_status: 2,
+    examples: &[
+        ("Set up etcd.service", "quorate join TOKEN"),
+        (
+            "Run a second member on the same machine",
+            "quorate join --token-file token.txt --dir m2 --address 127.0.0.2",
+        ),
+    ],
+    exit_statuses: setup::EXIT_STATUSES,
+    action: Action::Run(run),
+    ..Row::DEFAULT
+};
+
+fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
+    cli::output::ignore_errors();
+    let token = given_token(call)?;
+    let site = Site::open(call.given.get_one("dir"))?;
+    let (config, state) = match (site.existing(token.is_some())?, token) {
+        (Some((_, state)), Some(token)) if state.token != Some(fingerprint(&token.secret)) => {
+            return Err(format!(
+                "{} already describes a member, which was not created with this token. To start it, \
+                 run `quorate join{flag}` without a token. To join again, first run \
+                 `quorate leave{flag}`, or, if it was removed, move the contents of {} away",
+                site.conf.display(),
+                site.dir.0.display(),
+                flag = site.flag()
+            )
+            .into());
+        }
+        (Some((config, state)), _) => {
+            setup::check_unchanged(call.given, &site, &config)?;
+            (config, state)
+        }
+        (None, token) => {
+            let token = token.map_or_else(read_stdin, Ok)?;
+            block_on(async { Ok(enroll(call, &site, &token).await?) })?
+        }
+    };
+    setup::start(site, config, state, call.allocator)
+}
+
+/// A token that was wrapped arrives as several arguments.
+fn given_token(call: &Invocation<'_>) -> Result<Option<Token>, String> {
+    match (&*call.args().concat(), call.given.text("token-file")) {
+        ("", "") => Ok(None),
+        ("-", "") | ("", "-") => read_stdin().map(Some),
+        ("", path) => {
+            let bytes = text_file::read(path)
+                .map_err(|why| cli::path_error("open", path.as_ref(), &why))?;
+            parse(&bytes).map(Some)
+        }
+        (text, "") => parse(text.as_bytes()).map(Some),
+        _ => Err("pass either a token or --token-file".into()),
+    }
+}
+
+fn read_stdin() -> Result<Token, String> {
+    if std::io::stdin().is_terminal() {
+        eprintln!("Paste a token from `quorate token create`, then press Enter and Ctrl-D:");
+    }
+    let mut bytes = Vec::new();
+    let read = std::io::stdin()
+        .take(INPUT_BYTES_MAX)
+        .read_to_end(&mut bytes);
+    if read.map_err(|why| format!("cannot read the token: {why}"))? == 0 {
+        return Err("no token was given; run `quorate token create` on a member".into());
+    }
+    parse(&bytes)
+}
+
+fn parse(bytes: &[u8]) -> Result<Token, String> {
+    Token::parse(&text_file::decode(bytes)).map_err(|why| why.to_string())
+}
+
+/// Has the cluster add this machine as a learner, and writes its files.
+async fn enroll(
+    call: &Invocation<'_>,
+    site: &Site,
+    token: &Token,
+) -> Result<(Config, State), String> {
+    let contact = Contact::verify(token).await?;
+    let mut draft = setup::draft(call.given, site, contact.local_address().await)?;
+    site.check_empty(&draft.config(site)?, false)?;
+    let hash = Some(fingerprint(&token.secret));
+    let earlier = site.state()?.filter(|state| state.stage == Stage::Begun);
+    let mut state = State {
+        token: hash,
+        ..earlier.unwrap_or(State::new(Stage::Begun, None))
+    };
+    site.begin(&state)?;
+    let request = JoinRequest {
+        secret: token.secret.clone(),
+        claim: state.claim.clone(),
+        name: draft.name.clone(),
+        peer_url: draft.address.peer_url(),
+        commit: false,
+    };
+    let listener = TcpListener::bind(draft.address.peer).await;
+    let listener =
+        listener.map_err(|why| format!("cannot listen on {}: {why}", draft.address.peer))?;
+    let admitted = tokio::select! {
+        admitted = negotiate(&contact, request) => admitted?,
+        never = greet(listener, fingerprint(&state.claim)) => never,
+    };
+    eprintln!(
+        "The cluster has added this machine as member {:x}.",
+        admitted.member_id
+    );
+    for member in admitted.members {
+        // Only this member's own name matters, and those of the others may be any text.
+        (draft.others).extend(
+            member
+                .peer_urls
+                .iter()
+                .map(|url| format!("{:x}={url}", member.id)),
+        );
+        state.endpoints.extend(member.client_urls);
+    }
+    draft.lifetime = admitted.lifetime;
+    let authority = admitted.authority.ok_or("the cluster has sent no CAs")?;
+    authority.check()?;
+    site.store(&state)?;
+    let config = setup::commit(site, &draft, &authority)?;
+    if admitted.has_backups && config.backups.url.is_empty() {
+        eprintln!(
+            "warning: the cluster's backups pause whenever this member leads. Copy the \
+             ETCD_BACKUP_* options of another member to {}, and restart this one",
+            site.conf.display()
+        );
+    }
+    Ok((config, state))
+}
+
+/// Shows the members that call back that they have reached this process.
+async fn greet(listener: TcpListener, greeting: String) -> ! {
+    loop {
+        match listener.accept().await {
+            Ok((mut stream, _)) => _ = stream.write_all(greeting.as_bytes()).await,
+            Err(_) => tokio::time::sleep(PAUSE).await,
+        }
+    }
+}
+
+async fn negotiate(contact: &Contact, check: JoinRequest) -> Result<JoinResponse, String> {
+    let check_all = async |listed: &JoinResponse| {
+        for voter in listed.members.iter().filter(|member| !member.is_learner) {
+            let url = voter.peer_urls.first().ok_or("a member has no peer URL")?;
+            ask(contact, url, &check).await?;
+        }
+        Ok::<_, String>(())
+    };
+    let listed = ask(contact, &contact.url, &check).await?;
+    check_all(&listed).await?;
+    contact::check_client_ports(&listed.members).await?;
+    let commit = JoinRequest {
+        commit: true,
+        ..check.clone()
+    };
+    let admitted = ask(contact, &contact.url, &commit).await?;
+    // Each member responds only when it has applied the addition, which the first start needs.
+    check_all(&admitted).await?;
+    Ok(admitted)
+}
+
+async fn ask(contact: &Contact, url: &str, request: &JoinRequest) -> Result<JoinResponse, String> {
+    let (deadline, mut progress) = (Instant::now() + BUSY_TIMEOUT, Progress::new());
+    loop {
+        let why = match contact.send(url, request).await {
+            Ok(response) => return Ok(response),
+            Err(Failure::Busy(why)) if Instant::now() < deadline => {
+                progress.show(|| format!("waiting: {}", harmless(&why)));
+                tokio::time::sleep(PAUSE).await;
+                continue;
+            }
+            Err(Failure::Busy(why) | Failure::Refused(why)) => {
+                format!("the member at {url} refused: {why}")
+            }
+            Err(Failure::Unreachable(why)) => format!(
+                "cannot reach the member at {url}: {why}. Check the firewall, or start or remove \
+                 that member, and run this again"
+            ),
+        };
+        return Err(harmless(&why));
+    }
+}

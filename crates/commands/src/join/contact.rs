@@ -1,0 +1,167 @@
+//! Requests to a cluster's peer ports from a machine that has only a token.
+//!
+//! The first request is not verified and carries nothing: it fetches the CA certificate. A
+//! [`Contact`] exists only if that matches the token's pin, and it trusts only that CA.
+
+use std::net::{IpAddr, UdpSocket};
+use std::time::Duration;
+
+use bytes::Bytes;
+use ca::Token;
+use ca::protocol::{Hello, JOIN_PATH, JoinRequest, JoinResponse, Listed};
+use http::{Request, StatusCode};
+use serde::de::DeserializeOwned;
+use transport::dial::{Dialer, connect_any};
+use transport::dns;
+use transport::http_client::{Client, Limits};
+use transport::tls::Connector;
+use transport::url::Url;
+
+const DIAL_TIMEOUT: Duration = Duration::from_secs(4);
+const LIMITS: Limits = Limits {
+    timeout: Duration::from_secs(30),
+    bytes_max: 1 << 20,
+};
+/// Largest accepted difference between the clocks, in seconds.
+const SKEW_MAX: u64 = 600;
+
+pub(super) enum Failure {
+    Unreachable(String),
+    /// The same request may succeed soon.
+    Busy(String),
+    Refused(String),
+}
+
+pub(super) struct Contact {
+    /// The peer URL of the member that has responded.
+    pub(super) url: String,
+    client: Client,
+}
+
+impl Contact {
+    pub(super) async fn verify(token: &Token) -> Result<Contact, String> {
+        let mut errors = Vec::new();
+        for address in &token.addresses {
+            match Contact::verify_at(format!("https://{address}"), &token.pin).await {
+                Ok(contact) => return Ok(contact),
+                Err(why) => errors.push(format!("  {address}: {}", cli::harmless(&why))),
+            }
+        }
+        Err(format!(
+            "cannot join; the token was not sent to any of its members:\n{}",
+            errors.join("\n")
+        ))
+    }
+
+    async fn verify_at(url: String, pin: &str) -> Result<Contact, String> {
+        let request = Request::get(JOIN_PATH).body(Bytes::new()).expect("a path");
+        let hello: Hello = fetch(&client(None)?, &url, request).await.map_err(|why| match why {
+            Failure::Busy(why) => why,
+            Failure::Unreachable(why) | Failure::Refused(why) => format!(
+                "{why}. Check that a member created by `quorate init` or `quorate join` runs there, \
+                 and that the firewall allows its peer port"
+            ),
+        })?;
+        let pinned = hello.trusted.iter().find(|pem| ca::fingerprint(pem) == pin);
+        let pinned = pinned.ok_or(
+            "the server has another CA than the token pins. The token belongs to another cluster or \
+             predates a CA rotation, or the connection is intercepted",
+        )?;
+        let skew = hello.time.abs_diff(ca::now());
+        if skew > SKEW_MAX {
+            let skew = go::show_elapsed(Duration::from_secs(skew));
+            return Err(format!(
+                "its clock and this machine's differ by {skew}, so certificates would be rejected. \
+                 Synchronize the clocks"
+            ));
+        }
+        Ok(Contact {
+            url,
+            client: client(Some(pinned))?,
+        })
+    }
+
+    pub(super) async fn send(
+        &self,
+        url: &str,
+        request: &JoinRequest,
+    ) -> Result<JoinResponse, Failure> {
+        let body = serde_json::to_vec(request).expect("texts");
+        fetch(
+            &self.client,
+            url,
+            Request::post(JOIN_PATH).body(body.into()).expect("a path"),
+        )
+        .await
+    }
+
+    /// The address from which this machine reaches the member. No packet is sent.
+    pub(super) async fn local_address(&self) -> Option<IpAddr> {
+        let remote = *dns::addresses(Url::parse(&self.url).ok()?.host_port())
+            .await
+            .ok()?
+            .first()?;
+        let socket = UdpSocket::bind(if remote.is_ipv4() {
+            "0.0.0.0:0"
+        } else {
+            "[::]:0"
+        })
+        .ok()?;
+        socket.connect(remote).ok()?;
+        Some(socket.local_addr().ok()?.ip())
+    }
+}
+
+/// The promotion needs the client port of one member.
+pub(super) async fn check_client_ports(members: &[Listed]) -> Result<(), String> {
+    let voters = members.iter().filter(|member| !member.is_learner);
+    let urls: Vec<_> = voters
+        .flat_map(|voter| &voter.client_urls)
+        .flat_map(|url| Url::parse(url))
+        .collect();
+    for url in &urls {
+        let addresses = dns::addresses(url.host_port()).await.unwrap_or_default();
+        if let Ok(Ok(_)) = tokio::time::timeout(DIAL_TIMEOUT, connect_any(&addresses)).await {
+            return Ok(());
+        }
+    }
+    let urls = transport::url::show_list(&urls);
+    Err(format!(
+        "cannot reach the client port of any member ({urls}); allow it in the firewall"
+    ))
+}
+
+fn client(trusted: Option<&str>) -> Result<Client, String> {
+    Ok(Client::new(Dialer::new(
+        DIAL_TIMEOUT,
+        None,
+        Connector::for_joining(trusted)?,
+    )))
+}
+
+async fn fetch<T: DeserializeOwned>(
+    client: &Client,
+    url: &str,
+    request: Request<Bytes>,
+) -> Result<T, Failure> {
+    let url = Url::parse(url).ok().filter(Url::is_tls);
+    let url =
+        url.ok_or_else(|| Failure::Refused("the peer URL is not a valid https URL".into()))?;
+    let response = client.fetch(&url, request, LIMITS).await;
+    let response = response.map_err(|why| Failure::Unreachable(why.to_string()))?;
+    let text = || {
+        String::from_utf8_lossy(response.body())
+            .trim_end()
+            .chars()
+            .take(1000)
+            .collect()
+    };
+    match response.status() {
+        StatusCode::OK => serde_json::from_slice(response.body())
+            .map_err(|_| Failure::Refused("invalid response".into())),
+        StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => {
+            Err(Failure::Busy(text()))
+        }
+        _ => Err(Failure::Refused(text())),
+    }
+}

@@ -1,0 +1,139 @@
+//! What `quorate init` and `quorate join` share.
+//!
+//! ```text
+//!   check --> setup.json --> create or fetch the CAs --> certificates --> etcd.conf --> start
+//! ```
+//!
+//! `etcd.conf` is the commit point. Until it exists, a new run repeats every step. From then on, a
+//! run writes no configuration: it starts the member, and promotes it if it is still a learner.
+
+mod address;
+mod conf;
+mod site;
+mod start;
+
+use std::net::IpAddr;
+
+use ca::Authority;
+use clap::{Arg, ArgMatches};
+use cli::flags::{self, Given as _};
+use config::Config;
+
+pub(crate) use address::Address;
+pub(crate) use conf::Draft;
+pub(crate) use site::{Site, Stage, State, has_left, read_config, retire};
+pub(crate) use start::start;
+
+pub(crate) const EXIT_STATUSES: &[(u8, &str)] = &[
+    (
+        0,
+        "The service is running. With --dir: the member was removed from its cluster",
+    ),
+    (
+        1,
+        "The command failed or was refused; correct the cause and run it again",
+    ),
+    (2, "Invalid command line"),
+];
+
+pub(crate) fn flags() -> Vec<Arg> {
+    vec![
+        flags::text(
+            "address",
+            "IP address or host name at which others reach this machine (default: detected)",
+        ),
+        flags::text("name", "name of the member (default: its address)"),
+        flags::text(
+            "dir",
+            "keep everything in this directory and run in the foreground, without systemd",
+        ),
+        flags::unsigned("client-port", "port for clients").default_value("2379"),
+        flags::unsigned("peer-port", "port for other members").default_value("2380"),
+        flags::repeated(
+            "set",
+            "add a line to the new etcd.conf, such as ETCD_BACKUP_URL=s3://bucket/etcd",
+        ),
+    ]
+}
+
+/// What to append to a suggested command, so that it finds the member in `dir`.
+pub(crate) fn dir_argument(dir: &std::path::Path, is_service: bool) -> String {
+    match is_service {
+        true => String::new(),
+        false => format!(" --dir {}", health::shell_quote(&dir.to_string_lossy())),
+    }
+}
+
+/// Checks the flags and the machine, and changes nothing. `route` is the local address from which
+/// the cluster is reached.
+pub(crate) fn draft(
+    given: &ArgMatches,
+    site: &Site,
+    route: Option<IpAddr>,
+) -> Result<Draft, String> {
+    let address = Address::new(given, route, site.is_service())?;
+    let name = match given.text("name").trim() {
+        "" => address.default_name(),
+        name => name.to_owned(),
+    };
+    ca::protocol::check_name(&name).map_err(|why| format!("--name: {why}"))?;
+    let draft = Draft::new(name, address, &given.repeated("set"))?;
+    draft.config(site)?;
+    draft.address.check_ports()?;
+    Ok(draft)
+}
+
+/// Rejects flags that contradict the existing `etcd.conf`, because they would have no effect.
+pub(crate) fn check_unchanged(
+    given: &ArgMatches,
+    site: &Site,
+    config: &Config,
+) -> Result<(), String> {
+    let (name, host) = (
+        given.text("name").trim(),
+        address::host(given.text("address"))?,
+    );
+    let urls = &config.urls.advertise_peer;
+    let conf = site.conf.display();
+    if !name.is_empty() && name != config.name
+        || !host.is_empty() && urls.iter().all(|url| url.hostname() != host)
+    {
+        return Err(format!(
+            "{conf} already describes member {} at {}. To start it, omit --name and --address. For \
+             another member on this machine, use another --dir",
+            config.name,
+            transport::url::show_list(urls)
+        ));
+    }
+    for text in given.repeated("set") {
+        let wanted = conf::assignment(text)?;
+        if !site.has_variable(&wanted) {
+            eprintln!(
+                "warning: ignoring --set {}, which applies only to a new member",
+                wanted.0
+            );
+        }
+    }
+    eprintln!("Using the options in {conf}; edit that file to change them.");
+    Ok(())
+}
+
+/// Writes the keys, the certificates and the configuration.
+pub(crate) fn commit(site: &Site, draft: &Draft, authority: &Authority) -> Result<Config, String> {
+    let config = draft.config(site)?;
+    site.as_user(|| {
+        site.dir.store(authority)?;
+        let managed = member::managed::Managed::open(&config)?;
+        Ok(managed
+            .expect("the draft sets the directory")
+            .bind(Default::default())?)
+    })?;
+    site.write_defaults(&draft.etcdctl_conf(site))?;
+    site.write_conf(&draft.etcd_conf(site))?;
+    eprintln!(
+        "Wrote {} and the certificates in {}.",
+        site.conf.display(),
+        site.dir.0.display()
+    );
+    Ok(config)
+}

@@ -1,0 +1,203 @@
+//! Chooses the address that a new member advertises, and the one that it listens on.
+
+use std::io::ErrorKind;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
+
+use clap::ArgMatches;
+use cli::flags::Given as _;
+use nix::net::if_::InterfaceFlags;
+
+const LOCALHOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+/// Debian's `/etc/hosts` gives the machine's own name this address. Others resolve it differently.
+const OWN_NAME: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 1, 1));
+/// Interfaces that lead only to the containers and virtual machines of this host.
+const BRIDGES: [&str; 6] = ["docker", "br-", "virbr", "cni", "podman", "lxdbr"];
+
+#[derive(Debug)]
+pub(crate) struct Address {
+    /// A name, or an IP address without brackets.
+    host: String,
+    pub(crate) peer: SocketAddr,
+    /// The last one is for local clients.
+    pub(crate) clients: Vec<SocketAddr>,
+}
+
+impl Address {
+    /// A service is alone on its machine, so it also serves clients on 127.0.0.1.
+    pub(super) fn new(
+        given: &ArgMatches,
+        route: Option<IpAddr>,
+        is_service: bool,
+    ) -> Result<Address, String> {
+        let port = |flag| {
+            let port = u16::try_from(given.unsigned(flag))
+                .ok()
+                .filter(|port| *port > 0);
+            port.ok_or(format!("--{flag} must be between 1 and 65535"))
+        };
+        let (client_port, peer_port) = (port("client-port")?, port("peer-port")?);
+        let mut host = host(given.text("address"))?;
+        if host.is_empty() {
+            host = route.map_or_else(|| choose(interfaces()?), Ok)?.to_string();
+        }
+        let listen = host.parse().or_else(|_| listen_address_of(&host))?;
+        let mut clients = vec![SocketAddr::new(listen, client_port)];
+        if is_service && !listen.is_unspecified() && listen != LOCALHOST {
+            clients.push(SocketAddr::new(LOCALHOST, client_port));
+        }
+        Ok(Address {
+            host,
+            peer: SocketAddr::new(listen, peer_port),
+            clients,
+        })
+    }
+
+    pub(super) fn default_name(&self) -> String {
+        let host = &self.host[..self.host.len().min(58)];
+        match self.peer.port() {
+            2380 => host.to_owned(),
+            port => format!("{host}-{port}"),
+        }
+    }
+
+    pub(crate) fn peer_url(&self) -> String {
+        self.url(self.peer.port())
+    }
+
+    pub(super) fn client_url(&self) -> String {
+        self.url(self.clients[0].port())
+    }
+
+    fn url(&self, port: u16) -> String {
+        match self.host.contains(':') {
+            true => format!("https://[{}]:{port}", self.host),
+            false => format!("https://{}:{port}", self.host),
+        }
+    }
+
+    pub(super) fn check_ports(&self) -> Result<(), String> {
+        let bind = |address: &SocketAddr| {
+            TcpListener::bind(address).map_err(|why| match why.kind() {
+                ErrorKind::AddrInUse => format!(
+                    "{address} is already in use. Stop the program that listens there, or choose \
+                     another --address (on one machine: 127.0.0.2), --client-port or --peer-port"
+                ),
+                ErrorKind::AddrNotAvailable => format!(
+                    "{} is not an address of this machine. Behind NAT, pass a host name to --address",
+                    address.ip()
+                ),
+                _ => format!("cannot listen on {address}: {why}"),
+            })
+        };
+        let all = self.clients.iter().chain([&self.peer]);
+        all.map(bind).collect::<Result<Vec<_>, _>>().map(drop)
+    }
+}
+
+/// The canonical form of `--address`, which may be empty.
+pub(super) fn host(text: &str) -> Result<String, String> {
+    let host = text
+        .trim()
+        .trim_matches(['[', ']'])
+        .trim_end_matches('.')
+        .to_lowercase();
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    match host.parse::<IpAddr>() {
+        Ok(address) if !address.is_unspecified() => Ok(address.to_string()),
+        Err(_) if host.len() <= 253 && host.chars().all(is_allowed) => Ok(host),
+        _ => Err(format!(
+            "invalid --address {text:?}: expected the IP address or host name at which others reach \
+             this machine, without a scheme or port (see --client-port and --peer-port)"
+        )),
+    }
+}
+
+/// A name may later resolve to another address, so its member listens on all of them.
+fn listen_address_of(name: &str) -> Result<IpAddr, String> {
+    let found = transport::dns::first_address(&format!("{name}:1"));
+    Ok(
+        match found
+            .ok_or(format!("--address: cannot resolve {name}"))?
+            .ip()
+        {
+            address if address.is_loopback() && address != OWN_NAME => address,
+            IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+            IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+        },
+    )
+}
+
+fn interfaces() -> Result<Vec<(String, IpAddr)>, String> {
+    let all = nix::ifaddrs::getifaddrs();
+    let all =
+        all.map_err(|why| format!("cannot list the network interfaces ({why}); pass --address"))?;
+    let up = all.filter(|interface| interface.flags.contains(InterfaceFlags::IFF_UP));
+    let named = up.filter_map(|interface| {
+        let address = interface.address?;
+        let v4 = address
+            .as_sockaddr_in()
+            .map(|v4| Ipv4Addr::from(v4.ip()).into());
+        let v6 = address.as_sockaddr_in6().map(|v6| v6.ip().into());
+        Some((interface.interface_name, v4.or(v6)?))
+    });
+    Ok(named.collect())
+}
+
+fn choose(mut all: Vec<(String, IpAddr)>) -> Result<IpAddr, String> {
+    all.retain(|(interface, address)| {
+        let is_link_local = match address {
+            IpAddr::V4(v4) => v4.is_link_local(),
+            IpAddr::V6(v6) => v6.is_unicast_link_local(),
+        };
+        let is_bridge = BRIDGES.iter().any(|prefix| interface.starts_with(prefix));
+        !(address.is_loopback() || is_link_local || is_bridge)
+    });
+    if all.iter().any(|(_, address)| address.is_ipv4()) {
+        all.retain(|(_, address)| address.is_ipv4());
+    }
+    match &all[..] {
+        [] => Err(
+            "this machine has no network address. For a local cluster, pass --address 127.0.0.1"
+                .into(),
+        ),
+        [(_, address)] => Ok(*address),
+        _ => {
+            let all: Vec<_> = all
+                .iter()
+                .map(|(name, address)| format!("{address} ({name})"))
+                .collect();
+            Err(format!(
+                "this machine has several addresses: {}. Choose one with --address",
+                all.join(", ")
+            ))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn an_address_is_detected_only_if_it_is_unambiguous() {
+        for (interfaces, expected) in [
+            (
+                "lo=127.0.0.1 eth0=10.0.0.1 eth0=fd00::1 docker0=172.17.0.1",
+                Some("10.0.0.1"),
+            ),
+            (
+                "eth0=fe80::1 eth0=fd00::1 eth1=169.254.0.9",
+                Some("fd00::1"),
+            ),
+            ("eth0=10.0.0.1 eth1=10.1.0.1", None),
+            ("lo=127.0.0.1", None),
+        ] {
+            let all = interfaces
+                .split(' ')
+                .filter_map(|pair| pair.split_once('='));
+            let all = all.map(|(name, address)| (name.to_owned(), address.parse().unwrap()));
+            let chosen = super::choose(all.collect())
+                .ok()
+                .map(|address| address.to_string());
+            assert_eq!(chosen.as_deref(), expected);
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! Starts a configured member, waits until it votes, and tells the operator what to do next.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use ca::protocol;
+use cli::{CommandError, Progress, say};
+use client::Endpoint;
+use config::Config;
+use ctl::promotion::Promotion;
+use ctl::quorum::{Listing, Quorum, cause};
+use health::shell_quote;
+
+use super::{Site, Stage, State};
+use crate::rejoin::steps::Peers;
+use crate::rejoin::texts;
+use crate::runtime::block_on;
+use crate::unit::{Unit, systemctl};
+use crate::{Allocator, admin, server, token};
+
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// With `--dir`, returns only when the member has stopped.
+pub(crate) fn start(
+    site: Site,
+    config: Config,
+    state: State,
+    allocator: Allocator,
+) -> Result<(), CommandError> {
+    if state.stage == Stage::Done && !site.has_data(&config)? {
+        return Err(format!(
+            "the data in {} is missing. If the cluster has a quorum, run `quorate rejoin{flag} \
+             --endpoints URL` with the client URL of another member. Otherwise run \
+             `quorate recover{flag}`",
+            config.data_dir.display(),
+            flag = site.flag()
+        )
+        .into());
+    }
+    if site.is_service() {
+        systemctl(&["enable", "--quiet"])?;
+        // A member is ready only with a quorum, and the wait below says what is missing.
+        systemctl(&["start", "--no-block"])?;
+        return block_on(async {
+            tokio::select! {
+                done = complete(&site, &config, state) => done,
+                () = until_failed() => Err("etcd.service has failed; see `journalctl -u etcd`, and \
+                    run this command again".to_owned().into()),
+            }
+        });
+    }
+    // The lock must outlast the thread.
+    let site = std::sync::Arc::new(site);
+    let (shared, own) = (site.clone(), config.clone());
+    let beside = move || cli::end(block_on(complete(&shared, &own, state)));
+    let thread = std::thread::Builder::new()
+        .name("setup".into())
+        .spawn(beside);
+    thread.map_err(|why| format!("cannot start a thread: {why}"))?;
+    (allocator.use_small_pages)();
+    let ended = server::serve(allocator, with_credentials(config), &[]);
+    match (1..=u8::MAX).find(|code| ExitCode::from(*code) == ended) {
+        Some(code) => Err(CommandError::bare("", code)),
+        None => Ok(()),
+    }
+}
+
+/// Lets backups use the credentials in the environment, as they do for `quorate server`.
+fn with_credentials(mut config: Config) -> Config {
+    let mut inherited = config::Env::of_this_process().env;
+    inherited.retain(|(name, _)| config.backups.variables.iter().all(|(set, _)| set != name));
+    config.backups.variables.extend(inherited);
+    config
+}
+
+async fn until_failed() {
+    loop {
+        tokio::time::sleep(10 * PAUSE).await;
+        if Unit::find().is_some_and(|unit| unit.has_failed()) {
+            return;
+        }
+    }
+}
+
+async fn complete(site: &Site, config: &Config, mut state: State) -> Result<(), CommandError> {
+    let local = admin::local_session(config)?;
+    let mut all = local.clone();
+    (all.options.endpoints).extend(state.endpoints.iter().map(|url| Endpoint::in_list(url)));
+    let mut quorum = Quorum::new(all);
+    let urls = texts(&config.urls.advertise_peer);
+    let members = until_listed(&mut quorum, || known_endpoints(site, config))
+        .await
+        .members;
+    if let Some(own) = members
+        .iter()
+        .find(|member| member.peer_ur_ls == urls && member.is_learner)
+    {
+        eprintln!("Copying the data as a learner.");
+        Promotion::new(&mut quorum, own.id, None)
+            .run(&|_| true)
+            .await?;
+    }
+    let listing = until_listed(&mut Quorum::new(local.clone()), Vec::new).await;
+    let mut first_token = None;
+    if state.stage == Stage::Begun {
+        if state.token.is_none() {
+            let create = protocol::Command::TokenCreate { ttl: token::TTL };
+            first_token = Some(admin::send(&local, &create).await?);
+        }
+        state.stage = Stage::Done;
+        site.store(&state)?;
+    }
+    say!("{}", summary(site, config, &listing, first_token));
+    Ok(())
+}
+
+/// The client URLs that this member lists on its peer port. After `quorate rejoin` it may be a
+/// learner, which tells clients nothing, in a cluster that has changed since its first join.
+fn known_endpoints(site: &Site, config: &Config) -> Vec<Endpoint> {
+    let lists = site.as_user(|| Ok(Peers::new(config)?.ask(&texts(&config.urls.advertise_peer))));
+    let members = lists
+        .into_iter()
+        .flatten()
+        .flatten()
+        .flat_map(|list| list.members);
+    members
+        .flat_map(|member| member.client_urls)
+        .map(|url| Endpoint::in_list(&url))
+        .collect()
+}
+
+async fn until_listed(quorum: &mut Quorum, discover: impl Fn() -> Vec<Endpoint>) -> Listing {
+    let mut progress = Progress::new();
+    loop {
+        match quorum.list().await {
+            Ok(listing) => return listing,
+            Err(why) => progress.show(|| format!("waiting for the cluster: {}", cause(&why))),
+        }
+        if let Some(found) = Some(discover()).filter(|found| found.len() > 1) {
+            quorum.session.options.endpoints = found;
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+fn summary(site: &Site, config: &Config, listing: &Listing, token: Option<String>) -> String {
+    let voters = listing
+        .members
+        .iter()
+        .filter(|member| !member.is_learner)
+        .count();
+    let tolerance = match voters {
+        ..=1 => "1 voter and tolerates no failure. Add two more members to tolerate one".to_owned(),
+        2 => "2 voters and tolerates no failure. Add a third member to tolerate one".to_owned(),
+        3 | 4 => format!("{voters} voters and tolerates 1 failure"),
+        _ => format!(
+            "{voters} voters and tolerates {} failures",
+            (voters - 1) / 2
+        ),
+    };
+    let (name, urls) = (
+        &config.name,
+        texts(&config.urls.advertise_client).join(", "),
+    );
+    let mut text = format!("Member {name} is ready at {urls}.\nThe cluster has {tolerance}.\n\n");
+    if let Some(token) = token {
+        let flags = match config
+            .urls
+            .advertise_peer
+            .iter()
+            .all(|url| url.is_loopback())
+        {
+            true => " --dir NEW-DIR --address 127.0.0.2",
+            false if site.is_service() => "",
+            false => " --dir NEW-DIR",
+        };
+        text += &format!(
+            "Run this for the next member. The token works once, for one hour:\n  \
+             quorate join {token}{flags}\n"
+        );
+    }
+    text += &format!(
+        "Each further member needs a new token:\n  quorate token create{}\n",
+        site.flag()
+    );
+    text += "To use the cluster:\n";
+    if let Some(path) = site.defaults_to_name() {
+        text += &format!(
+            "  export QUORATE_ETCDCTL_CONF={}\n",
+            shell_quote(&path.to_string_lossy())
+        );
+        // The member's address may have changed since that file was written.
+        let url = config.urls.advertise_client[0].to_string();
+        if !site.is_service()
+            && !std::fs::read_to_string(path).is_ok_and(|file| file.contains(&url))
+        {
+            text += &format!("  export ETCDCTL_ENDPOINTS={}\n", shell_quote(&url));
+        }
+    }
+    text + "  quorate etcdctl put hello world\n  quorate status"
+}

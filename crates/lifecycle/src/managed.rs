@@ -1,0 +1,81 @@
+//! The steps of a start with `--managed-dir`.
+
+use std::sync::Arc;
+
+use ca::{Binding, Dir};
+use config::Config;
+use member::managed::Managed;
+use services::Mistake;
+use storage::datadir::Layout;
+use storage::disk::OsDisk;
+use storage::wal::{Identity, Wal};
+
+/// Checks the options, and loads the CAs. `None`: certificates are not managed.
+pub(super) fn open(config: &Config) -> Result<Option<Arc<Managed>>, Mistake> {
+    let Some(dir) = config.managed_dir.clone().map(Dir) else {
+        return Ok(None);
+    };
+    if !config::MANAGED_CERT_LIFETIMES.contains(&config.managed_cert_lifetime.as_secs()) {
+        return Err(Mistake(
+            "managed-cert-lifetime",
+            "must be between 10s and 87600h".into(),
+        ));
+    }
+    // The peer port hands out the CA keys, and trusts the member id in a certificate.
+    let (tls, urls) = (&config.peer_tls, &config.urls);
+    let (own, trusted) = (dir.file(Dir::PEER), dir.file(Dir::PEER_CA));
+    if tls.cert_file.as_ref() != Some(&own)
+        || tls.trusted_ca_file.as_ref() != Some(&trusted)
+        || !urls
+            .listen_peer
+            .iter()
+            .chain(&urls.advertise_peer)
+            .all(|url| url.is_tls())
+    {
+        let why = format!(
+            "requires https peer URLs, --peer-cert-file={} and --peer-trusted-ca-file={}. To use \
+             your own peer certificates, remove this option on all members",
+            own.display(),
+            trusted.display()
+        );
+        return Err(Mistake("managed-dir", why));
+    }
+    Managed::open(config).map_err(|why| Mistake("managed-dir", why.to_string()))
+}
+
+/// Renews the certificates for this member. On a full disk, the member starts with the old ones.
+pub(super) fn bind(managed: Option<&Managed>, identity: impl FnOnce() -> Option<Identity>) {
+    let binding = || {
+        identity().map(
+            |Identity {
+                 cluster_id,
+                 member_id,
+             }| Binding {
+                member_id,
+                cluster_id,
+            },
+        )
+    };
+    if let Some(Err(error)) = managed.map(|managed| managed.bind(binding().unwrap_or_default())) {
+        tracing::warn!(%error, "cannot renew the certificates; retrying after the start");
+    }
+}
+
+/// The member in the data directory.
+pub(super) fn stored_id(config: &Config) -> Option<Identity> {
+    let wal_dir = Layout::new(&config.data_dir, config.wal_dir.clone()).wal_dir();
+    Wal::identity_of(&OsDisk, &wal_dir).ok()
+}
+
+/// The TLS settings with which a tool asks other members. The member's own certificate may have
+/// expired, and is rejected once the member is removed.
+pub fn tool_tls(config: &Config) -> Result<transport::tls::Setup, ca::Error> {
+    let mut setup = config.tls(transport::tls::Role::Members);
+    if let Some(dir) = config.managed_dir.clone().map(Dir) {
+        let (authority, now) = (dir.load()?, ca::now());
+        dir.renew_admin(&authority, now, config.managed_cert_lifetime.as_secs())?;
+        let probe = Some(dir.probe(&authority, now)?);
+        (setup.options.cert_file, setup.options.key_file) = (probe.clone(), probe);
+    }
+    Ok(setup)
+}

@@ -1,0 +1,133 @@
+//! Admits a machine that has a join token: checks that it can be reached, and adds it as a learner.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ca::protocol::{JoinRequest, JoinResponse, Listed};
+use ca::registry::Admission;
+use proto::error;
+use state::membership::Member as ClusterMember;
+use tokio::io::AsyncReadExt as _;
+use transport::url::Url;
+use transport::{dial, dns, go_errors};
+
+use super::{Failure, records};
+use crate::Member;
+use crate::cluster::changes;
+use crate::managed::Managed;
+
+const CALLBACK_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Repeatable: each step is skipped if an earlier request has taken it.
+pub(crate) async fn admit(
+    member: &Arc<Member>,
+    managed: &Managed,
+    request: &JoinRequest,
+) -> Result<JoinResponse, Failure> {
+    records::catch_up(member).await?;
+    let member_id = decide(member, managed, request)?.member_id;
+    call_back(request).await?;
+    if request.commit {
+        let _alone = managed.command.lock().await;
+        let admission = decide(member, managed, request)?;
+        if let Some(claim) = &admission.claim {
+            records::add(member, claim).await?;
+        }
+        if !admission.is_added {
+            add_learner(member, member_id, request).await?;
+        }
+    }
+    let mut members = listed(member);
+    members.retain(|other| other.id != member_id);
+    Ok(JoinResponse {
+        members,
+        member_id,
+        lifetime: managed.lifetime,
+        has_backups: member.backups.is_some(),
+        authority: request.commit.then(|| (*managed.authority()).clone()),
+    })
+}
+
+fn decide(member: &Member, managed: &Managed, request: &JoinRequest) -> Result<Admission, Failure> {
+    let (members, view) = (listed(member), member.view.load());
+    let is_removed = |id| view.members().removed.contains(&id);
+    let decided = managed
+        .registry(&view)
+        .admit(request, &members, is_removed, ca::now());
+    decided.map_err(Failure::rejected)
+}
+
+fn listed(member: &Member) -> Vec<Listed> {
+    let listed = |member: ClusterMember| Listed {
+        id: member.id,
+        peer_urls: member.peer_urls().to_vec(),
+        name: member.name,
+        client_urls: member.client_urls,
+        is_learner: member.is_learner,
+    };
+    member
+        .view
+        .load()
+        .members()
+        .list()
+        .into_iter()
+        .map(listed)
+        .collect()
+}
+
+/// Checks that the peer URL leads to the caller. Sends nothing there.
+async fn call_back(request: &JoinRequest) -> Result<(), Failure> {
+    let url = Url::parse(&request.peer_url).map_err(Failure::Rejected)?;
+    let address = url.host_port();
+    if request.peer_url != format!("https://{address}") || address.len() > 260 {
+        return Err(Failure::rejected("the peer URL must be https://HOST:PORT"));
+    }
+    let call = async {
+        let addresses = dns::addresses(address)
+            .await
+            .map_err(|why| why.to_string())?;
+        let stream = dial::connect_any(&addresses).await;
+        let mut stream = stream.map_err(|why| go_errors::of_io(&why))?;
+        let mut greeting = [0; 64];
+        let read = stream.read_exact(&mut greeting).await;
+        let is_caller = read.is_ok() && greeting == ca::fingerprint(&request.claim).as_bytes();
+        is_caller
+            .then_some(())
+            .ok_or("another program responds there".to_owned())
+    };
+    let called = tokio::time::timeout(CALLBACK_TIMEOUT, call).await;
+    called
+        .unwrap_or_else(|_| Err("i/o timeout".into()))
+        .map_err(|why| {
+            Failure::Rejected(format!(
+                "it cannot connect back to this machine at {address} ({why}). Allow incoming \
+             connections to that port in the firewall, or correct --address"
+            ))
+        })
+}
+
+async fn add_learner(member: &Arc<Member>, id: u64, request: &JoinRequest) -> Result<(), Failure> {
+    let learner = ClusterMember {
+        id,
+        peer_urls: Some(vec![request.peer_url.clone()]),
+        is_learner: true,
+        ..ClusterMember::default()
+    };
+    let Err(why) = contain::core_async(changes::add_joining(member, &learner)).await else {
+        tracing::info!(
+            "member-id" = format!("{id:x}"),
+            name = request.name,
+            "peer-url" = request.peer_url,
+            "added a learner that has presented a join token"
+        );
+        return Ok(());
+    };
+    let other = listed(member).into_iter().find(|other| other.is_learner);
+    Err(match (*why, other) {
+        (error::TOO_MANY_LEARNERS, Some(Listed { id, .. })) => Failure::Unavailable(format!(
+            "member {id:x} is still joining. If it has been abandoned, run \
+             `etcdctl member remove {id:x}` on a member"
+        )),
+        _ => why.into(),
+    })
+}

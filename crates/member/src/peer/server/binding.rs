@@ -1,0 +1,58 @@
+//! Holds the sender of a request to the member and the cluster in its managed certificate.
+
+use ca::Binding;
+use http::{Request, StatusCode};
+use state::membership::id_from_hex;
+
+use super::{CLUSTER_ID, Rejection, SERVER_FROM, UNKNOWN_SENDER, refuse};
+use crate::Member;
+
+/// Checks each request, because a member may be removed while its connection is open.
+///
+/// A member id that is unknown here passes: this member may be the one that is behind.
+pub(super) fn check<B>(
+    member: &Member,
+    request: &Request<B>,
+    certified: Binding,
+) -> Result<(), Rejection> {
+    let path = request.uri().path();
+    let stream = path.strip_prefix("/raft/stream/");
+    let header = |name| {
+        let values = request.headers().get_all(name).into_iter();
+        values.map(|value| value.to_str().unwrap_or_default())
+    };
+    if certified.cluster_id != member.cluster_id {
+        // A tool, or a member from before a recovery. The raft routes reject a true cluster id
+        // themselves, after they have shown the sender to the startup guard.
+        let is_true = certified != Binding::default()
+            && header(CLUSTER_ID)
+                .map(id_from_hex)
+                .eq([Some(certified.cluster_id)]);
+        let passes =
+            ["/members", "/version"].contains(&path) || path.starts_with("/raft") && is_true;
+        let refusal = || refuse(StatusCode::PRECONDITION_FAILED, "cluster ID mismatch");
+        return passes.then_some(()).ok_or_else(refusal);
+    }
+    if member
+        .view
+        .load()
+        .members()
+        .removed
+        .contains(&certified.member_id)
+    {
+        // From these two statuses a member learns of its removal, so no other case may use them.
+        return Err(match stream {
+            Some(_) => refuse(StatusCode::GONE, "removed member"),
+            None => refuse(StatusCode::FORBIDDEN, UNKNOWN_SENDER),
+        });
+    }
+    let mut claimed = header(SERVER_FROM).chain(stream.and_then(|rest| rest.rsplit('/').next()));
+    let is_true = claimed.all(|id| id_from_hex(id) == Some(certified.member_id));
+    let refusal = || {
+        refuse(
+            StatusCode::UNAUTHORIZED,
+            "the certificate is not that of the sender",
+        )
+    };
+    is_true.then_some(()).ok_or_else(refusal)
+}
