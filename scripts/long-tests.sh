@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # The long forms of the suites that .ci/run keeps short, for an idle machine and several hours:
 #
-#   scripts/long-tests.sh [v2] [v3] [lost] [overload] [accounting] [operator] [large] [integrations] [decoders] [simulator] [packages]      (default: all)
+#   scripts/long-tests.sh [v2] [v3] [lost] [overload] [accounting] [operator] [secure] [large] [integrations] [decoders] [simulator] [packages]      (default: all)
 #
 # They test the release binary, with new seeds; `packages` builds the packages and runs all suites on their binary.
 # Each failure prints the seed that repeats it.

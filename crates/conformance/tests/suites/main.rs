@@ -33,6 +33,7 @@ mod reference;
 mod rejoin;
 mod repair;
 mod root_password;
+mod secure;
 mod services;
 mod snapshot;
 mod snapshot_restore;

@@ -1,0 +1,143 @@
+//! A TLS client with the files that the product has written. It never retries.
+
+use std::io::{self, Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
+use std::sync::Arc;
+
+use conformance::certs::Issued;
+use conformance::grpc::{self, Failure, Grpc};
+use conformance::server::{HttpReply, parse_reply};
+use proto::etcdserverpb as pb;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+
+use super::*;
+
+pub const JOIN_PROTOCOL: &str = "quorate-join/1";
+
+#[derive(Clone)]
+pub struct Identity {
+    pub trusted: String,
+    pub shown: Option<Issued>,
+    /// The ALPN protocols of HTTP requests.
+    pub protocols: &'static [&'static str],
+}
+
+impl Identity {
+    pub fn client(dir: &Path) -> Identity {
+        Identity::load(dir, ["ca.crt", "client.crt", "client.key"])
+    }
+
+    pub fn peer(node: &Node) -> Identity {
+        Identity::load(&node.path("m/pki"), ["peer-ca.crt", "peer.pem", "peer.pem"])
+    }
+
+    pub fn load(dir: &Path, names: [&str; 3]) -> Identity {
+        let [trusted, certificate, key] = names.map(|name| read(dir.join(name)));
+        Identity {
+            trusted,
+            shown: Some(Issued { certificate, key }),
+            protocols: &[],
+        }
+    }
+
+    /// Trusts the same CA, and presents the certificate of `other`.
+    pub fn showing(&self, other: &Identity) -> Identity {
+        Identity {
+            shown: other.shown.clone(),
+            ..self.clone()
+        }
+    }
+
+    pub fn anonymous(&self, protocols: &'static [&'static str]) -> Identity {
+        Identity {
+            shown: None,
+            protocols,
+            ..self.clone()
+        }
+    }
+
+    fn config(&self, protocols: &[&str]) -> Arc<ClientConfig> {
+        let mut roots = RootCertStore::empty();
+        let trusted = CertificateDer::pem_slice_iter(self.trusted.as_bytes());
+        roots.add_parsable_certificates(trusted.flatten());
+        let builder = ClientConfig::builder().with_root_certificates(roots);
+        let mut config = match &self.shown {
+            Some(shown) => builder.with_client_cert_resolver(conformance::tls::certified(shown)),
+            None => builder.with_no_client_auth(),
+        };
+        config.alpn_protocols = protocols
+            .iter()
+            .map(|name| name.as_bytes().into())
+            .collect();
+        config.into()
+    }
+
+    /// `target` is a method and a path. Each line of `headers` ends with CRLF.
+    pub fn http(
+        &self,
+        to: SocketAddr,
+        target: &str,
+        headers: &str,
+        body: &str,
+    ) -> io::Result<HttpReply> {
+        let socket = TcpStream::connect(to)?;
+        socket.set_read_timeout(Some(LIMIT))?;
+        socket.set_nodelay(true)?;
+        let session = ClientConnection::new(self.config(self.protocols), to.ip().into());
+        let mut stream = StreamOwned::new(session.expect("a session"), socket);
+        let request = format!(
+            "{target} HTTP/1.1\r\nHost: {to}\r\nConnection: close\r\n{headers}\
+             Content-Length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        stream.write_all(request.as_bytes())?;
+        let mut bytes = Vec::new();
+        match stream.read_to_end(&mut bytes) {
+            Err(why) if bytes.is_empty() => Err(why),
+            _ => parse_reply(&bytes).map_err(io::Error::other),
+        }
+    }
+
+    /// `None`: there was no response.
+    pub fn status(&self, to: SocketAddr, target: &str) -> Option<u16> {
+        self.http(to, target, "", "").ok().map(|reply| reply.status)
+    }
+
+    pub async fn connect(&self, to: SocketAddr) -> Result<Grpc, Failure> {
+        let failed = |why: io::Error| Failure::Transport(why.to_string());
+        let socket = tokio::net::TcpStream::connect(to).await.map_err(failed)?;
+        socket.set_nodelay(true).map_err(failed)?;
+        let connector = tokio_rustls::TlsConnector::from(self.config(&["h2"]));
+        Grpc::over(
+            connector
+                .connect(to.ip().into(), socket)
+                .await
+                .map_err(failed)?,
+        )
+        .await
+    }
+
+    /// Writes a key over a new connection.
+    pub fn put(&self, node: &Node, key: &str) -> Result<(), Failure> {
+        grpc::block_on(async { put(&self.connect(node.client).await?, key).await })
+    }
+
+    /// Whether the member, which must be running, closes the connection without a response.
+    pub fn is_locked_out(&self, node: &Node) -> bool {
+        let root = node.identity("m/admin");
+        assert_eq!(root.status(node.client, "GET /version"), Some(200));
+        root.showing(self)
+            .status(node.client, "GET /version")
+            .is_none()
+    }
+}
+
+pub async fn put(connection: &Grpc, key: &str) -> Result<(), Failure> {
+    let request = pb::PutRequest {
+        key: key.to_owned().into(),
+        ..Default::default()
+    };
+    connection.call(grpc::PUT, &request).await
+}

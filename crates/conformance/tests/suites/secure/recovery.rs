@@ -1,0 +1,131 @@
+//! `recover`, `rejoin`, restores and the rollback to etcd, with managed certificates.
+
+use super::*;
+
+pub fn backup_url(node: &Node) -> String {
+    fs::create_dir_all(node.path("backups")).expect("a directory");
+    format!("file://{}", node.path("backups").display())
+}
+
+/// Restores as soon as the node's repository has the requested point.
+pub fn restore(node: &Node, flags: &str) {
+    let line = format!("backup restore --from {} {flags}", backup_url(node));
+    wait::until(LIMIT, &line, || {
+        run(node.quorate(&line).arg("--dry-run")).code == 0
+    });
+    node.ok(&line);
+}
+
+/// Recovers and starts a stopped member. Returns the printed command for the others.
+pub fn recover(node: &mut Node) -> String {
+    let said = node.ok("recover --yes --dir m");
+    assert_has(&said, "What may be lost");
+    assert_has(&node.restart(), "1 voter");
+    let mut commands = said
+        .lines()
+        .filter_map(|line| line.strip_prefix("  on ")?.split_once(": quorate "));
+    commands.next().expect(&said).1.to_owned()
+}
+
+#[test]
+fn the_printed_commands_rebuild_a_cluster_that_has_lost_its_quorum() {
+    let [mut one, mut two, mut three] = cluster("");
+    let (shop, revoked) = (two.issue("shop"), two.issue("revoked"));
+    two.ok("cert revoke revoked --dir m");
+    two.ctl("put a b");
+    two.fails("recover --yes --dir m", "a quorum is alive");
+    [&mut one, &mut two, &mut three]
+        .into_iter()
+        .for_each(Node::kill);
+    let (data, conf) = (files(&two.path("m/data")), read(two.path("m/etcd.conf")));
+    assert_has(&two.ok("recover --dry-run --dir m"), "from its own data");
+    two.fails("recover --dir m", "--yes");
+    assert!(files(&two.path("m/data")) == data);
+    let rejoin = recover(&mut two);
+    assert_eq!(read(two.path("m/etcd.conf")), conf);
+
+    // The old members return with valid certificates, and even form a quorum of their own.
+    three.respawn();
+    one.restart();
+    one.ctl("put a stale");
+    assert_eq!(two.ctl("get a"), "a\nb\n");
+    assert_eq!(two.member_count(), 1);
+    let former = Identity::peer(&one);
+    assert_eq!(
+        former.status(two.peer, "POST /members/promote/1"),
+        Some(412)
+    );
+
+    three.kill();
+    one.rejoin(&rejoin);
+    three.delete("m/data");
+    three.refuses("join", "quorate rejoin");
+    three.rejoin(&rejoin);
+    assert_eq!(two.member_count(), 3);
+    two.until_healthy();
+    for node in [&one, &two, &three] {
+        assert_eq!(node.ctl("get a"), "a\nb\n");
+        shop.put(node, "/shop/a").expect("its files still work");
+        wait::until(LIMIT, "the revocation", || revoked.is_locked_out(node));
+    }
+}
+
+#[test]
+fn a_backup_is_restored_into_a_cluster_with_new_cas() {
+    let [mut one, mut two] = [1, 2].map(Node::new);
+    one.start(&format!("init --set ETCD_BACKUP_URL={}", backup_url(&one)));
+    let (shop, token) = (one.issue("shop"), one.token());
+    one.ctl("put /shop/a b");
+    restore(&one, "--revision 2 --data-dir new/data");
+    one.kill();
+    one.delete("m");
+    fs::rename(one.path("new"), one.path("m")).expect("a directory");
+    one.refuses("init", "--use-existing-data");
+    one.start("init --use-existing-data");
+    assert!(shop.is_locked_out(&one) && one.list("cert").is_empty());
+    two.refuses(&format!("join {token}"), "another CA");
+    two.join(&one);
+    two.ok("cert issue shop --dir m");
+    assert_eq!(
+        two.ok(&format!("etcdctl get /shop/a {}", two.flags("shop"))),
+        "/shop/a\nb\n"
+    );
+}
+
+#[test]
+fn etcd_runs_with_the_same_configuration_and_certificates_after_a_rollback() {
+    let etcd = need!(SUITE, programs::etcd_reference());
+    // This saves the downgrade steps from 3.7.
+    let version = "--set ETCD_VERSION_FOR_PEERS=3.5";
+    let ([one], mut two) = (cluster(version), Node::new(2));
+    two.start(&format!("join {} {version}", one.token()));
+    let (shop, revoked) = (two.issue("shop"), two.issue("revoked"));
+    two.ok("cert revoke revoked --dir m");
+    two.ctl("put a b");
+    let mut nodes = [one, two];
+    wait::until(LIMIT, "the CRL", || {
+        read(nodes[0].path("m/pki/revoked.json")) != "{}"
+    });
+    nodes.iter_mut().for_each(Node::kill);
+    for node in &mut nodes {
+        node.ok("migrate back --data-dir m/data --to 3.5");
+        let mut shell = node.wrapped("", "sh".as_ref(), "-ac");
+        node.process = Some(Process::spawn(
+            shell.arg(r#". m/etcd.conf; exec "$0""#).arg(&etcd.path),
+        ));
+    }
+    for node in &nodes {
+        wait::until(LIMIT, "etcd", || shop.put(node, "/shop/a").is_ok());
+        assert_eq!(node.ctl("get a"), "a\nb\n");
+        assert_has(
+            shop.put(node, "a").expect_err("another prefix").message(),
+            "permission denied",
+        );
+        assert!(revoked.is_locked_out(node));
+    }
+    nodes.iter_mut().for_each(Node::respawn);
+    for node in &mut nodes {
+        node.ready();
+        assert_eq!(node.list("cert").len(), 2, "etcd has kept the records");
+    }
+}
