@@ -40,7 +40,8 @@ impl Uploader {
                 self.behind_since.get_or_insert(now.mono_ms);
                 return Err(format!(
                     "this repository has the backups of cluster {owner:x}, but this is cluster \
-                     {:x}; nothing is uploaded. Give each cluster its own --backup-url",
+                     {:x}; nothing is uploaded. Give each cluster its own --backup-url. If \
+                     `quorate recover` has replaced this cluster, stop its members instead",
                     self.options.cluster_id
                 ));
             }

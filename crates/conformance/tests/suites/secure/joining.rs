@@ -88,7 +88,7 @@ fn a_bad_token_or_name_is_refused_with_its_cause_and_changes_nothing() {
     let (head, tail) = good.split_at(60);
     let typo = if tail.starts_with('q') { 'p' } else { 'q' };
     for (arguments, cause) in [
-        ("", "not a join token"),
+        ("", "no token was given"),
         ("TOKEN", "not a join token"),
         (tail, "not a join token"),
         (head, "truncated"),
