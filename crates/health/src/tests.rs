@@ -150,7 +150,7 @@ fn without_a_quorum_no_remedy_needs_one() {
     );
     overview.alarms = vec![alarm("NOSPACE", false), alarm("CORRUPT", false)];
     let findings = assess(overview, NOW).assessment.findings;
-    assert!(findings[0].advice.contains("survivor, m2,"), "{findings:?}");
+    assert!(findings[0].advice.contains("host of m2,"), "{findings:?}");
     assert_eq!(findings.len(), 8);
     for finding in findings {
         let text = finding.advice + &finding.commands.concat();

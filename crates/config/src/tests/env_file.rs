@@ -261,7 +261,7 @@ fn a_slip_is_named_with_its_line_and_character() {
         ("ETCD_CORS='http://a:1,\\\nhttp://b:1'", (1, 23), "does not continue"),
         ("ETCD_INITIAL_CLUSTER=default=http://localhost:2380,\nb=http://b:1", (1, 51), "with a backslash"),
         ("ETCD_LISTEN_METRICS_URLS=http://0.0.0.0:1,http://127.0.0.1:1", (1, 43), "http://0.0.0.0:1 in"),
-        ("ETCD_LISTEN_METRICS_URLS=http://127.0.0.1:2380", (1, 26), "--listen-peer-urls takes"),
+        ("ETCD_LISTEN_METRICS_URLS=http://127.0.0.1:2380", (1, 26), "--listen-peer-urls uses"),
         ("name: a\ndata-dir: /x/${NAME}", (2, 14), "variables are not expanded"),
         ("name: “a”", (1, 7), "a typographic quote"),
     ];

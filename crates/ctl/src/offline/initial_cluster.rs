@@ -49,7 +49,12 @@ mod tests {
             one,
             "couldn't find local name \"x\" in the initial cluster configuration",
         );
-        refused("x=127.0.0.1:1", "x", one, &format!("{scheme}127.0.0.1:1"));
+        refused(
+            "x=127.0.0.1:1",
+            "x",
+            one,
+            "parse \"127.0.0.1:1\": first path segment in URL cannot contain colon",
+        );
         refused("x=http://127.0.0.1:1", "x", "", scheme);
         refused(
             "x=http://127.0.0.1",
