@@ -20,7 +20,7 @@ suite() {
     cargo test --locked --workspace --test "$1" "$2" -- --nocapture ${3:+"$3"}
 }
 
-[ $# -gt 0 ] || set -- v2 v3 lost overload accounting operator large integrations decoders simulator packages
+[ $# -gt 0 ] || set -- v2 v3 lost overload accounting operator secure large integrations decoders simulator packages
 for part in "$@"; do
     case $part in
         v2)
@@ -48,6 +48,11 @@ for part in "$@"; do
             # Seeds that have found bugs, then fresh ones.
             for seed in 441928{470,478,498,505,518,523,539}; do QUORATE_SEED=$seed suite workloads operator::any --ignored; done
             QUORATE_SEEDS=100 suite workloads operator::any --ignored
+            ;;
+        secure)
+            scripts/install-peers.sh "$QUORATE_PEERS" kube-apiserver
+            QUORATE_SEEDS=10 suite suites secure:: --ignored
+            scripts/bench-init.sh
             ;;
         large) suite serial large_store:: --ignored ;;
         integrations)
