@@ -158,7 +158,7 @@ fn a_member_takes_a_snapshot_that_does_not_fit_beside_its_index() {
     }
     cluster.members[2].program = high.around(&program);
     cluster.start_with(2, &[]);
-    cluster.wait_log(2, "the member starts again");
+    cluster.wait_log(2, "restarting the member");
     let revision = admin::revision(first).expect("a revision");
     let hash = |member| admin::persist(TIMEOUT, || admin::hash_kv(member, revision));
     assert_eq!(hash(last).expect("a hash"), hash(first).expect("a hash"));
