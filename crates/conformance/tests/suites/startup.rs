@@ -138,13 +138,17 @@ impl Scene {
     }
 
     fn rejoin(&self, member: usize, flags: &[&str]) -> Answer {
+        self.with_options("rejoin", member, flags)
+    }
+
+    fn with_options(&self, name: &str, member: usize, flags: &[&str]) -> Answer {
         let one = &self.cluster.members[member];
         let (client, peer) = (format!("http://{}", one.socket()), one.peer_url());
         let mut command = Command::new(&self.ours.path);
         command
             .env_clear()
             .env("QUORATE_ETCDCTL_CONF", "")
-            .arg("rejoin");
+            .arg(name);
         command.args([
             format!("--name={}", one.name),
             format!("--data-dir={}", one.data_dir().display()),
@@ -441,6 +445,22 @@ fn a_restored_member_takes_its_configured_peer_url_and_can_grow() {
 
 #[test]
 fn the_log_of_members_with_new_addresses_leads_to_a_cluster() {
+    move_both_members(|scene, flag| {
+        let done = scene.with_options("recover", 0, &["--yes"]);
+        assert_eq!(done.code, 0, "{done:?}");
+        scene.start(0, &[flag]);
+    });
+}
+
+#[test]
+fn a_forced_start_brings_back_members_with_new_addresses() {
+    move_both_members(|scene, flag| {
+        scene.start(0, &[FORCE, flag]);
+    });
+}
+
+/// `start_alone` starts the first member as a cluster of one, with a further flag.
+fn move_both_members(start_alone: fn(&mut Scene, &str)) {
     let mut scene = Scene::grown(need!(SUITE, programs::quorate()), 2);
     for member in 0..2 {
         scene.stop(member);
@@ -450,7 +470,7 @@ fn the_log_of_members_with_new_addresses_leads_to_a_cluster() {
     scene.spawn(1, &[]);
     let advice = scene.cluster.wait_log(1, "etcdctl member update");
     assert!(
-        advice.contains(&scene.cluster.members[1].peer_url()) && advice.contains(FORCE),
+        advice.contains(&scene.cluster.members[1].peer_url()) && advice.contains("quorate recover"),
         "{advice}"
     );
     scene.cluster.kill(1);
@@ -459,7 +479,7 @@ fn the_log_of_members_with_new_addresses_leads_to_a_cluster() {
         "--advertise-client-urls=http://0.0.0.0:{}",
         scene.cluster.members[0].client
     );
-    scene.start(0, &[FORCE, &any]);
+    start_alone(&mut scene, &any);
     let initial = format!("--initial-cluster={}", scene.cluster.initial_cluster());
     let done = scene.rejoin(1, &["--set-aside", &initial]);
     assert_eq!(done.code, 3, "{done:?}");
