@@ -97,9 +97,17 @@ impl Quorum {
         listing: &Listing,
         request: &Q,
     ) -> Result<Q::Response, Error> {
-        match self.other_leader(listing).await {
-            Some(leader) => leader.call_until(request, self.session.deadline()).await,
-            None => self.call(request).await,
+        let Some(leader) = self.other_leader(listing).await else {
+            return self.call(request).await;
+        };
+        match leader.call_until(request, self.session.deadline()).await {
+            // The token is the voter's, so this channel cannot refresh it.
+            Err(why) if why.is(&error::INVALID_AUTH_TOKEN) => {
+                let leader = self.session.channel_of(&leader.endpoint().await)?;
+                leader.log_in().await?;
+                leader.call_until(request, self.session.deadline()).await
+            }
+            outcome => outcome,
         }
     }
 
