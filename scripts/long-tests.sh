@@ -46,7 +46,7 @@ for part in "$@"; do
             ;;
         operator)
             # Seeds that have found bugs, then fresh ones.
-            for seed in 441928{470,478,498,505,518,523,539}; do QUORATE_SEED=$seed suite workloads operator::any --ignored; done
+            for seed in 441928{470,478,498,505,518,523,539} 4624417{14,22,41}; do QUORATE_SEED=$seed suite workloads operator::any --ignored; done
             QUORATE_SEEDS=100 suite workloads operator::any --ignored
             ;;
         secure)

@@ -307,6 +307,8 @@ fn with_tls_and_users_a_member_comes_back_by_a_snapshot() {
     let world = World::default();
     scene.flags.extend(world.closed());
     scene.flags.push("--snapshot-catchup-entries=1".to_owned());
+    // On a busy machine, the default cost takes longer than a login may.
+    scene.flags.push("--bcrypt-cost=4".to_owned());
     let common = scene.flags.clone();
     for (member, port) in free_ports::<3>().into_iter().enumerate() {
         let plain = scene.cluster.members[member].socket();

@@ -206,12 +206,24 @@ fn restore_newest(world: &World, host: usize) -> Outcome {
 /// `backup restore` into the data directory of a host. Returns what it printed.
 pub fn restore(world: &World, host: usize, cluster: &[usize], point: &[&str]) -> Outcome<String> {
     let from = format!("--from={}", world.backup_url());
-    restore_with(
-        world,
-        host,
-        cluster,
-        &[&["backup", "restore", &from], point].concat(),
-    )
+    let run = |line: &[&str]| {
+        restore_with(
+            world,
+            host,
+            cluster,
+            &[&["backup", "restore", &from], point, line].concat(),
+        )
+    };
+    run(&[]).or_else(|why| {
+        // The operator knows of the snapshot restore, and chooses the last timeline that is offered.
+        let offered = why
+            .rsplit_once("  --line ")
+            .and_then(|(_, rest)| rest.split_once(':'));
+        match offered.filter(|_| world.has_reused_id) {
+            Some((number, _)) => run(&["--line", number]),
+            None => Err(why),
+        }
+    })
 }
 
 /// Runs a restore command with the flags that describe the new member.

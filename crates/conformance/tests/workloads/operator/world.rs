@@ -214,6 +214,8 @@ pub struct World {
     pub guest: User,
     /// Counts the backup repositories. The last one is in use.
     pub repositories: usize,
+    /// Whether a snapshot was restored under the same cluster ID, which can make timelines conflict.
+    pub has_reused_id: bool,
     data: Arc<Mutex<Data>>,
     https: tls::Client,
     quorate: Program,
@@ -262,6 +264,7 @@ impl World {
             app: User::new(tls_of("app"), runtime.handle()),
             guest: User::new(tls_of("guest"), runtime.handle()),
             repositories: 1,
+            has_reused_id: false,
             data: Arc::default(),
             https,
             quorate: quorate.clone(),

@@ -173,6 +173,8 @@ pub fn restore_snapshot(model: &mut Model, dice: &mut Dice) -> Planned {
                 world.repositories += 1;
                 restored.iter().try_for_each(|member| world.stop(*member))?;
                 world.bring_up(&restored)?;
+            } else {
+                world.has_reused_id = true;
             }
             world.start_load();
             world.start(missed);
