@@ -124,7 +124,7 @@ fn read_flags(given: &ArgMatches) -> Result<Vec<Identity>, String> {
         return Err("--skip-backups conflicts with --from-backup and --line".into());
     }
     let mut identities = Vec::new();
-    for file in given.get_many::<String>("identity").into_iter().flatten() {
+    for file in given.repeated("identity") {
         let read = Identity::read_all(Path::new(if file == "-" { "/dev/stdin" } else { file }));
         identities.extend(read.map_err(|why| format!("--identity: {why}"))?);
     }

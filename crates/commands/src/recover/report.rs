@@ -189,13 +189,7 @@ pub(super) fn refusal(place: &Place, facts: &Facts, why: &Refusal) -> String {
 }
 
 fn rejoin_command(endpoints: &[String]) -> String {
-    let mut list = harmless(&endpoints.join(","));
-    if !list
-        .chars()
-        .all(|c| c.is_ascii_alphanumeric() || ":/.,-_".contains(c))
-    {
-        list = format!("'{}'", list.replace('\'', r"'\''"));
-    }
+    let list = health::shell_quote(&harmless(&endpoints.join(",")));
     format!("quorate rejoin --set-aside --endpoints={list}")
 }
 
