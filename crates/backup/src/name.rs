@@ -28,7 +28,7 @@ impl Line {
     }
 
     /// The ID of a cluster that `quorate recover` has made to replace this timeline's cluster. It is
-    /// a [`Line::heir`] that can be told from a trial restore.
+    /// a [`Line::heir`] that can be distinguished from a trial restore.
     #[must_use]
     pub fn successor(&self, nonce: u8) -> u64 {
         u64::from(self.sum()) << 32 | SUCCESSOR << 8 | u64::from(nonce)

@@ -55,7 +55,7 @@ pub struct Ca {
     previous: Option<String>,
 }
 
-/// What a certificate says. The issuer chooses all of it.
+/// The names in a certificate. The issuer chooses all of them.
 #[derive(Clone, Copy, Debug)]
 pub struct Subject<'a> {
     /// Empty for a certificate that names no user.

@@ -26,7 +26,7 @@ pub use token::{Token, TokenError};
 /// Seconds of a day.
 pub const DAY: u64 = 24 * 3600;
 
-/// Why a certificate could not be issued or stored.
+/// A failure to issue or store a certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("cannot read {}: {}", .0.display(), .1)]

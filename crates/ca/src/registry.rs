@@ -244,7 +244,7 @@ impl Registry {
         let claims: Vec<_> = self.claims().filter(|[of, ..]| **of == hash).collect();
         let is_stored = claims.contains(&[&hash, &own, &request.name, &request.peer_url]);
         if let Some(added) = members.iter().find(|member| member.id == member_id) {
-            // A member that has started has its keys, so nobody needs them again.
+            // A member that has started has its keys, so they are not sent again.
             let is_repeated =
                 is_stored && added.name.is_empty() && added.peer_urls == [&*request.peer_url];
             let repeated = Admission {

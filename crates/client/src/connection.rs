@@ -18,11 +18,11 @@ use crate::body::Body;
 use crate::greeting::Greeted;
 use crate::{Connections, Endpoint, Options, Stream};
 
-/// How long an endpoint may take before the next one is tried beside it.
+/// Delay before the next endpoint is tried in parallel.
 pub(crate) const HEAD_START: Duration = Duration::from_millis(100);
 /// Time for the answer to a ping, if none is given. Source: grpc-go, `defaults.go`.
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a server may take to begin to speak. Source: grpc-go, `minConnectTimeout`.
+/// Timeout for the server's first frame. Source: grpc-go, `minConnectTimeout`.
 const GREETING_MAX: Duration = Duration::from_secs(20);
 /// grpc-go's clients never ask more often whether the server is there; servers close connections
 /// that do.
@@ -44,7 +44,7 @@ pub(crate) struct Connected {
 
 type Connection = http2::Connection<TokioIo<Greeted<transport::dial::Stream>>, Body, TokioExecutor>;
 
-/// Why a request has no response stream.
+/// A failure to open a response stream.
 pub(crate) struct SendError {
     pub(crate) status: Status,
     /// The server has certainly not processed the request (RFC 9113, section 8.7).

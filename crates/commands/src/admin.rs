@@ -1,4 +1,4 @@
-//! What `quorate token` and `quorate cert` share: root's session, and their requests.
+//! Root's session and the requests of `quorate token` and `quorate cert`.
 
 use std::path::Path;
 use std::time::Duration;

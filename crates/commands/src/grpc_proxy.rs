@@ -160,7 +160,7 @@ impl Values<'_> {
             }
             _ => {}
         }
-        // Other proxies with this flag answer from their caches until a writer tells them.
+        // Other proxies with this flag serve their caches until a writer notifies them.
         if !self.text("experimental-leasing-prefix").is_empty() {
             return Err("--experimental-leasing-prefix is not supported: remove it from all proxies of the cluster".to_owned());
         }

@@ -19,7 +19,7 @@ use storage::{etcd, human};
 
 use crate::table::{Action, Row, Syntax};
 
-/// What a takeover needs for a row and for a byte, on a small machine with a slow disk.
+/// The cost of a migration per row and per byte, on a small machine with a slow disk.
 const ROW_TIME: Duration = Duration::from_micros(3);
 const BYTES_PER_S: u64 = 100 << 20;
 /// A running etcd changes the pages that are being read.

@@ -1,4 +1,4 @@
-//! What `quorate init` and `quorate join` share.
+//! The steps that `quorate init` and `quorate join` share.
 //!
 //! ```text
 //!   check --> setup.json --> create or fetch the CAs --> certificates --> etcd.conf --> start
@@ -56,7 +56,7 @@ pub(crate) fn flags() -> Vec<Arg> {
     ]
 }
 
-/// What to append to a suggested command, so that it finds the member in `dir`.
+/// The `--dir` argument with which a suggested command finds the member in `dir`.
 pub(crate) fn dir_argument(dir: &std::path::Path, is_service: bool) -> String {
     match is_service {
         true => String::new(),

@@ -60,7 +60,7 @@ pub struct Member {
     pub is_learner: bool,
     /// `None` if the member is unreachable.
     pub report: Option<Report>,
-    /// Why the request to the member failed. If there is a report too, it came through a peer.
+    /// The error of the direct request. If there is a report too, it came through a peer.
     pub error: Option<String>,
     /// Whether the member served a linearizable read, if one was attempted.
     #[serde(skip_serializing_if = "Option::is_none")]

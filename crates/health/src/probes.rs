@@ -20,7 +20,7 @@ pub struct Probe {
     /// The member that advertises this endpoint. `None` if the user specified it.
     pub advertiser: Option<Id>,
     pub status: Option<pb::StatusResponse>,
-    /// Why `status` or `members` is missing.
+    /// The reason that `status` or `members` is missing.
     pub failure: Failure,
     pub members: Vec<Member>,
     pub overview: Option<Overview>,
@@ -30,7 +30,7 @@ pub struct Probe {
     pub certificate_end: Option<i64>,
 }
 
-/// Why a probe is incomplete.
+/// The cause of an incomplete probe.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Failure {
     #[default]

@@ -36,7 +36,7 @@ pub struct Assessment {
     pub health: Health,
     /// `None` without a quorum.
     pub leader: Option<Id>,
-    /// How many more voting members can fail. `None` without a quorum.
+    /// Number of further voting members that can fail. `None` without a quorum.
     pub failures_tolerated: Option<usize>,
     /// The most severe first.
     pub findings: Vec<Finding>,

@@ -1,4 +1,4 @@
-//! What members and tools need from the operating system: [`memory`] and its limit, the limit on
+//! Operating system services for members and tools: [`memory`] and its limit, the limit on
 //! [`open_files`], the [`service_manager`], the [`user`] of a thread, and a small [`text_file`].
 #![deny(unsafe_code)]
 

@@ -1,4 +1,4 @@
-//! Where a managed member lives: in `etcd.service`, or in the directory of `--dir`.
+//! The location of a managed member: `etcd.service`, or the directory of `--dir`.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::ErrorKind;
@@ -31,7 +31,7 @@ pub(crate) struct Site {
     _lock: File,
 }
 
-/// What a repeated command must know. See `docs/formats/pki.md`.
+/// The progress that a repeated command resumes from. See `docs/formats/pki.md`.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct State {
     pub(crate) stage: Stage,
@@ -128,7 +128,7 @@ impl Site {
         self.unit.is_some()
     }
 
-    /// What to append to a suggested command.
+    /// The `--dir` argument for a suggested command.
     pub(crate) fn flag(&self) -> String {
         super::dir_argument(&self.dir.0, self.is_service())
     }

@@ -1,4 +1,4 @@
-//! Starts a configured member, waits until it votes, and tells the operator what to do next.
+//! Starts a configured member, waits until it votes, and prints the next steps.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -115,7 +115,7 @@ async fn complete(site: &Site, config: &Config, mut state: State) -> Result<(), 
 }
 
 /// The client URLs that this member lists on its peer port. After `quorate rejoin` it may be a
-/// learner, which tells clients nothing, in a cluster that has changed since its first join.
+/// learner, which rejects `MemberList`, in a cluster that has changed since its first join.
 fn known_endpoints(site: &Site, config: &Config) -> Vec<Endpoint> {
     let lists = site.as_user(|| Ok(Peers::new(config)?.ask(&texts(&config.urls.advertise_peer))));
     let members = lists

@@ -22,7 +22,7 @@ const PROBES_MAX: usize = 128;
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
 /// A read that had less time than this before the deadline does not count as failed.
 const READ_TIME_MIN: Duration = Duration::from_secs(1);
-/// How a quarantined member rejects a read.
+/// The error with which a quarantined member rejects a read.
 const QUARANTINED: &str = "there is no connection available";
 
 pub(super) struct Prober {

@@ -310,7 +310,7 @@ fn newer_backups_replace_outdated_missing_or_corrupt_data() {
     scene.ctl(1, "put later write");
     scene.await_backup(1);
 
-    // Only the backups tell this empty member about the others.
+    // This member is empty, and only the backups list the others.
     let empty = scene.cluster.add_unstarted();
     scene.flags.remove(0);
     scene.run(empty, "recover --yes", 1, "a quorum is alive");

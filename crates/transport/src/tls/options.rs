@@ -60,7 +60,7 @@ pub struct Options {
     pub is_managed: bool,
 }
 
-/// Who may connect without a certificate, where certificates are verified.
+/// The callers that may connect without a certificate, where certificates are verified.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Anonymous {
     #[default]

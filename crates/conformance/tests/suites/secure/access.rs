@@ -1,4 +1,4 @@
-//! What each kind of certificate, or none, gives access to, and where the secrets are stored.
+//! Access with each kind of certificate or without one, and the storage of secrets.
 
 use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject as _;

@@ -37,7 +37,7 @@ pub async fn run(
         Command::RotateCa => json!(rotation::begin(member, managed).await?),
         Command::FinishRotation { force } => {
             rotation::finish(member, managed, force).await?;
-            // Whoever had the old keys could have created these, and would get the new keys with them.
+            // An attacker with the old keys could have created these tokens to get the new keys.
             let tokens = managed.registry(&member.view.load()).tokens();
             for token in tokens {
                 revoke_token(member, managed, &token.id).await?;

@@ -21,7 +21,7 @@ const TICK: Duration = Duration::from_secs(1);
 const RECHECK: u64 = 60;
 const RETRY: u64 = 5;
 
-/// Why a command or a join has failed.
+/// The error of a command or a join.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     /// Repeating the request does not help.
