@@ -62,8 +62,8 @@ struct Service(Rc<Shard>);
 
 impl Handler for Service {
     fn handle(self: Rc<Self>, head: Rc<Parts>, body: Incoming, caller: Rc<Caller>) -> Answering {
-        // The periodic check would leave a moment of full access after `auth disable`.
-        if self.0.member.settings().client_cert_optional && self.is_denied(&caller.remote) {
+        // The periodic check would leave a moment of access after a revocation or `auth disable`.
+        if self.is_denied(&caller.remote) {
             caller.disconnect();
             return Box::pin(std::future::pending());
         }

@@ -16,6 +16,8 @@ use storage::wal::Wal;
 
 /// Time between two looks.
 const PERIOD: Duration = Duration::from_millis(250);
+/// The same while nothing is written.
+const PERIOD_IDLE: Duration = Duration::from_millis(750);
 
 /// The directories of the log and of the store.
 pub(super) struct Presence(Vec<Dir>);
@@ -49,9 +51,12 @@ impl Presence {
     }
 
     /// Waits for [`Presence::loss`].
-    pub(super) async fn until_lost(&mut self) -> String {
+    pub(super) async fn until_lost(&mut self, member: &member::Member) -> String {
+        let mut seen = 0;
         loop {
-            tokio::time::sleep(PERIOD).await;
+            let applied = member.raft.get().applied;
+            let is_idle = std::mem::replace(&mut seen, applied) == applied;
+            tokio::time::sleep(if is_idle { PERIOD_IDLE } else { PERIOD }).await;
             if let Some(loss) = self.loss() {
                 return loss;
             }

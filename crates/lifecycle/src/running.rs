@@ -190,7 +190,7 @@ impl Running {
                     _ => End::Fault(fault.to_string()),
                 },
                 refusal = guard.run(member, config) => End::Fault(refusal),
-                loss = presence.until_lost() => End::DataGone(loss),
+                loss = presence.until_lost(member) => End::DataGone(loss),
                 _ = futures_util::future::join(serve_clients, serve_metrics) => {
                     End::Fault("the listeners stopped unexpectedly".to_owned())
                 }

@@ -97,6 +97,10 @@ pub(super) fn boot_params(
         },
         wal: wal::Options {
             segment_bytes: file_bytes(wal_dir, wal.segment_bytes),
+            spares_max: match memory::is_on_tmpfs(wal_dir) {
+                true => 2,
+                false => wal.spares_max,
+            },
             ..wal
         },
         segments: SegmentsOptions {

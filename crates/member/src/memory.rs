@@ -145,7 +145,7 @@ impl Memory {
             .await;
     }
 
-    /// Measures the bytes in use. Call this several times a second, and after much has arrived.
+    /// Measures the bytes in use. Call this periodically, and after much has arrived.
     pub fn look(&self) -> Option<u64> {
         let own = machine::memory::used()?;
         if let Some(tmpfs) = self.tmpfs_bytes() {

@@ -78,9 +78,8 @@ pub const INBOX_MAX: usize = 32_768;
 const WATCH_MEMORY_PARTS: u64 = 8;
 /// Batches that may wait for a hub.
 const HUB_QUEUE_MAX: usize = 1_024;
-/// Time for which batches gather at a hub without streams. It only has to free them, and waking it
-/// for each one would delay the answers.
-const HUB_DOZE: Duration = Duration::from_millis(5);
+/// Time for which small batches gather at a hub without streams, which only has to free them.
+const HUB_DOZE: Duration = Duration::from_secs(1);
 /// Most inputs taken at once. Bounds the wait of the first one for the end of the step.
 const DRAIN_MAX: usize = 4_096;
 /// Pause before a retry after the disk was full.
@@ -312,6 +311,7 @@ impl Threads {
             mailboxes: around.mailboxes,
             alarm: alarm.clone(),
             clock,
+            timer_us: None,
             effects: Vec::new(),
             last_peer: 0,
             heartbeats: Heartbeats::new(around.tick),
@@ -692,12 +692,12 @@ fn run_hub(
     share: impl Fn() -> u64,
 ) {
     let mut effects = Vec::new();
-    let (mut wants_turn, mut was_fed) = (false, false);
+    let mut wants_turn = false;
     loop {
         if !wants_turn {
             let stats = hub.stats();
             report(stats);
-            if was_fed && stats.streams == 0 {
+            if stats.streams == 0 {
                 inbox.doze(Instant::now() + HUB_DOZE);
             } else {
                 let deadline = hub.next_deadline();
@@ -706,7 +706,6 @@ fn run_hub(
         }
         let mut inputs = Vec::new();
         inbox.take(DRAIN_MAX, &mut inputs);
-        was_fed = !inputs.is_empty();
         if inputs.is_empty() {
             inputs.push(watch::Input::Tick);
         }

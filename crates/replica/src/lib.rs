@@ -17,6 +17,7 @@ pub mod corruption;
 pub mod digests;
 pub mod duties;
 mod fast_path;
+mod group_commit;
 pub mod housekeeping;
 pub mod ids;
 pub mod lost_log;

@@ -122,9 +122,11 @@ pub(crate) struct RaftCore {
     /// Readies whose entries are not durable yet, with their bytes; and the sum of these.
     unwritten: VecDeque<(u64, u64)>,
     unwritten_bytes: u64,
-    /// Proposals of the current step, which travel in one message, and their bytes.
+    /// Gathered proposals, which travel in one message, and their bytes.
     proposed: Vec<eraftpb::Entry>,
     proposed_bytes: u64,
+    are_proposals_deferred: bool,
+    are_proposals_urgent: bool,
     /// The current term, and the number of the ready that first wrote it.
     term_from: (u64, u64),
     /// Number of the last durable ready.
@@ -172,6 +174,8 @@ impl RaftCore {
             unwritten_bytes: 0,
             proposed: Vec::new(),
             proposed_bytes: 0,
+            are_proposals_deferred: false,
+            are_proposals_urgent: false,
             term_from: (0, 0),
             written: 0,
             unsaved: None,
@@ -295,12 +299,19 @@ impl RaftCore {
                 entries.for_each(|entry| self.add_proposal(entry));
             }
             T::MsgReadIndex => self.step(message),
+            T::MsgAppend if self.is_commit_notice(&message) => {
+                let earlier = raft.msgs.len();
+                let _ = self.node.step(message);
+                self.node.raft.msgs.truncate(earlier);
+            }
             kind => {
                 let is_heard = |told: &eraftpb::Message| told.to == message.from;
                 if kind == T::MsgHeartbeatResponse && self.farewell.iter().any(is_heard) {
                     self.farewell.clear();
                 }
-                if message.term > raft.term || kind == T::MsgTimeoutNow {
+                if message.term > raft.term
+                    || matches!(kind, T::MsgTimeoutNow | T::MsgTransferLeader)
+                {
                     self.propose_all();
                 }
                 let _ = self.node.step(message);
@@ -308,6 +319,18 @@ impl RaftCore {
         }
         self.redraw_timeout();
         Ok(())
+    }
+
+    /// Whether an append only advances the commit index, over entries that this leader has sent. Its
+    /// response would repeat an acknowledgement, so it gets none. If that acknowledgement was lost,
+    /// the leader sends another append after the next heartbeat, and that one advances nothing.
+    fn is_commit_notice(&self, append: &eraftpb::Message) -> bool {
+        let raft = &self.node.raft;
+        append.entries.is_empty()
+            && (append.from, append.term) == (raft.leader_id, raft.term)
+            && append.log_term == raft.term
+            && append.commit.min(append.index) > raft.raft_log.committed
+            && raft.raft_log.match_term(append.index, append.log_term)
     }
 
     /// Whether the message of a current leader has another term for an entry that this member has
@@ -367,7 +390,9 @@ impl RaftCore {
 
     /// Returns the next bundle of work, if there is any.
     pub fn ready(&mut self) -> Option<Ready> {
-        self.propose_all();
+        if !self.are_proposals_deferred || self.deferrable_proposals() == 0 {
+            self.propose_all();
+        }
         self.ask_early_reads();
         if !self.node.has_ready() {
             return None;
@@ -407,10 +432,18 @@ impl RaftCore {
             let conf_state = conf_state_out(metadata.get_conf_state());
             (metadata.index, metadata.term, conf_state)
         });
+        // A restart that forgets a committed removal may wait for the vote of a member that is gone.
+        let mut kinds = rd
+            .committed_entries()
+            .iter()
+            .map(eraftpb::Entry::get_entry_type);
+        let must_sync = rd.must_sync()
+            || (self.unsaved.is_some()
+                && kinds.any(|kind| kind != eraftpb::EntryType::EntryNormal));
         let ready = Ready {
             number: rd.number(),
-            must_sync: rd.must_sync(),
-            hard_state: self.unsaved.take_if(|_| rd.must_sync()),
+            must_sync,
+            hard_state: self.unsaved.take_if(|_| must_sync),
             committed: rd.take_committed_entries().iter().map(entry_out).collect(),
             messages: joined(&messages),
             messages_durable: joined(&messages_durable),
@@ -514,6 +547,9 @@ impl RaftCore {
     /// Applies a committed membership change. One that the state rejected has node id 0 and changes
     /// nothing.
     pub fn apply_change(&mut self, change: &raftpb::ConfChange) -> Result<(), raft::Error> {
+        if change.node_id() == self.node.raft.id && self.are_proposals_deferred {
+            self.propose_all();
+        }
         self.node.apply_conf_change(&change_in(change))?;
         let raft = &mut self.node.raft;
         if raft.state == StateRole::Leader && raft.prs().get(raft.id).is_none() {
@@ -544,8 +580,7 @@ impl RaftCore {
     pub fn raft_state(&self) -> RaftState {
         let raft = &self.node.raft;
         let voters = raft.prs().conf().voters();
-        let ids = voters.ids();
-        let is_sole_voter = ids.iter().count() == 1 && ids.contains(raft.id);
+        let is_sole_voter = voters.is_singleton() && voters.contains(raft.id);
         RaftState {
             term: raft.term,
             leader: raft.leader_id,

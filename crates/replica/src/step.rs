@@ -14,6 +14,7 @@ use storage::fault::{Fault, FaultKind};
 use storage::planted;
 
 use crate::duties::{self, Duties};
+use crate::group_commit::GroupCommit;
 use crate::ids::RequestIds;
 use crate::lost_log::{self, PriorMembership, WITHOUT_QUORUM};
 use crate::pending::Pending;
@@ -48,6 +49,8 @@ pub struct Config {
     pub pre_vote: bool,
     /// Longest time that a call may wait. etcd: 5 s plus two election timeouts.
     pub request_timeout_us: u64,
+    /// Longest time for which a busy leader gathers proposals into one round of replication.
+    pub group_commit_us: u64,
     /// Log entries kept behind a checkpoint for followers that lag.
     pub log_keep_entries: u64,
     /// The same in bytes. If the two conflict, these limits win.
@@ -75,6 +78,7 @@ impl Config {
             tick_us: 100_000,
             pre_vote: true,
             request_timeout_us: 7_000_000,
+            group_commit_us: 3_000,
             log_keep_entries: 5_000,
             log_limits: LogLimits::default(),
             checkpoint_every_us: 5_000_000,
@@ -126,6 +130,7 @@ pub struct Replica {
     core: RaftCore,
     ids: Arc<RequestIds>,
     pending: Pending,
+    group_commit: GroupCommit,
     reads: Reads,
     renewals: Renewals,
     duties: Duties,
@@ -183,6 +188,7 @@ impl Replica {
             core,
             ids,
             pending: Pending::default(),
+            group_commit: GroupCommit::default(),
             reads: Reads::default(),
             renewals: Renewals::default(),
             duties,
@@ -250,7 +256,11 @@ impl Replica {
     /// than the next tick.
     pub fn wakes_at_us(&self) -> Option<u64> {
         if self.raft_state.is_leader {
-            self.duties.next_expiry_us()
+            let times = [
+                self.duties.next_expiry_us(),
+                self.group_commit.deadline_us(),
+            ];
+            times.into_iter().flatten().min()
         } else {
             None
         }
@@ -463,6 +473,7 @@ impl Replica {
             let context = self.reads.start_round(now, self.ids.next());
             self.core.read_index(context);
         }
+        self.gather_proposals(now);
         self.run_raft(effects);
         self.follow_leadership(now, effects);
         self.send_apply_jobs(effects);

@@ -25,7 +25,9 @@ const CONNECTIONS_LEAST: usize = 8;
 /// Shortest time between two warnings.
 const WARNING_GAP: Duration = Duration::from_secs(10);
 /// Time between two reviews of the open connections.
-const REVIEW_EVERY: Duration = Duration::from_millis(250);
+const REVIEW_EVERY: Duration = Duration::from_secs(1);
+/// The same while memory is tight.
+const REVIEW_EVERY_TIGHT: Duration = Duration::from_millis(250);
 /// A client has stalled if it reads nothing for this long.
 const STALL: Duration = Duration::from_secs(5);
 /// The same while memory is short.
@@ -167,6 +169,7 @@ impl Callers {
                 self.0.borrow().values().filter(is_denied),
                 "their access was revoked",
             );
+            let mut pause = REVIEW_EVERY;
             if handler.is_memory_tight() {
                 let stall = if handler.is_short_of_memory() {
                     STALL_SHORT
@@ -178,8 +181,9 @@ impl Callers {
                     .values()
                     .filter(|caller| caller.stalled_for() >= stall);
                 disconnect(stalled, "memory is low, and their clients are not reading");
+                pause = REVIEW_EVERY_TIGHT;
             }
-            tokio::time::sleep(REVIEW_EVERY).await;
+            tokio::time::sleep(pause).await;
         }
     }
 }

@@ -26,6 +26,8 @@ pub struct Inbox<T> {
 struct State<T> {
     items: VecDeque<T>,
     is_closed: bool,
+    /// The current or next wait ends at once.
+    is_interrupted: bool,
     /// The least urgency that wakes the owner. `None`: it does not sleep.
     wakes_for: Option<Urgency>,
 }
@@ -53,6 +55,7 @@ impl<T> Inbox<T> {
             state: Mutex::new(State {
                 items: VecDeque::new(),
                 is_closed: false,
+                is_interrupted: false,
                 wakes_for: None,
             }),
             arrived: Condvar::new(),
@@ -118,6 +121,12 @@ impl<T> Inbox<T> {
         }
     }
 
+    /// Ends the owner's current or next wait, so that it can choose an earlier deadline.
+    pub fn interrupt(&self) {
+        self.lock().is_interrupted = true;
+        self.arrived.notify_one();
+    }
+
     /// Whether items wait while the owner dozes.
     pub fn has_unnoticed(&self) -> bool {
         let state = self.lock();
@@ -137,7 +146,7 @@ impl<T> Inbox<T> {
 
     fn sleep(&self, until: Option<Instant>, wakes_for: Urgency) {
         let mut state = self.lock();
-        while state.items.is_empty() && !state.is_closed {
+        while state.items.is_empty() && !state.is_closed && !state.is_interrupted {
             if allocator_trim::is_asked() {
                 drop(state);
                 allocator_trim::give();
@@ -152,7 +161,7 @@ impl<T> Inbox<T> {
             let sleep = left.unwrap_or(Duration::MAX).min(allocator_trim::SLEEP_MAX);
             state = self.arrived.wait_timeout(state, sleep).expect(NO_PANIC).0;
         }
-        state.wakes_for = None;
+        (state.wakes_for, state.is_interrupted) = (None, false);
     }
 
     /// Moves up to `most` items to the end of `taken`, in the order of their arrival.

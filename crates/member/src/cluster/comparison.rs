@@ -180,7 +180,12 @@ fn is_unsettled(member: &Member) -> bool {
 /// A write does not wait for this: it carries the same request.
 async fn settle(member: &Member) {
     loop {
-        tokio::time::sleep(SETTLE_INTERVAL).await;
+        let interval = if is_unsettled(member) {
+            SETTLE_INTERVAL
+        } else {
+            2 * POLL
+        };
+        tokio::time::sleep(interval).await;
         if member.raft.get().is_leader
             && let Some(request) = member.v2_settlement()
         {

@@ -31,6 +31,11 @@ const CHANGES_SLOW: usize = 10_000;
 /// Pause before a retry with a watch hub whose queue was full.
 const HUB_RETRY: Duration = Duration::from_millis(10);
 
+/// Memory that waiting batches may hold before the hubs without streams are woken to free it.
+const HUB_IDLE_BYTES: u64 = 512 << 10;
+/// Estimated memory that an old view holds for each key that has changed since.
+const CHANGE_BYTES: u64 = 4 << 10;
+
 /// An input of the apply thread.
 pub(super) enum ApplyInput {
     Work(housekeeping::Input),
@@ -172,6 +177,8 @@ pub(super) struct Applier {
     /// Unanswered defragmentation requests, by number. `long_calls` bounds how many there are.
     defragmenting: Vec<(u64, oneshot::Sender<()>)>,
     defragmentations: u64,
+    /// Estimated memory of the batches since the hubs were last woken.
+    hub_bytes: u64,
     compaction_log: CompactionLog,
     /// Notified when the last checkpoint is durable.
     stopping: Option<Sender<()>>,
@@ -207,6 +214,7 @@ impl Applier {
             to_back_up: Vec::new(),
             defragmenting: Vec::new(),
             defragmentations: 0,
+            hub_bytes: 0,
             compaction_log: CompactionLog::default(),
             stopping: None,
             is_over: false,
@@ -295,6 +303,8 @@ impl Applier {
                     let entries = job.entries.iter().map(|(entry, _)| entry.clone());
                     self.to_back_up.extend(entries);
                 }
+            } else {
+                self.hub_bytes += HUB_IDLE_BYTES;
             }
         });
         self.scheduler.step(work, &mut self.effects)?;
@@ -308,6 +318,7 @@ impl Applier {
 
     fn perform(&mut self, mut report: impl FnMut(Input)) {
         let member = &self.to.member;
+        let mut has_applied = false;
         // Whoever finds an entry in the published view must find its token, too.
         for effect in &self.effects {
             if let Effect::Report(input) = effect {
@@ -316,6 +327,8 @@ impl Applier {
             // A client that has its answer finds its request in the metrics.
             if let Effect::Report(Input::Applied(done)) = effect {
                 member.metrics.applied(&done.operations);
+                self.hub_bytes += done.bytes;
+                has_applied = true;
             }
         }
         // The view before this batch. `Publish` always comes before `Report`.
@@ -325,6 +338,7 @@ impl Applier {
         for effect in self.effects.drain(..) {
             match effect {
                 Effect::Publish(published) => {
+                    self.hub_bytes += CHANGE_BYTES * published.changes.max(1) as u64;
                     let compacted = published.view.compact_revision();
                     let view = Arc::new(published.view);
                     member.settings().memory.set_footprint(view.footprint());
@@ -392,6 +406,11 @@ impl Applier {
         }
         if !after_report.is_empty() {
             self.to.answer(after_report);
+        }
+        // After background work, old views may hold whole files.
+        if self.hub_bytes > HUB_IDLE_BYTES || !has_applied {
+            self.hub_bytes = 0;
+            self.to.hubs.iter().for_each(|hub| hub.wake());
         }
     }
 }

@@ -36,6 +36,9 @@ use crate::stages::Stage;
 /// Most bytes of peers' messages that may wait. More are dropped, and raft sends them again.
 const PEER_BYTES_MAX: usize = 64 << 20;
 
+/// With more free memory than this, its use is measured once a second instead of at every tick.
+const AMPLE_BYTES: u64 = 2 << 30;
+
 /// Passes inputs to the replica.
 pub struct ReplicaHandle {
     inbox: Inbox<Input>,
@@ -77,6 +80,7 @@ impl ReplicaHandle {
             && let Some(driver) = driver.as_mut().filter(|driver| !driver.alarm.is_stopping())
         {
             self.drain(driver, &mut Vec::new());
+            self.advance_timer(driver);
         }
         self.inbox.wake();
     }
@@ -121,9 +125,20 @@ impl ReplicaHandle {
         match driver.as_mut() {
             Some(driver) if self.inbox.is_empty() && !driver.alarm.is_stopping() => {
                 driver.turn(inputs);
+                self.advance_timer(driver);
                 None
             }
             _ => Some(inputs),
+        }
+    }
+
+    /// Wakes the replica's thread if a step on another thread has brought the next one forward.
+    fn advance_timer(&self, driver: &mut ReplicaDriver) {
+        if let Some(due_us) = driver.replica.wakes_at_us()
+            && driver.timer_us.is_none_or(|timer_us| due_us < timer_us)
+        {
+            driver.timer_us = Some(due_us);
+            self.inbox.interrupt();
         }
     }
 
@@ -142,9 +157,7 @@ impl ReplicaHandle {
         // In its first step, the only member of a cluster elects itself without waiting.
         let mut wake = self.turn(&mut inputs);
         while !alarm.is_stopping() {
-            // Only wait here. Inputs taken without the lock could be overtaken. A step on another
-            // thread may bring the time forward, but only for leases that have more than a tick
-            // left.
+            // Only wait here. Inputs taken without the lock could be overtaken.
             let until = wake.map_or(next_tick, |wake| wake.min(next_tick));
             self.inbox.doze(until);
             if Instant::now() >= next_tick {
@@ -195,6 +208,8 @@ impl ReplicaHandle {
         if limit_reviewed.elapsed() >= Duration::from_secs(1) {
             *limit_reviewed = Instant::now();
             memory.review_limit();
+        } else if memory.headroom() > AMPLE_BYTES {
+            return;
         }
         let used = memory.look();
         // Reads are not refused, so what they bring into the cache must fit as well.
@@ -244,7 +259,8 @@ impl ReplicaHandle {
         let mut driver = self.lock();
         let driver = driver.as_mut()?;
         self.drain(driver, inputs);
-        let wakes_at_us = driver.replica.wakes_at_us()?;
+        driver.timer_us = driver.replica.wakes_at_us();
+        let wakes_at_us = driver.timer_us?;
         driver.clock.checked_add(Duration::from_micros(wakes_at_us))
     }
 
@@ -288,6 +304,8 @@ pub(super) struct ReplicaDriver {
     pub mailboxes: Vec<Arc<Mailbox>>,
     pub alarm: Alarm,
     pub clock: Instant,
+    /// The time by which the replica's thread wakes, apart from ticks.
+    pub timer_us: Option<u64>,
     pub effects: Vec<Effect>,
     /// The member that has acknowledged entries last, or 0.
     pub last_peer: u64,

@@ -1,12 +1,14 @@
-//! Gathers the proposals of one step, so that they travel in few messages.
+//! Gathers proposals, so that they travel in few messages.
 
-use raft::eraftpb;
+use raft::{StateRole, eraftpb};
 
 use super::translate::wrap_change;
 use super::{MESSAGE_BYTES_MAX, RaftCore};
 
 /// Most bytes of entries proposed at once. They must fit into one message.
 const PROPOSED_BYTES_MAX: u64 = MESSAGE_BYTES_MAX / 2;
+/// More bytes than this gain nothing from waiting for further proposals.
+const DEFERRED_BYTES_MAX: u64 = PROPOSED_BYTES_MAX * 3 / 4;
 
 impl RaftCore {
     /// Proposes an entry, together with the others of this step. It is lost without a leader, or
@@ -26,12 +28,34 @@ impl RaftCore {
         self.add_proposal(entry);
     }
 
+    /// The number of gathered proposals if they may wait for a later step, else 0. Only those of a
+    /// leader may, so that no proposal waits twice.
+    pub fn deferrable_proposals(&self) -> u64 {
+        match self.node.raft.state == StateRole::Leader && !self.are_proposals_urgent {
+            true => self.proposed.len() as u64,
+            false => 0,
+        }
+    }
+
+    /// Sets whether [`RaftCore::ready`] leaves out the deferrable proposals.
+    pub fn defer_proposals(&mut self, are_deferred: bool) {
+        self.are_proposals_deferred = are_deferred;
+    }
+
+    /// Puts the gathered proposals into the next ready in any case.
+    pub fn expedite_proposals(&mut self) {
+        assert!(!self.proposed.is_empty(), "nothing was proposed");
+        self.are_proposals_urgent = true;
+    }
+
     pub(super) fn add_proposal(&mut self, entry: eraftpb::Entry) {
         let bytes = entry.data.len() as u64 + 64;
         if self.proposed_bytes + bytes > PROPOSED_BYTES_MAX {
             self.propose_all();
         }
         self.proposed_bytes += bytes;
+        self.are_proposals_urgent |= entry.get_entry_type() != eraftpb::EntryType::EntryNormal
+            || self.proposed_bytes > DEFERRED_BYTES_MAX;
         self.proposed.push(entry);
     }
 
@@ -45,7 +69,7 @@ impl RaftCore {
             self.proposed_bytes <= PROPOSED_BYTES_MAX || self.proposed.len() == 1,
             "proposals fit into one message"
         );
-        self.proposed_bytes = 0;
+        (self.proposed_bytes, self.are_proposals_urgent) = (0, false);
         let mut message = eraftpb::Message::default();
         message.set_msg_type(eraftpb::MessageType::MsgPropose);
         message.from = self.node.raft.id;

@@ -245,3 +245,71 @@ fn a_change_that_the_library_has_no_number_for_is_proposed_and_comes_out_as_it_w
     assert_eq!(raftpb::ConfChange::decode(data), Ok(change));
     assert_eq!(entry_out(&entry_in(&ready.entries[0])), ready.entries[0]);
 }
+
+#[test]
+fn a_commit_notice_gets_no_response_but_its_repetition_and_a_gap_do() {
+    let mut core = core_of(&[1, 2, 3], 1);
+    let entry = (1, raftpb::EntryType::EntryNormal, Bytes::from_static(b"x"));
+    let written = append(&mut core, entry, 0).expect("an entry to write");
+    core.persisted(written.number);
+    let mut notify = |index| {
+        let notice = raftpb::Message {
+            r#type: Some(raftpb::MessageType::MsgApp as i32),
+            from: Some(2),
+            to: Some(1),
+            term: Some(2),
+            log_term: Some(2),
+            index: Some(index),
+            commit: Some(index),
+            ..Default::default()
+        };
+        assert_eq!(core.receive(&notice), Ok(()));
+        let ready = core.ready().expect("a commit or a response");
+        let rejections = ready.messages_durable.iter().map(raftpb::Message::reject);
+        (ready.committed.len(), rejections.collect::<Vec<_>>())
+    };
+    assert_eq!(notify(1), (1, vec![]));
+    assert_eq!(notify(1), (0, vec![false]));
+    assert_eq!(notify(2), (0, vec![true]));
+}
+
+#[test]
+fn deferred_proposals_leave_at_a_tick_or_with_an_urgent_one() {
+    let ends: [fn(&mut RaftCore); 5] = [
+        RaftCore::tick,
+        RaftCore::expedite_proposals,
+        |core| core.defer_proposals(false),
+        |core| core.propose_change(Vec::new()),
+        |core| core.propose(vec![0; 200 << 10]),
+    ];
+    for end in ends {
+        let mut core = core(1);
+        core.campaign();
+        core.ready().expect("an election to persist");
+        core.defer_proposals(true);
+        core.propose(b"x".to_vec());
+        assert!(core.ready().is_none());
+        end(&mut core);
+        assert_eq!(core.ready().expect("entries").entries[0].data(), b"x");
+    }
+}
+
+#[test]
+fn only_the_commit_of_a_membership_change_is_written_at_once() {
+    for is_change in [false, true] {
+        let mut core = core(1);
+        core.campaign();
+        match is_change {
+            true => core.propose_change(Vec::new()),
+            false => core.propose(b"x".to_vec()),
+        }
+        let proposed = core.ready().expect("entries to persist");
+        core.persisted(proposed.number);
+        let committed = core.ready().expect("a commit");
+        let written = committed.hard_state.map(|state| state.commit());
+        assert_eq!(
+            (committed.must_sync, written),
+            (is_change, is_change.then_some(2))
+        );
+    }
+}

@@ -13,7 +13,7 @@ const APPLY_JOBS_MAX: usize = 2;
 /// Most entries in one apply job. This bounds the time between two published views.
 const APPLY_JOB_ENTRIES_MAX: usize = 4_096;
 /// Most entries in a job that may be applied outside the apply thread; see [`fast_path`].
-const BRIEF_ENTRIES_MAX: usize = 8;
+const BRIEF_ENTRIES_MAX: usize = 16;
 
 impl Replica {
     pub(super) fn send_apply_jobs(&mut self, effects: &mut Vec<Effect>) {

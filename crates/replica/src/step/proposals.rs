@@ -129,6 +129,18 @@ impl Replica {
             kind: Proposal::Normal,
             deadline_us: 0,
         });
+        self.core.expedite_proposals();
+    }
+
+    /// Decides whether the proposals so far are replicated in this step, or wait for more.
+    pub(super) fn gather_proposals(&mut self, now: Now) {
+        let should_wait = self.group_commit.should_wait(
+            now.monotonic_us,
+            self.config.group_commit_us,
+            self.core.deferrable_proposals(),
+            self.raft_state.last - self.raft_state.committed,
+        );
+        self.core.defer_proposals(should_wait);
     }
 
     /// Whether this is a forwarded proposal that raft would drop, because this member has no leader

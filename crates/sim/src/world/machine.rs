@@ -106,7 +106,7 @@ pub(super) struct Life {
     pub _data_dir: DataDir,
     pub inbox: VecDeque<Input>,
     pub steps_scheduled: bool,
-    pub has_timer: bool,
+    pub timer_us: Option<u64>,
     pub log_waiting: Vec<LogJob>,
     pub log_running: Option<Vec<LogJob>>,
     pub spare: Option<SpareJob>,
@@ -276,7 +276,7 @@ impl World {
             _data_dir: data_dir,
             inbox: VecDeque::new(),
             steps_scheduled: false,
-            has_timer: false,
+            timer_us: None,
             log_waiting: Vec::new(),
             log_running: None,
             spare: None,
@@ -409,7 +409,7 @@ impl World {
             }
             Moment::Step => self.step(member),
             Moment::Timer => {
-                self.life(member).has_timer = false;
+                self.life(member).timer_us = None;
                 self.step(member);
             }
             Moment::Logged => self.logged(member),
@@ -513,7 +513,8 @@ impl World {
             return;
         };
         let wait_us = wakes_at_us.saturating_sub(now_us);
-        if wait_us < TICK_US && !std::mem::replace(&mut life.has_timer, true) {
+        if wait_us < TICK_US && life.timer_us.is_none_or(|set_us| wakes_at_us < set_us) {
+            life.timer_us = Some(wakes_at_us);
             // Rounded up, so that the time has come by the member's own clock.
             self.after(member, clock.takes(wait_us) + 1, Moment::Timer);
         }

@@ -102,7 +102,12 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Options {
-        Options::with_segment_bytes(64 << 20, 1 << 20)
+        // Each new file is written twice, first with zeros. Small files are recycled sooner, and
+        // their number follows the load.
+        Options {
+            spares_max: 8,
+            ..Options::with_segment_bytes(8 << 20, 1 << 20)
+        }
     }
 }
 

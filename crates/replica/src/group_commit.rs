@@ -1,0 +1,106 @@
+//! Adaptive group commit: decides how long a leader gathers proposals before it replicates them.
+//!
+//! A round of replication costs about the same for one entry as for ten. So the leader waits for a
+//! *target* number of proposals, which is a little below the number that it has seen outstanding at
+//! the same time. That has three consequences:
+//!
+//! - Clients that wait for their responses always reach the target, so they don't wait for a timer.
+//!   One or two of them never wait at all.
+//! - Independent clients keep arriving while a group commits, which raises the target until the
+//!   time limit ends the group. A faster cluster sees less overlap, and waits less.
+//! - The limit counts from the previous group, so a proposal after a pause is not delayed.
+
+/// Larger groups save little, and form without waiting when the member is saturated.
+const TARGET_MAX: u64 = 32;
+
+/// The state of the decision.
+#[derive(Debug, Default)]
+pub(crate) struct GroupCommit {
+    /// The most proposals outstanding at once, during this group and during the previous one.
+    peaks: [u64; 2],
+    /// The time limit of this group.
+    deadline_us: u64,
+    is_waiting: bool,
+}
+
+impl GroupCommit {
+    /// Whether `gathered` proposals should wait for more, while `uncommitted` entries replicate.
+    pub fn should_wait(
+        &mut self,
+        now_us: u64,
+        limit_us: u64,
+        gathered: u64,
+        uncommitted: u64,
+    ) -> bool {
+        self.is_waiting = false;
+        if gathered == 0 {
+            return false;
+        }
+        self.peaks[0] = self.peaks[0].max(gathered + uncommitted);
+        let target = (self.peaks[0].max(self.peaks[1]) * 7 / 8).min(TARGET_MAX);
+        self.is_waiting = gathered < target && now_us < self.deadline_us;
+        if !self.is_waiting {
+            self.peaks = [0, self.peaks[0]];
+            self.deadline_us = now_us + limit_us;
+        }
+        assert!(self.deadline_us <= now_us + limit_us, "the wait is bounded");
+        self.is_waiting
+    }
+
+    /// The time at which waiting proposals must be replicated.
+    pub fn deadline_us(&self) -> Option<u64> {
+        self.is_waiting.then_some(self.deadline_us)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIMIT_US: u64 = 3_000;
+    const COMMIT_US: u64 = 1_100;
+
+    /// Runs for a second. A client proposes every `gap_us` while fewer than `clients` proposals are
+    /// outstanding. Returns the mean size of a group, and the longest wait.
+    fn run(group: &mut GroupCommit, from_us: u64, clients: u64, gap_us: u64) -> (u64, u64) {
+        let (mut groups, mut gathered, mut longest) = (Vec::new(), Vec::new(), 0);
+        for now_us in (from_us..from_us + 1_000_000).step_by(50) {
+            let recent = (groups.iter().rev()).take_while(|(at, _)| at + COMMIT_US > now_us);
+            let uncommitted: u64 = recent.map(|(_, size)| size).sum();
+            if now_us % gap_us == 0 && uncommitted + (gathered.len() as u64) < clients {
+                gathered.push(now_us);
+            }
+            let size = gathered.len() as u64;
+            if !group.should_wait(now_us, LIMIT_US, size, uncommitted) && size > 0 {
+                longest = longest.max(now_us - gathered[0]);
+                groups.push((now_us, size));
+                gathered.clear();
+            }
+        }
+        let total: u64 = groups.iter().map(|(_, size)| size).sum();
+        (total / groups.len() as u64, longest)
+    }
+
+    #[test]
+    fn one_or_two_sequential_clients_never_wait() {
+        for clients in [1, 2] {
+            assert_eq!(run(&mut GroupCommit::default(), 0, clients, 50), (1, 0));
+        }
+    }
+
+    #[test]
+    fn sequential_clients_do_not_wait_for_the_time_limit() {
+        for clients in 3..20 {
+            let (_, longest) = run(&mut GroupCommit::default(), 0, clients, 50);
+            assert!(longest <= COMMIT_US + 50 * clients, "{clients}: {longest}");
+        }
+    }
+
+    #[test]
+    fn independent_clients_share_rounds_only_while_their_rate_is_high() {
+        let mut group = GroupCommit::default();
+        let (size, longest) = run(&mut group, 0, u64::MAX, 500);
+        assert!(size >= 5 && longest < LIMIT_US, "{size}, {longest}");
+        assert_eq!(run(&mut group, 1_005_000, u64::MAX, 5_000), (1, 0));
+    }
+}
