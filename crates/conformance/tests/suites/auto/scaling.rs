@@ -79,7 +79,6 @@ fn a_scale_down_waits_for_the_remaining_pod_and_old_volumes_prevent_a_bootstrap(
     pods.start(0..1);
     pods.await_exit(1..3);
     // The last voter crashes before any further write.
-    pods.await_log(0, "scaled down to a single member");
     pods.kill(0..1);
     pods.start(0..1);
     assert_ne!(pods.verify(1), ids[..1]);

@@ -72,7 +72,6 @@ pub(super) async fn run(member: &Arc<Member>, roster: &Roster) {
         return;
     };
     let (mut leaders, mut log) = (member.raft.leaders(), WaitLog::default());
-    let mut persisted = member.view.load().members().removed.len();
     loop {
         leaders.borrow_and_update();
         let mut pause = POLL;
@@ -88,7 +87,6 @@ pub(super) async fn run(member: &Arc<Member>, roster: &Roster) {
                 Ok(_) => pause = RETRY,
                 Err(why) => log.report(message, &why),
             }
-            persist_commit(member, &mut persisted).await;
         } else {
             set.forget_replicas();
         }
@@ -153,23 +151,6 @@ async fn reconcile(
         Step::Done | Step::Blocked => {}
     }
     Ok(step)
-}
-
-/// Appends an entry without effect, because the commit index reaches the disk only with an entry.
-/// Otherwise a last voter that crashes would wait for the vote of the removed member.
-///
-/// `persisted` counts the removals that need no such entry any more.
-async fn persist_commit(member: &Arc<Member>, persisted: &mut usize) {
-    let membership = member.view.load().members().clone();
-    if let [own] = &membership.list()[..]
-        && membership.removed.len() > *persisted
-        && changes::update(member, own.id, own.peer_urls().to_vec())
-            .await
-            .is_ok()
-    {
-        *persisted = membership.removed.len();
-        tracing::info!("scaled down to a single member");
-    }
 }
 
 fn is_surplus(ordinal: usize, replicas: usize) -> bool {
