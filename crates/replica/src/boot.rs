@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use prost::Message as _;
 use proto::raftpb;
-use state::membership::{ChangeContext, Member, Membership};
+use state::membership::{ChangeContext, Member, Membership, Witness};
 use state::{Params as StateParams, State};
 use storage::catalog::{Catalog, Recovered};
 use storage::datadir::{self, DataDir, Layout, Permissions};
@@ -29,7 +29,9 @@ use crate::MemberId;
 use crate::duties::Duties;
 use crate::ids::RequestIds;
 use crate::lost_log::{self, PriorMembership};
-use crate::raft_core::{CoreConfig, RaftCore, conf_state_in, entry_in, hard_state_in};
+use crate::raft_core::{
+    CoreConfig, RaftCore, WitnessSetup, conf_state_in, entry_in, hard_state_in,
+};
 use crate::raft_log::RaftLog;
 use crate::step::{Config, Replica};
 use crate::workers::{ApplyWorker, LogWorker, StoreWorker};
@@ -96,6 +98,8 @@ pub struct Booted {
     pub is_blank: bool,
     /// The members after all changes in the log, committed or not.
     pub members: Vec<Member>,
+    /// The witness after the same changes.
+    pub witness: Option<Witness>,
     /// Index and term of the last entry known to be committed.
     pub committed: (u64, u64),
 }
@@ -165,7 +169,9 @@ pub fn start(disk: Arc<dyn Disk>, params: Params) -> Result<Booted, Fault> {
     let is_blank = log.last_index == 0;
     let ids = Arc::new(RequestIds::new(params.config.member, params.drawn));
     let members = members_after(&state, &log.entries).into_values().collect();
-    let core = start_raft(&params, &state, log)?;
+    let witnesses = witnesses_with(state.view().members(), applied, &log.entries);
+    let mut core = start_raft(&params, &state, log)?;
+    core.set_witness(state.view().members().witness());
     let committed = core.committed();
     let duties = start_duties(&params, &state);
     let view = state.view();
@@ -189,6 +195,7 @@ pub fn start(disk: Arc<dyn Disk>, params: Params) -> Result<Booted, Fault> {
         is_new,
         is_blank,
         members,
+        witness: witnesses.into_iter().next(),
         committed,
     })
 }
@@ -310,13 +317,11 @@ pub fn members_with(
     for member in members.values_mut() {
         member.is_learner = !known.voters.contains(&member.id);
     }
-    let is_new = |entry: &&raftpb::Entry| {
-        entry.index() > applied && entry.r#type() == raftpb::EntryType::EntryConfChange
-    };
-    let changes = entries.iter().filter(is_new).filter_map(|entry| {
-        raftpb::ConfChange::decode(entry.data.clone().unwrap_or_default()).ok()
-    });
-    for change in changes {
+    if let Some(witness) = membership.witness() {
+        members.remove(&witness.id);
+    }
+    let changes = changes_after(applied, entries);
+    for change in changes.filter(|change| Witness::added_by(change).is_none()) {
         let id = change.node_id();
         let named = Member {
             id,
@@ -339,6 +344,37 @@ pub fn members_with(
         }
     }
     members
+}
+
+/// The witnesses that `membership` may have once the entries after the index `applied` are applied.
+/// The state rejects all but one of them.
+#[must_use]
+pub fn witnesses_with(
+    membership: &Membership,
+    applied: u64,
+    entries: &[raftpb::Entry],
+) -> Vec<Witness> {
+    let mut witnesses = Vec::from_iter(membership.witness().cloned());
+    for change in changes_after(applied, entries) {
+        if change.r#type() == raftpb::ConfChangeType::ConfChangeRemoveNode {
+            witnesses.retain(|witness| witness.id != change.node_id());
+        }
+        witnesses.extend(Witness::added_by(&change));
+    }
+    witnesses
+}
+
+fn changes_after(
+    applied: u64,
+    entries: &[raftpb::Entry],
+) -> impl Iterator<Item = raftpb::ConfChange> {
+    let is_new = move |entry: &&raftpb::Entry| {
+        entry.index() > applied && entry.r#type() == raftpb::EntryType::EntryConfChange
+    };
+    entries
+        .iter()
+        .filter(is_new)
+        .filter_map(|entry| raftpb::ConfChange::decode(entry.data.clone().unwrap_or_default()).ok())
 }
 
 /// Changes that leave only this member, to be applied after the whole log. It becomes a voter
@@ -366,7 +402,8 @@ fn changes_to_be_alone(
         let is_promote = is_member;
         change(kind, me, ChangeContext { member, is_promote }.to_json())
     };
-    let mut changes = Vec::new();
+    let witnesses = witnesses_with(state.view().members(), state.applied().0, entries);
+    let mut changes: Vec<_> = witnesses.iter().map(Witness::removal).collect();
     if all.get(&me).is_none_or(|own| own.is_learner) {
         changes.push(own(Kind::ConfChangeAddNode, &[]));
     }
@@ -475,6 +512,11 @@ fn start_raft(params: &Params, state: &State, log: wal::Recovered) -> Result<Raf
         pre_vote: params.config.pre_vote,
         applied: (applied, applied_term),
         seed: params.config.seed,
+        witness: WitnessSetup {
+            config: params.config.witness,
+            tick_us: params.config.tick_us,
+            nonce: params.drawn,
+        },
     };
     let log = RaftLog::new(hard_state, conf_state, base, entries);
     RaftCore::new(&config, log).map_err(|why| {

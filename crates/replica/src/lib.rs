@@ -32,6 +32,7 @@ pub mod snapshots;
 mod step;
 pub mod v2_watch;
 pub mod watch;
+pub mod witness;
 pub mod workers;
 
 pub use ports::{Effect, Input, MemberId, Now, Reply, Request, Ticket};

@@ -44,6 +44,12 @@ impl Pending {
         expired
     }
 
+    /// The deadlines and IDs of the waiting calls, oldest first.
+    pub fn iter(&self) -> impl Iterator<Item = (u64, u64)> {
+        let all = self.deadlines.iter().copied();
+        all.filter(|(_, id)| self.waiting.contains_key(id))
+    }
+
     pub fn len(&self) -> usize {
         self.waiting.len()
     }

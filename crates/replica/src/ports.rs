@@ -19,6 +19,7 @@ use storage::wal::Marker;
 
 use crate::duties::LeaseCheckpoints;
 use crate::lost_log::PriorMembership;
+use crate::witness;
 use crate::workers::{ApplyDone, ApplyJob, Installed, LogJob};
 
 /// Id of a member of the cluster, derived from its peer URLs as in etcd.
@@ -124,6 +125,8 @@ pub enum Input {
     Installed(Installed),
     /// The answer to [`Effect::AskPast`].
     PriorMembership(PriorMembership),
+    /// The response to [`Effect::Witness`], with the ID of that witness.
+    Witness(u64, Box<witness::Response>),
 }
 
 /// Work that a member wants done.
@@ -160,6 +163,9 @@ pub enum Effect {
     /// members how they list it ([`crate::lost_log::judge`]), and report [`Input::PriorMembership`] within
     /// seconds in any case. Until then this member does not answer.
     AskPast,
+    /// Send this request to the witness's store, and report exactly one [`Input::Witness`] within
+    /// seconds in any case. Each witness has at most one request in flight.
+    Witness(Box<witness::Call>),
     /// This member was removed from its cluster for good. Stop without an error. Its data directory
     /// is no longer of use.
     Removed,

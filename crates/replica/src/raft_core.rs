@@ -27,12 +27,15 @@ mod cutting;
 mod joining;
 mod proposing;
 mod translate;
+mod witnessing;
 
 pub use back_pressure::HELD_BYTES_MAX;
 pub use cutting::LogLimits;
 use joining::joined;
 use translate::{change_in, conf_state_out, entry_out, hard_state_out, message_in};
 pub(crate) use translate::{conf_state_in, entry_in, hard_state_in};
+pub(crate) use witnessing::WitnessSetup;
+use witnessing::Witnessing;
 
 /// Messages whose term is further ahead than this are not from a cluster like ours: it would take
 /// centuries of elections. Once taken over, such a term could never be given up.
@@ -48,6 +51,7 @@ pub(crate) struct CoreConfig {
     /// Index and term of the last entry applied before this start.
     pub applied: (u64, u64),
     pub seed: u64,
+    pub witness: WitnessSetup,
 }
 
 /// One bundle of work from raft. Its parts belong together.
@@ -134,6 +138,10 @@ pub(crate) struct RaftCore {
     /// A hard state in which only the commit index is new. It is written with the next entries. If
     /// it is lost in a crash, the leader or an election restores the commit index.
     unsaved: Option<raftpb::HardState>,
+    /// The term and the last index on disk at the start.
+    started_with: (u64, u64),
+    witness_setup: WitnessSetup,
+    witnessing: Option<Box<Witnessing>>,
 }
 
 /// Most read index requests that are kept. Senders repeat those that are dropped.
@@ -162,6 +170,9 @@ impl RaftCore {
         let silent = slog::Logger::root(slog::Discard, slog::o!());
         let node = RawNode::new(&library, log, &silent)?;
         let mut core = RaftCore {
+            started_with: (node.raft.term, node.raft.raft_log.last_index()),
+            witness_setup: config.witness,
+            witnessing: None,
             node,
             seed: config.seed,
             election_ticks: config.election_ticks,
@@ -189,6 +200,7 @@ impl RaftCore {
 
     pub fn tick(&mut self) {
         self.propose_all();
+        self.tick_witness();
         if self.may_stand() {
             self.node.tick();
         }
@@ -280,6 +292,10 @@ impl RaftCore {
         if message.term.saturating_sub(self.node.raft.term) > TERM_AHEAD_MAX {
             return Ok(());
         }
+        if self.witness_id() == Some(message.from) {
+            return Ok(());
+        }
+        self.note_for_witness(&message);
         use eraftpb::MessageType as T;
         let (raft, promised) = (&self.node.raft, message.commit);
         let last = raft.raft_log.last_index();
@@ -384,8 +400,10 @@ impl RaftCore {
     }
 
     pub fn transfer_leader(&mut self, target: u64) {
-        self.propose_all();
-        self.node.transfer_leader(target);
+        if Some(target) != self.witness_id() {
+            self.propose_all();
+            self.node.transfer_leader(target);
+        }
     }
 
     /// Returns the next bundle of work, if there is any.
@@ -394,6 +412,7 @@ impl RaftCore {
             self.propose_all();
         }
         self.ask_early_reads();
+        self.run_witness();
         if !self.node.has_ready() {
             return None;
         }
@@ -455,6 +474,11 @@ impl RaftCore {
             entries: entries.iter().map(entry_out).collect(),
             snapshot,
         };
+        if let Some(witnessing) = &mut self.witnessing {
+            for (context, index) in &ready.reads {
+                witnessing.read_confirmed(context, *index);
+            }
+        }
         if let Some((index, term, _)) = ready.snapshot {
             assert!(
                 entries.is_empty() && ready.committed.is_empty(),
@@ -510,6 +534,14 @@ impl RaftCore {
         self.node.raft.leader_id != raft::INVALID_ID
     }
 
+    /// Whether a proposal would reach a leader that accepts it. A leader that has been silent for an
+    /// election timeout, or whose process has ended, does not count.
+    pub fn accepts_proposals(&self) -> bool {
+        self.has_leader()
+            && !self.is_transferring()
+            && self.node.raft.election_elapsed < self.election_ticks
+    }
+
     /// Whether this leader hands over its leadership. Raft takes no proposals meanwhile.
     pub fn is_transferring(&self) -> bool {
         self.node.raft.lead_transferee.is_some()
@@ -520,7 +552,8 @@ impl RaftCore {
     pub fn successor(&self) -> Option<u64> {
         let raft = &self.node.raft;
         let voters = raft.prs().conf().voters().ids();
-        let may_lead = |id: u64| id != raft.id && voters.contains(id);
+        let may_lead =
+            |id: u64| id != raft.id && voters.contains(id) && Some(id) != self.witness_id();
         raft.prs()
             .iter()
             .filter(|(id, progress)| may_lead(**id) && progress.recent_active)

@@ -21,9 +21,10 @@ use crate::pending::Pending;
 use crate::raft_core::{HELD_BYTES_MAX, LogLimits, LogLost, RaftCore, RaftState, Ready};
 use crate::reads::{Reads, Wanted};
 use crate::workers::LogJob;
-use crate::{Effect, Input, MemberId, Now, Reply, Request, Ticket, members};
+use crate::{Effect, Input, MemberId, Now, Reply, Request, Ticket, members, witness};
 use checkpoints::CheckpointClock;
 use installing::Installing;
+use orphans::Orphans;
 use proposals::{Proposal, Stalled};
 use renewals::Renewals;
 use suspect::Suspect;
@@ -32,6 +33,7 @@ use transfer::DiskLag;
 mod applying;
 mod checkpoints;
 mod installing;
+mod orphans;
 mod proposals;
 mod reading;
 mod renewals;
@@ -65,6 +67,7 @@ pub struct Config {
     /// Proposals are rejected while more bytes than this wait for the disk, a quorum or a leader.
     pub held_bytes_max: u64,
     pub duties: duties::Config,
+    pub witness: witness::Config,
     /// Seed of all random choices of this member.
     pub seed: u64,
 }
@@ -86,6 +89,7 @@ impl Config {
             checkpoint_lag_bytes: 64 << 20,
             held_bytes_max: HELD_BYTES_MAX,
             duties: duties::Config::new(member),
+            witness: witness::Config::default(),
             seed: 0,
         }
     }
@@ -118,6 +122,8 @@ pub struct Status {
     pub reads_are_local: bool,
     /// This member must not serve clients, because its data differs from that of a majority.
     pub is_quarantined: bool,
+    /// `None` without a witness, and on a learner.
+    pub witness: Option<witness::Status>,
 }
 
 /// Time that a removed member keeps running, so that the others learn of the removal even if this
@@ -130,6 +136,7 @@ pub struct Replica {
     core: RaftCore,
     ids: Arc<RequestIds>,
     pending: Pending,
+    orphans: Orphans,
     group_commit: GroupCommit,
     reads: Reads,
     renewals: Renewals,
@@ -188,6 +195,7 @@ impl Replica {
             core,
             ids,
             pending: Pending::default(),
+            orphans: Orphans::default(),
             group_commit: GroupCommit::default(),
             reads: Reads::default(),
             renewals: Renewals::default(),
@@ -323,6 +331,7 @@ impl Replica {
             }
             Input::Installed(installed) => self.installed(&installed, effects),
             Input::PriorMembership(past) => self.past_is(past, effects),
+            Input::Witness(id, response) => self.core.witness_responded(id, *response),
         }
     }
 
@@ -344,6 +353,7 @@ impl Replica {
         self.watch_disk(effects);
         self.leave_if_quarantined();
         self.expire(now, effects);
+        self.expire_orphans(now, effects);
         self.do_duties(now);
         self.start_checkpoint_if_due(now, effects);
     }
@@ -491,6 +501,8 @@ impl Replica {
         {
             self.perform(ready, effects);
         }
+        let call = self.core.take_witness_call();
+        effects.extend(call.map(|call| Effect::Witness(Box::new(call))));
     }
 
     fn perform(&mut self, mut ready: Ready, effects: &mut Vec<Effect>) {
@@ -558,6 +570,7 @@ impl Replica {
         let before = std::mem::replace(&mut self.raft_state, self.core.raft_state());
         let after = self.raft_state;
         if (before.leader, before.term) != (after.leader, after.term) && before.leader != 0 {
+            self.collect_orphans();
             for ticket in self.reads.leader_changed() {
                 effects.push(Effect::Reply(ticket, Err(&error::LEADER_CHANGED)));
             }
@@ -580,7 +593,7 @@ impl Replica {
         }
         // During a leadership transfer proposals wait for the next leader: raft would drop them.
         // They also wait for a checkpoint that is far behind.
-        if after.leader != 0 && !self.core.is_transferring() && !self.is_checkpoint_behind() {
+        if self.core.accepts_proposals() && !self.is_checkpoint_behind() {
             assert_eq!(
                 self.stalled_bytes,
                 self.stalled
@@ -630,6 +643,7 @@ impl Replica {
                 && raft_state.is_alone
                 && self.applied >= self.lead_from,
             is_quarantined: self.duties.is_quarantined(),
+            witness: self.core.witness_status(),
         };
         assert!(status.applied <= status.committed, "{status:?}");
         assert!(

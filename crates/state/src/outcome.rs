@@ -211,6 +211,8 @@ pub enum Fact {
     MemberUpdated(Member),
     /// A learner has become a voter.
     MemberPromoted(Member),
+    /// The witness was added or removed.
+    WitnessSet(Option<crate::membership::Witness>),
     /// A member has published its name and client URLs.
     MemberAttributesSet(Member),
     /// Pass this change to raft. A rejected change has node id 0, which raft treats as "no change",

@@ -563,7 +563,9 @@ fn members_of(rows: &Rows) -> Result<Membership, Fault> {
         ));
     }
     let count = members.len();
-    let membership = Membership::restore(members, removed, &conf_state);
+    let witness = get(rows, Table::Meta, key).map_or(Ok(None), membership::Witness::from_json);
+    let witness = witness.map_err(|error| damaged(Table::Meta, key, error))?;
+    let membership = Membership::restore(members, removed, &conf_state, witness);
     assert_eq!(membership.members.len(), count, "two rows have one id");
     Ok(membership)
 }

@@ -147,6 +147,16 @@ defects! {
     DamagedLogIsCut,
     /// A member whose log is damaged takes any other member's state, and votes with it.
     RepairWithoutBarrier,
+    /// The witness votes for a member although the other one holds the record.
+    WitnessVoteIgnoresHolder,
+    /// A leader proceeds alone after reading its own name in the record, without writing it.
+    WitnessReadTrusted,
+    /// The witness acknowledges entries that are not yet durable on the leader.
+    WitnessAcksUnsynced,
+    /// A leader releases the record before its partner has all that the witness acknowledged.
+    WitnessReleasedEarly,
+    /// The witness keeps acknowledging until a release is confirmed.
+    WitnessAcksDuringRelease,
     /// An append to the log returns `Ok` without a sync.
     AckBeforeSync,
     /// A torn tail of the log is cut in memory only: its bytes stay in the file.

@@ -37,12 +37,13 @@ impl RaftCore {
         let raft = &self.node.raft;
         let (me, is_leader) = (raft.id, raft.state == StateRole::Leader);
         let normal = self.node.store().index_for_bytes(limits.lacked);
+        let witness = self.witness_id();
         let recovering = &mut self.recovering;
         recovering.retain(|id| is_leader && raft.prs().get(*id).is_some());
         let slowest = raft
             .prs()
             .iter()
-            .filter(|(id, _)| is_leader && **id != me)
+            .filter(|(id, _)| is_leader && **id != me && Some(**id) != witness)
             .map(|(id, p)| match p.state {
                 ProgressState::Snapshot => {
                     recovering.insert(*id);

@@ -10,6 +10,7 @@ fn core(seed: u64) -> RaftCore {
 
 fn core_of(voters: &[u64], seed: u64) -> RaftCore {
     let config = CoreConfig {
+        witness: WitnessSetup::default(),
         id: 1,
         election_ticks: 10,
         heartbeat_ticks: 1,

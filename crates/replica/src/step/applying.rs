@@ -80,6 +80,9 @@ impl Replica {
                 self.stop(Fault::new(FaultKind::Corrupted, message), effects);
                 return;
             }
+            if let Fact::WitnessSet(witness) = fact {
+                self.core.set_witness(witness.as_ref());
+            }
             if matches!(fact, Fact::MemberRemoved { id } if *id == self.config.member.0) {
                 self.removed_us = Some(now.monotonic_us);
             }

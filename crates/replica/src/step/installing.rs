@@ -134,6 +134,7 @@ impl Replica {
         self.persist_jobs.push_back(job.number);
         effects.push(Effect::Persist(job));
         effects.push(Effect::MembersChanged);
+        self.core.set_witness(view.members().witness());
         self.revision = view.revision();
         planted!(SnapshotForgetsLeases => return);
         self.duties.restore(view);

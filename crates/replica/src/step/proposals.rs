@@ -18,6 +18,7 @@ const FORWARDED_MAX: usize = 1024;
 
 #[derive(Debug)]
 pub(super) struct Stalled {
+    pub(super) id: u64,
     pub(super) data: Vec<u8>,
     kind: Proposal,
     pub(super) deadline_us: u64,
@@ -75,6 +76,7 @@ impl Replica {
         }
         self.pending.insert(id, ticket, deadline_us);
         self.offer(Stalled {
+            id,
             data,
             kind,
             deadline_us,
@@ -85,8 +87,7 @@ impl Replica {
     /// others are queued.
     fn offer(&mut self, proposal: Stalled) {
         let is_still = self.installing.is_some()
-            || !self.core.has_leader()
-            || self.core.is_transferring()
+            || !self.core.accepts_proposals()
             || self.is_checkpoint_behind();
         if !self.stalled.is_empty() || is_still {
             self.stalled_bytes += proposal.data.len() as u64;
@@ -98,8 +99,7 @@ impl Replica {
 
     pub(super) fn hand_to_raft(&mut self, proposal: Stalled) {
         let Stalled { data, kind, .. } = proposal;
-        // If raft drops the proposal because the leader has just gone, the call times out, as in
-        // etcd.
+        // If raft drops the proposal because the leader has just gone, `orphans` answers the call.
         match kind {
             Proposal::Normal => self.core.propose(data),
             Proposal::Change => self.core.propose_change(data),
@@ -125,6 +125,7 @@ impl Replica {
         let header = request.header.take().unwrap_or_default();
         request.header = Some(etcdserverpb::RequestHeader { id, ..header });
         self.hand_to_raft(Stalled {
+            id,
             data: request.encode_to_vec(),
             kind: Proposal::Normal,
             deadline_us: 0,
@@ -148,9 +149,7 @@ impl Replica {
     /// checkpoint that is behind.
     pub(super) fn must_wait(&self, message: &raftpb::Message) -> bool {
         message.r#type() == raftpb::MessageType::MsgProp
-            && (!self.core.has_leader()
-                || self.core.is_transferring()
-                || self.is_checkpoint_behind())
+            && (!self.core.accepts_proposals() || self.is_checkpoint_behind())
     }
 
     /// Whether entries of a leader must be dropped, because a checkpoint is behind. The leader sends

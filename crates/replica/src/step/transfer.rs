@@ -8,7 +8,7 @@
 //!
 //! Entries that the others have committed without this disk prove that a quorum works without this
 //! member. Without such entries (a single member, or all disks full) an election would not help,
-//! and the leader stays.
+//! and the leader stays. With a witness, entries that only the partner has prove the same.
 //!
 //! The former leader can't be elected again before its disk works: requests for votes leave a
 //! member only after all earlier writes to its disk ([`LogJob::messages`](crate::workers::LogJob)).
@@ -75,7 +75,7 @@ impl Replica {
     /// an election timeout, raft gives up, and this member leads on. It tries again after another
     /// election timeout.
     pub(super) fn watch_disk(&mut self, effects: &mut Vec<Effect>) {
-        if !self.core.is_disk_behind_commits() {
+        if !self.core.is_disk_behind_commits() && !self.core.is_disk_behind_partner() {
             self.disk_lag = DiskLag::default();
             return;
         }

@@ -56,6 +56,14 @@ pub(super) fn change(state: &mut State, change: ConfChange, outputs: &mut Output
                 .count_member_change(Action::Update, raft_attributes);
             Fact::MemberPromoted(store(state, member))
         }
+        Changed::Witness => {
+            let witness = state.small.members.witness().cloned();
+            if witness.is_none() {
+                let key = id_to_hex(change.node_id());
+                state.tables.set(Table::MembersRemoved, key, "removed");
+            }
+            Fact::WitnessSet(witness)
+        }
         Changed::Removed(id) => {
             let key = id_to_hex(id);
             for (action, dir) in [

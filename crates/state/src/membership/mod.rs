@@ -10,6 +10,7 @@
 mod json;
 mod requests;
 mod v2_store;
+mod witness;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,6 +24,7 @@ use crate::v2;
 
 pub use requests::{publish, set_version};
 pub(crate) use v2_store::Reported;
+pub use witness::{WITNESS_EXISTS, WITNESS_FORBIDS_THIRD, WITNESS_NEEDS_TWO, Witness};
 
 /// One member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -178,6 +180,7 @@ pub struct Membership {
     /// still comes from the changes.
     voters: BTreeSet<u64>,
     learners: BTreeSet<u64>,
+    witness: Option<Witness>,
 }
 
 /// Encodes a raft configuration as Go's JSON encoder does for the meta table.
@@ -213,6 +216,7 @@ pub(crate) enum Changed {
     Removed(u64),
     Updated(Member),
     Promoted(Member),
+    Witness,
 }
 
 impl Membership {
@@ -228,21 +232,29 @@ impl Membership {
         self.members.get(&id)
     }
 
-    /// Raft's configuration.
+    /// Raft's configuration. A witness is one of its voters.
     #[must_use]
     pub fn conf_state(&self) -> ConfState {
+        let mut voters = self.voters.clone();
+        voters.extend(self.witness().map(|witness| witness.id));
         ConfState {
-            voters: self.voters.iter().copied().collect(),
+            voters: voters.into_iter().collect(),
             learners: self.learners.iter().copied().collect(),
             auto_leave: Some(false),
             ..Default::default()
         }
     }
 
-    /// Encodes [`Membership::conf_state`] as Go's JSON encoder does for the meta table.
+    /// Encodes [`Membership::conf_state`] as Go's JSON encoder does for the meta table. A witness
+    /// is an additional field, so anything that replaces the configuration also drops the witness.
     #[must_use]
     pub fn conf_state_json(&self) -> Vec<u8> {
-        json::write_conf_state(&self.conf_state())
+        let mut row = json::write_conf_state(&self.conf_state());
+        if let Some(witness) = &self.witness {
+            row.pop();
+            row.extend(format!(",{}}}", witness.json_field()).bytes());
+        }
+        row
     }
 
     /// Checks a change by etcd's rules for applying and replaying changes.
@@ -257,6 +269,9 @@ impl Membership {
         let id = change.node_id();
         if self.removed.contains(&id) {
             return Err(Rejected(&error::MEMBER_NOT_FOUND));
+        }
+        if self.validate_witness(change)? {
+            return Ok(ChangeContext::default());
         }
         let kind = ConfChangeType::try_from(change.r#type.unwrap_or_default());
         match kind {
@@ -280,6 +295,7 @@ impl Membership {
                     if !self.existing(id)?.is_learner {
                         return Err(Rejected(&error::MEMBER_NOT_LEARNER));
                     }
+                    self.check_room_for_voter()?;
                     return Ok(context);
                 }
                 if self.members.contains_key(&id) {
@@ -287,6 +303,9 @@ impl Membership {
                 }
                 self.check_urls_unused(id, context.member.peer_urls())?;
                 let as_learner = kind == Ok(ConfChangeType::ConfChangeAddLearnerNode);
+                if !as_learner {
+                    self.check_room_for_voter()?;
+                }
                 if context.member.is_learner && as_learner && self.learner_count() >= learners_max {
                     return Err(Rejected(&error::TOO_MANY_LEARNERS));
                 }
@@ -299,6 +318,9 @@ impl Membership {
 
     /// Applies a change that [`Membership::validate`] has accepted.
     pub(crate) fn change(&mut self, change: &ConfChange, context: ChangeContext) -> Changed {
+        if self.change_witness(change) {
+            return Changed::Witness;
+        }
         let id = change.node_id();
         match change.r#type() {
             ConfChangeType::ConfChangeRemoveNode => {
@@ -350,15 +372,23 @@ impl Membership {
         members: Vec<Member>,
         removed: Vec<u64>,
         conf_state: &ConfState,
+        witness: Option<Witness>,
     ) -> Membership {
+        let is_member = |id: &u64| witness.as_ref().is_none_or(|witness| witness.id != *id);
         Membership {
             members: members
                 .into_iter()
                 .map(|member| (member.id, member))
                 .collect(),
             removed: removed.into_iter().collect(),
-            voters: conf_state.voters.iter().copied().collect(),
+            voters: conf_state
+                .voters
+                .iter()
+                .copied()
+                .filter(is_member)
+                .collect(),
             learners: conf_state.learners.iter().copied().collect(),
+            witness,
         }
     }
 

@@ -20,6 +20,8 @@ pub enum Note {
     Disputed,
     /// The program that each other member runs.
     Peers,
+    /// The last release of the witness's record that this member attempted.
+    Witness,
 }
 
 impl Note {
@@ -31,6 +33,7 @@ impl Note {
             Note::Forced => "forced",
             Note::Disputed => "disputed",
             Note::Peers => "peers",
+            Note::Witness => "witness",
         }
     }
 

@@ -1,0 +1,270 @@
+//! Plays the witness's part in Raft, as [`Protocol`] decides. Messages to it never leave the member.
+
+use raft::StateRole;
+use raft::eraftpb::{Message, MessageType};
+use state::membership::Witness;
+
+use super::RaftCore;
+use crate::witness::timers::Timers;
+use crate::witness::{
+    Call, Config, Context, Partner, Protocol, Request, Response, Role, Startup, Status,
+};
+
+/// Settings for any witness that this process may get.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct WitnessSetup {
+    pub config: Config,
+    pub tick_us: u64,
+    /// Differs at each start.
+    pub nonce: u64,
+}
+
+/// The current witness.
+pub(super) struct Witnessing {
+    witness: Witness,
+    protocol: Protocol,
+    timers: Timers,
+    request: Option<Request>,
+    /// Marks the read index requests that confirm this process's log.
+    barrier_prefix: Vec<u8>,
+    barrier_ticks: u64,
+    barrier: Option<u64>,
+}
+
+impl Witnessing {
+    pub(super) fn read_confirmed(&mut self, context: &[u8], index: u64) {
+        if context.starts_with(&self.barrier_prefix) {
+            self.barrier.get_or_insert(index);
+        }
+    }
+}
+
+impl RaftCore {
+    /// Sets the witness, which must be a voter in Raft's configuration.
+    pub fn set_witness(&mut self, witness: Option<&Witness>) {
+        if self.witness_id() == witness.map(|witness| witness.id) {
+            return;
+        }
+        self.drop_messages_to_witness();
+        let (me, setup) = (self.node.raft.id, self.witness_setup);
+        let startup = Startup {
+            term: self.started_with.0,
+            last_index: self.started_with.1,
+            config: setup.config,
+        };
+        self.witnessing = witness.map(|witness| {
+            assert!(self.node.raft.prs().conf().voters().contains(witness.id));
+            Box::new(Witnessing {
+                witness: witness.clone(),
+                protocol: Protocol::new(me, witness.id, startup),
+                timers: Timers::new(self.election_ticks as u64, setup.tick_us),
+                request: None,
+                barrier_prefix: [witness.id, me, setup.nonce].map(u64::to_be_bytes).concat(),
+                barrier_ticks: 0,
+                barrier: None,
+            })
+        });
+    }
+
+    pub(super) fn witness_id(&self) -> Option<u64> {
+        Some(self.witnessing.as_ref()?.witness.id)
+    }
+
+    /// `None` without a witness, and on a learner.
+    pub fn witness_status(&self) -> Option<Status> {
+        let state = self.witnessing.as_ref()?;
+        let is_voter = self.node.raft.promotable();
+        is_voter.then(|| state.protocol.status(&self.witness_context(state)))
+    }
+
+    /// The request to send to the store now.
+    pub fn take_witness_call(&mut self) -> Option<Call> {
+        let state = self.witnessing.as_mut()?;
+        let request = state.request.take()?;
+        let witness = state.witness.clone();
+        Some(Call { witness, request })
+    }
+
+    pub fn witness_responded(&mut self, id: u64, response: Response) {
+        if self.witness_id() != Some(id) {
+            return;
+        }
+        self.with_witness(|core, state, context| {
+            assert!(state.request.is_none(), "the request was not sent yet");
+            state.request = state.protocol.handle(context, response);
+            if state.request.is_none() {
+                state.timers.round_ended(state.protocol.status(context));
+            }
+            if state.protocol.take_pre_vote() {
+                core.vote_as_witness(
+                    state,
+                    MessageType::MsgRequestPreVoteResponse,
+                    context.term + 1,
+                );
+            } else if context.role == Role::Leader && state.protocol.is_superseded(context.term) {
+                core.propose_all();
+                core.node
+                    .raft
+                    .become_follower(context.term, raft::INVALID_ID);
+                core.redraw_timeout();
+            }
+        });
+    }
+
+    /// Whether the partner has entries that this leader's disk lacks, and could take over.
+    pub fn is_disk_behind_partner(&self) -> bool {
+        self.witnessing.as_ref().is_some_and(|state| {
+            let context = self.witness_context(state);
+            let is_ahead = |partner: Partner| partner.matched > context.durable.0;
+            state.protocol.status(&context).is_ready && context.partner.is_some_and(is_ahead)
+        })
+    }
+
+    /// Notes a sign of life from the partner.
+    pub(super) fn note_for_witness(&mut self, message: &Message) {
+        use MessageType::{MsgAppendResponse, MsgHeartbeatResponse};
+        if let Some(state) = &mut self.witnessing
+            && matches!(
+                message.get_msg_type(),
+                MsgAppendResponse | MsgHeartbeatResponse
+            )
+            && self.node.raft.prs().conf().voters().contains(message.from)
+        {
+            state.timers.heard_partner();
+        }
+    }
+
+    /// Advances the timers. Call it before Raft's own tick.
+    pub(super) fn tick_witness(&mut self) {
+        self.with_witness(|core, state, context| {
+            state.timers.tick(context);
+            let is_holder = state.protocol.observe(context);
+            let is_usable = state.protocol.status(context).problem.is_none();
+            let raft = &mut core.node.raft;
+            if let Some(progress) = raft.mut_prs().get_mut(state.witness.id) {
+                progress.recent_active = is_holder || (is_usable && state.timers.is_within_grace());
+            }
+            // A new election would void the vote of a distant store before it arrives.
+            if context.role == Role::Candidate && is_usable && state.protocol.is_busy() {
+                raft.election_elapsed = raft.election_elapsed.saturating_sub(1);
+            }
+            if !state.protocol.is_confirmed() && state.barrier.is_none() && core.has_leader() {
+                // Each request needs its own context, or late responses would confirm other reads.
+                state.barrier_ticks += 1;
+                let suffix = state.barrier_ticks.to_be_bytes();
+                core.read_index([&state.barrier_prefix[..], &suffix].concat());
+            }
+        });
+    }
+
+    /// Gives Raft the responses that the protocol allows now, and begins a round if one is due.
+    pub(super) fn run_witness(&mut self) {
+        self.with_witness(|core, state, context| {
+            let reached = context.committed.min(context.durable.0);
+            if state.barrier.is_some_and(|index| index <= reached) {
+                state.protocol.confirm();
+            }
+            let is_holder = state.protocol.observe(context);
+            if is_holder && context.role == Role::Candidate {
+                let vote = MessageType::MsgRequestVoteResponse;
+                return core.vote_as_witness(state, vote, context.term);
+            }
+            if let Some(index) = state.protocol.acknowledge(context) {
+                core.acknowledge_as_witness(state.witness.id, index);
+            }
+            let (protocol, timers) = (&mut state.protocol, &state.timers);
+            if !protocol.is_busy()
+                && core.node.raft.promotable()
+                && timers.is_round_due(protocol.needs_round(context), protocol.status(context))
+            {
+                state.request = Some(protocol.begin());
+            }
+        });
+        self.drop_messages_to_witness();
+    }
+
+    fn vote_as_witness(&mut self, state: &mut Witnessing, kind: MessageType, term: u64) {
+        self.step(self.witness_message(state.witness.id, kind, term));
+        self.redraw_timeout();
+        state.timers.enter(self.node.raft.term, self.role(), true);
+    }
+
+    fn acknowledge_as_witness(&mut self, id: u64, index: u64) {
+        let raft = &mut self.node.raft;
+        let progress = raft.mut_prs().get_mut(id).expect("the witness is a voter");
+        if progress.matched < index {
+            (progress.matched, progress.next_idx) = (index, index + 1);
+            progress.pause();
+            if raft.maybe_commit() {
+                raft.bcast_append();
+            }
+        }
+        self.ask_early_reads();
+        if let Some(read) = self.node.raft.read_only.last_pending_request_ctx() {
+            let kind = MessageType::MsgHeartbeatResponse;
+            let mut response = self.witness_message(id, kind, self.node.raft.term);
+            response.context = read.into();
+            self.step(response);
+        }
+    }
+
+    fn witness_message(&self, from: u64, kind: MessageType, term: u64) -> Message {
+        let mut message = Message::default();
+        message.set_msg_type(kind);
+        (message.from, message.to, message.term) = (from, self.node.raft.id, term);
+        message
+    }
+
+    /// Also pauses replication to the witness, so that Raft prepares no entries for it.
+    fn drop_messages_to_witness(&mut self) {
+        let Some(id) = self.witness_id() else { return };
+        self.node.raft.msgs.retain(|message| message.to != id);
+        self.farewell.retain(|message| message.to != id);
+        if let Some(progress) = self.node.raft.mut_prs().get_mut(id) {
+            progress.pause();
+        }
+    }
+
+    fn with_witness(&mut self, work: impl FnOnce(&mut RaftCore, &mut Witnessing, &Context)) {
+        let Some(mut state) = self.witnessing.take() else {
+            return;
+        };
+        state.timers.enter(self.node.raft.term, self.role(), false);
+        let context = self.witness_context(&state);
+        work(self, &mut state, &context);
+        self.witnessing = Some(state);
+    }
+
+    fn role(&self) -> Role {
+        match self.node.raft.state {
+            StateRole::Follower => Role::Follower,
+            StateRole::PreCandidate => Role::PreCandidate,
+            StateRole::Candidate => Role::Candidate,
+            StateRole::Leader => Role::Leader,
+        }
+    }
+
+    fn witness_context(&self, state: &Witnessing) -> Context {
+        let (raft, log) = (&self.node.raft, &self.node.raft.raft_log);
+        let voters = raft.prs().conf().voters();
+        let is_partner = |id: u64| id != raft.id && id != state.witness.id && voters.contains(id);
+        let others = raft.prs().iter().filter(|(id, _)| is_partner(**id));
+        let partner = others
+            .min_by_key(|(id, _)| **id)
+            .map(|(id, progress)| Partner {
+                id: *id,
+                matched: progress.matched,
+                has_current_term: log.match_term(progress.matched, raft.term),
+            });
+        Context {
+            role: self.role(),
+            term: raft.term,
+            is_term_durable: self.term_from.0 == raft.term && self.term_from.1 <= self.written,
+            last: (log.last_index(), log.last_term()),
+            durable: (log.persisted, self.durable_term()),
+            committed: log.committed,
+            partner,
+            is_partner_late: state.timers.is_partner_late(),
+        }
+    }
+}
