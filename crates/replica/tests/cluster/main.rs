@@ -3,6 +3,7 @@
 
 mod costs;
 mod duties;
+mod failover;
 mod harness;
 mod lagging;
 mod watch_history;

@@ -284,3 +284,62 @@ fn changed_members_are_refused_or_can_be_written_again() {
         }
     });
 }
+
+fn apply(membership: &mut Membership, change: &ConfChange) -> &'static str {
+    let checked = membership.validate(change, 1);
+    if let Ok(context) = &checked {
+        membership.change(change, context.clone());
+    }
+    text(checked)
+}
+
+#[test]
+fn a_witness_joins_two_voters_and_excludes_a_third() {
+    use ConfChangeType::{ConfChangeAddLearnerNode, ConfChangeAddNode, ConfChangeRemoveNode};
+    let members = &mut example();
+    let witness = |id| Witness {
+        id,
+        url: "s3://bucket/\"shop\"".to_owned(),
+    };
+    let promote = |id| {
+        change(
+            ConfChangeAddNode,
+            id,
+            &format!(r#"{{"id":{id},"isPromote":true}}"#),
+        )
+    };
+    let (addition, third) = (witness(7).addition(), WITNESS_FORBIDS_THIRD.text);
+    assert_eq!(apply(members, &addition), WITNESS_NEEDS_TWO.text);
+    assert_eq!(apply(members, &promote(2)), "ok");
+    assert_eq!(
+        apply(members, &witness(2).addition()),
+        error::MEMBER_EXIST.text
+    );
+    assert_eq!(apply(members, &addition), "ok");
+    assert_eq!(apply(members, &witness(8).addition()), WITNESS_EXISTS.text);
+    assert_eq!(members.conf_state().voters, [1, 2, 7]);
+    assert_eq!(members.list().len(), 2);
+
+    let row = members.conf_state_json();
+    let conf_state = conf_state_from_json(&row).expect("a configuration");
+    let stored = Witness::from_json(&row).expect("a witness");
+    assert_eq!(
+        Membership::restore(members.list(), vec![9], &conf_state, stored),
+        *members
+    );
+
+    let learner = change(ConfChangeAddLearnerNode, 3, r#"{"id":3,"isLearner":true}"#);
+    assert_eq!(
+        apply(members, &change(ConfChangeAddNode, 3, r#"{"id":3}"#)),
+        third
+    );
+    assert_eq!(apply(members, &learner), "ok");
+    assert_eq!(apply(members, &promote(3)), third);
+    assert_eq!(apply(members, &change(ConfChangeRemoveNode, 2, "")), "ok");
+    let last = apply(members, &change(ConfChangeRemoveNode, 1, ""));
+    assert_eq!(last, error::NOT_ENOUGH_STARTED_MEMBERS.text);
+    assert_eq!(apply(members, &promote(3)), "ok");
+    assert_eq!(apply(members, &witness(7).removal()), "ok");
+    assert_eq!(members.conf_state().voters, [1, 3]);
+    assert_eq!(apply(members, &addition), error::MEMBER_NOT_FOUND.text);
+}
