@@ -1,6 +1,6 @@
 //! Real clients that record everything they see, judged by the simulator's checker.
 //!
-//! A [`Witness`] starts clients that send requests and clients that watch. They use the real ports
+//! A [`Recorder`] starts clients that send requests and clients that watch. They use the real ports
 //! of real processes, while the test causes faults. At the end the records go to `sim::checker`,
 //! which also judges simulated clusters. One order of all changes must explain every answer and
 //! every event, and no acknowledged write may be missing.
@@ -78,7 +78,7 @@ impl Workload {
 }
 
 /// The running clients, and their records.
-pub struct Witness {
+pub struct Recorder {
     shared: Arc<Shared>,
     runtime: Runtime,
     callers: Vec<JoinHandle<()>>,
@@ -166,10 +166,10 @@ pub(crate) struct Seen {
     known: BTreeMap<Bytes, (i64, i64)>,
 }
 
-impl Witness {
+impl Recorder {
     /// Starts the clients on members at these addresses. The cluster must be new, without any
     /// change so far.
-    pub fn start(workload: Workload, addresses: &[SocketAddr], seed: u64) -> Witness {
+    pub fn start(workload: Workload, addresses: &[SocketAddr], seed: u64) -> Recorder {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
@@ -198,7 +198,7 @@ impl Witness {
         let watchers = (0..workload.watchers)
             .map(|_| runtime.spawn(watchers::wander(shared.clone(), Dice(dice.roll()))))
             .collect();
-        Witness {
+        Recorder {
             shared,
             runtime,
             callers,

@@ -21,7 +21,7 @@ use conformance::cluster::disk::Disk;
 use conformance::cluster::line::Quality;
 use conformance::cluster::network::Network;
 use conformance::cluster::{Cluster, Plan, admin};
-use conformance::history::{Verdict, Witness, Workload};
+use conformance::history::{Recorder, Verdict, Workload};
 use conformance::need;
 use conformance::programs::{self, Program};
 use conformance::suite::{self, Dice, note, number, seed};
@@ -52,14 +52,14 @@ fn histories_stand_up_to_faults_of_processes_and_network() {
     let mut dice = Dice(seed);
     let mut cluster = found(Plan::new(&three(&program)).network(network));
     let has_lines = has_bad_lines(&cluster);
-    let witness = Witness::start(Workload::MIXED, &cluster.addresses(), dice.roll());
+    let recorder = Recorder::start(Workload::MIXED, &cluster.addresses(), dice.roll());
     let until = Instant::now() + Duration::from_secs(seconds);
     let mut faults = Vec::new();
     while Instant::now() < until {
         std::thread::sleep(ms(200 + dice.below(800)));
         faults.push(one_fault(&mut cluster, &mut dice, has_lines).expect("the harness works"));
     }
-    let verdict = heal_and_judge(cluster, witness)
+    let verdict = heal_and_judge(cluster, recorder)
         .unwrap_or_else(|wrong| panic!("seed {seed}, faults {faults:?}: {wrong}"));
     note(&format!("{suite}: {}: {verdict:?}", faults.join(" ")));
     assert!(
@@ -163,19 +163,19 @@ fn a_disk_fills(suite: &str, victim: impl Fn(usize) -> usize) {
         think: ms(5),
         ..Workload::MIXED
     };
-    let witness = Witness::start(large, &cluster.addresses(), seed);
+    let recorder = Recorder::start(large, &cluster.addresses(), seed);
     std::thread::sleep(ms(500));
     let victim = victim(cluster.leader().expect("a leader"));
     cluster.fill_disk(victim).expect("the harness works");
     // The member first uses up the space that it has already allocated.
     let mut until = Instant::now() + RECOVERY;
-    let (mut is_full, mut silence) = (false, Silence::new(&witness));
+    let (mut is_full, mut silence) = (false, Silence::new(&recorder));
     while Instant::now() < until {
         if !is_full && (cluster.has_ended(victim) || cluster.log(victim).contains(OUT_OF_ROOM)) {
             is_full = true;
             until = Instant::now() + Duration::from_secs(12);
         }
-        silence.listen(&witness);
+        silence.listen(&recorder);
         std::thread::sleep(ms(20));
     }
     let has_ended = cluster.has_ended(victim);
@@ -187,7 +187,7 @@ fn a_disk_fills(suite: &str, victim: impl Fn(usize) -> usize) {
     assert!(longest < SILENCE_MAX, "seed {seed}: {longest:?}");
     cluster.free_disk(victim).expect("the harness works");
     let verdict =
-        heal_and_judge(cluster, witness).unwrap_or_else(|wrong| panic!("seed {seed}: {wrong}"));
+        heal_and_judge(cluster, recorder).unwrap_or_else(|wrong| panic!("seed {seed}: {wrong}"));
     note(&format!("{suite}: {verdict:?}"));
 }
 
@@ -199,17 +199,17 @@ struct Silence {
 }
 
 impl Silence {
-    fn new(witness: &Witness) -> Silence {
+    fn new(recorder: &Recorder) -> Silence {
         Silence {
-            acknowledged: witness.acknowledged(),
+            acknowledged: recorder.acknowledged(),
             since: Instant::now(),
             longest: Duration::ZERO,
         }
     }
 
-    fn listen(&mut self, witness: &Witness) {
+    fn listen(&mut self, recorder: &Recorder) {
         self.longest = self.longest.max(self.since.elapsed());
-        let acknowledged = witness.acknowledged();
+        let acknowledged = recorder.acknowledged();
         if acknowledged > self.acknowledged {
             (self.acknowledged, self.since) = (acknowledged, Instant::now());
         }
@@ -239,17 +239,17 @@ fn rounds_of(
     let (mut done, mut acknowledged) = (0, 0);
     while done < rounds {
         let mut cluster = found(plan());
-        let witness = Witness::start(Workload::MIXED, &cluster.addresses(), dice.roll());
+        let recorder = Recorder::start(Workload::MIXED, &cluster.addresses(), dice.roll());
         let piece = ROUNDS_MAX.min(rounds - done);
         for round in 0..piece {
             std::thread::sleep(ms(200 + dice.below(800)));
             let at = |wrong: String| format!("round {}: {wrong}", done + round);
             fault(&mut cluster, &mut dice).map_err(at)?;
             all_ready(&mut cluster).map_err(at)?;
-            writes_go_on(&witness).map_err(at)?;
+            writes_go_on(&recorder).map_err(at)?;
         }
         done += piece;
-        acknowledged += heal_and_judge(cluster, witness)?.acknowledged;
+        acknowledged += heal_and_judge(cluster, recorder)?.acknowledged;
     }
     Ok(acknowledged)
 }
@@ -403,9 +403,9 @@ fn some_members(dice: &mut Dice) -> Vec<usize> {
 }
 
 /// Waits for newly acknowledged writes.
-fn writes_go_on(witness: &Witness) -> Result<(), String> {
-    let (before, until) = (witness.acknowledged(), Instant::now() + RECOVERY);
-    while witness.acknowledged() < before + 20 {
+fn writes_go_on(recorder: &Recorder) -> Result<(), String> {
+    let (before, until) = (recorder.acknowledged(), Instant::now() + RECOVERY);
+    while recorder.acknowledged() < before + 20 {
         if Instant::now() > until {
             return Err(format!(
                 "no writes within {RECOVERY:?} although enough members are well"
@@ -416,7 +416,7 @@ fn writes_go_on(witness: &Witness) -> Result<(), String> {
     Ok(())
 }
 
-fn heal_and_judge(mut cluster: Cluster, mut witness: Witness) -> Result<Verdict, String> {
+fn heal_and_judge(mut cluster: Cluster, mut recorder: Recorder) -> Result<Verdict, String> {
     if let Some(network) = cluster.network() {
         network.heal()?;
     }
@@ -427,12 +427,12 @@ fn heal_and_judge(mut cluster: Cluster, mut witness: Witness) -> Result<Verdict,
         }
         cluster.wait_ready(member)?;
     }
-    writes_go_on(&witness)?;
-    witness.stop_calling()?;
+    writes_go_on(&recorder)?;
+    recorder.stop_calling()?;
     let last = admin::persist(RECOVERY, || admin::revision(cluster.address(0)))
         .map_err(|failure| format!("the last revision: {failure}"))?;
     cluster.compare_hashes(&[0, 1, 2])?;
-    let verdict = witness.judge(last);
+    let verdict = recorder.judge(last);
     if verdict.is_err() {
         for member in 0..MEMBERS {
             note(&format!(

@@ -11,7 +11,7 @@
 
 use conformance::cluster::{Cluster, Plan, admin};
 use conformance::ctl::Ctl;
-use conformance::history::{Witness, Workload};
+use conformance::history::{Recorder, Workload};
 use conformance::programs::{self, Program};
 use conformance::server::{http, http_get};
 use conformance::suite::{note, seed};
@@ -147,20 +147,20 @@ fn replace_in_place(folder: &str, release: &str) {
     let theirs = need!(&suite, programs::etcd(folder));
     let ctl = need!(&suite, programs::peer("etcd-3.5.1", "etcdctl"));
     let mut mixed = Mixed::found(suite, &theirs, 3, &ctl);
-    mixed.witness.speed_up();
+    mixed.recorder.speed_up();
     let version = format!("\"etcdcluster\":\"{release}.0\"");
     wait::until(RECOVERY, "the cluster has its version", || {
         http_get(mixed.cluster.address(0), "/version").is_ok_and(|r| r.body.contains(&version))
     });
     for (program, back) in [(&ours, None), (&theirs, Some(release))] {
         // So each direction replaces a follower and a leader.
-        ok(mixed.witness.in_silence(|| mixed.cluster.lead(1)));
+        ok(mixed.recorder.in_silence(|| mixed.cluster.lead(1)));
         for member in 0..3 {
             // The clients know of the stop, as those behind a balancer do.
             mixed.voters.retain(|voter| *voter != member);
             mixed.serve();
             let term = mixed.term();
-            let failed = mixed.witness.in_silence(|| mixed.witness.failed());
+            let failed = mixed.recorder.in_silence(|| mixed.recorder.failed());
             let was_leader = ok(mixed.cluster.leader()) == member;
             ok(mixed.cluster.stop(member));
             if let Some(release) = back {
@@ -176,7 +176,7 @@ fn replace_in_place(folder: &str, release: &str) {
             ok(mixed.cluster.start_again(member));
             mixed.voters.push(member);
             mixed.serve();
-            let failed = mixed.witness.in_silence(|| mixed.witness.failed()) - failed;
+            let failed = mixed.recorder.in_silence(|| mixed.recorder.failed()) - failed;
             let role = if was_leader { "leader" } else { "follower" };
             let elections = mixed.term() - term;
             let what = format!(
@@ -270,7 +270,7 @@ struct Mixed {
     suite: String,
     theirs: Program,
     cluster: Cluster,
-    witness: Witness,
+    recorder: Recorder,
     /// The voters. Changes of membership are sent to the first one.
     voters: Vec<usize>,
     ctl: Program,
@@ -297,13 +297,13 @@ impl Mixed {
             spares_old_etcd: true,
             ..Workload::MIXED
         };
-        let witness = Witness::start(workload, &cluster.addresses(), seed);
-        witness.slow_down(SLOWLY.0, SLOWLY.1);
+        let recorder = Recorder::start(workload, &cluster.addresses(), seed);
+        recorder.slow_down(SLOWLY.0, SLOWLY.1);
         let mut mixed = Mixed {
             suite,
             theirs: theirs.clone(),
             cluster,
-            witness,
+            recorder,
             voters: (0..size).collect(),
             ctl: ctl.clone(),
             users: 0,
@@ -319,9 +319,9 @@ impl Mixed {
         let through = self.voters[0];
         let member = ok(self.cluster.add(program, true, through));
         ok(self.cluster.wait_in_step(member, through));
-        self.witness.speed_up();
+        self.recorder.speed_up();
         let same = || self.cluster.compare_keys(member, through);
-        ok(self.witness.in_silence(same));
+        ok(self.recorder.in_silence(same));
         ok(self.cluster.promote(member, through));
         self.voters.push(member);
         self.serve();
@@ -398,7 +398,7 @@ impl Mixed {
     /// Sets the members that clients use: only voters, because learners reject their requests.
     fn serve(&mut self) {
         let addresses = self.voters.iter().map(|voter| self.cluster.address(*voter));
-        self.witness.serve_by(&addresses.collect::<Vec<_>>());
+        self.recorder.serve_by(&addresses.collect::<Vec<_>>());
     }
 
     /// Checks that all voters list the same members, with the same client URLs, and no others.
@@ -442,8 +442,8 @@ impl Mixed {
 
     /// Waits for writes of the clients, and adds users, roles and v2 keys.
     fn write(&mut self, what: &str) {
-        let (before, until) = (self.witness.acknowledged(), Instant::now() + RECOVERY);
-        while self.witness.acknowledged() < before + 50 {
+        let (before, until) = (self.recorder.acknowledged(), Instant::now() + RECOVERY);
+        while self.recorder.acknowledged() < before + 50 {
             assert!(
                 Instant::now() < until,
                 "{what}: no writes within {RECOVERY:?}"
@@ -460,7 +460,7 @@ impl Mixed {
         self.same_members(what);
         let voters = &self.voters;
         let same = self
-            .witness
+            .recorder
             .in_silence(|| self.cluster.compare_hashes(voters));
         let is_theirs = |voter: &usize| self.cluster.program(*voter).path == self.theirs.path;
         let (revision, hash) = same.unwrap_or_else(|wrong| {
@@ -487,7 +487,7 @@ impl Mixed {
         let is_theirs = |voter: &&usize| self.cluster.program(**voter).path == self.theirs.path;
         let followers = self.voters.iter().filter(|voter| **voter != leader);
         if let Some(member) = followers.copied().find(|voter| is_theirs(&voter)) {
-            self.witness.in_silence(|| {
+            self.recorder.in_silence(|| {
                 std::thread::sleep(COMMITTED);
                 self.cluster.kill(member);
             });
@@ -562,11 +562,11 @@ impl Mixed {
     }
 
     fn judge(mut self) {
-        ok(self.witness.stop_calling());
+        ok(self.recorder.stop_calling());
         let through = self.cluster.address(self.voters[0]);
         let last = admin::persist(RECOVERY, || admin::revision(through));
         let last = ok(last.map_err(|failure| failure.to_string()));
-        let verdict = ok(self.witness.judge(last));
+        let verdict = ok(self.recorder.judge(last));
         note(&format!("{}: {verdict:?}", self.suite));
     }
 }
