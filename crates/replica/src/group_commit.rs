@@ -1,17 +1,20 @@
 //! Adaptive group commit: decides how long a leader gathers proposals before it replicates them.
 //!
 //! A round of replication costs about the same for one entry as for ten. So the leader waits for a
-//! *target* number of proposals, which is a little below the number that it has seen outstanding at
+//! *target* number of proposals, which is at most the number that it has seen outstanding at
 //! the same time. That has three consequences:
 //!
 //! - Clients that wait for their responses always reach the target, so they don't wait for a timer.
 //!   One or two of them never wait at all.
 //! - Independent clients keep arriving while a group commits, which raises the target until the
-//!   time limit ends the group. A faster cluster sees less overlap, and waits less.
+//!   time limit ends the group. The limit is a multiple of the commit latency, so a faster cluster
+//!   waits less.
 //! - The limit counts from the previous group, so a proposal after a pause is not delayed.
 
 /// Larger groups save little, and form without waiting when the member is saturated.
 const TARGET_MAX: u64 = 32;
+/// The time limit, in commit latencies of the previous group.
+const LATENCIES_MAX: u64 = 6;
 
 /// The state of the decision.
 #[derive(Debug, Default)]
@@ -20,6 +23,8 @@ pub(crate) struct GroupCommit {
     peaks: [u64; 2],
     /// The time limit of this group.
     deadline_us: u64,
+    /// The time at which the previous group was replicated, until it commits.
+    sent_us: Option<u64>,
     is_waiting: bool,
 }
 
@@ -33,15 +38,23 @@ impl GroupCommit {
         uncommitted: u64,
     ) -> bool {
         self.is_waiting = false;
+        if let Some(sent_us) = self.sent_us.take_if(|_| uncommitted == 0) {
+            let latency_us = now_us.saturating_sub(sent_us);
+            self.deadline_us = self.deadline_us.min(sent_us + LATENCIES_MAX * latency_us);
+        }
         if gathered == 0 {
             return false;
         }
         self.peaks[0] = self.peaks[0].max(gathered + uncommitted);
-        let target = (self.peaks[0].max(self.peaks[1]) * 7 / 8).min(TARGET_MAX);
+        let target = match self.peaks[0].max(self.peaks[1]) {
+            peak @ ..4 => peak - 1,
+            peak => (peak - peak / 8).min(TARGET_MAX),
+        };
         self.is_waiting = gathered < target && now_us < self.deadline_us;
         if !self.is_waiting {
             self.peaks = [0, self.peaks[0]];
             self.deadline_us = now_us + limit_us;
+            self.sent_us = Some(now_us);
         }
         assert!(self.deadline_us <= now_us + limit_us, "the wait is bounded");
         self.is_waiting
@@ -79,6 +92,16 @@ mod tests {
         }
         let total: u64 = groups.iter().map(|(_, size)| size).sum();
         (total / groups.len() as u64, longest)
+    }
+
+    #[test]
+    fn a_fast_commit_shortens_the_time_limit() {
+        for (latency_us, deadline_us) in [(100, 600), (1_000, LIMIT_US)] {
+            let mut group = GroupCommit::default();
+            assert!(!group.should_wait(0, LIMIT_US, 6, 0));
+            assert!(group.should_wait(latency_us, LIMIT_US, 1, 0));
+            assert_eq!(group.deadline_us(), Some(deadline_us));
+        }
     }
 
     #[test]
