@@ -13,8 +13,8 @@ use proto::raftpb::HardState;
 
 /// Zeros are written in pieces of this size. The system keeps them in its cache as units of this
 /// size, and its counters (`iotop`, `/proc/PID/io`) add a whole unit for each small record that is
-/// written into it later. With pieces of 4 KiB, filling a file takes twice as long.
-const PIECE_BYTES: usize = 16 << 10;
+/// written into it later. Larger pieces fill a file faster, but a file is filled only once.
+const PIECE_BYTES: usize = 4 << 10;
 /// Bytes between two syncs while a file is filled. A sync of the log waits for what other files
 /// have written before, so one slice must not take much longer than a usual append.
 const SLICE_BYTES: u64 = 1 << 20;
