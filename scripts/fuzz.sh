@@ -14,7 +14,7 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
 tests=$(RUSTC_WORKSPACE_WRAPPER="$PWD/scripts/rustc-fuzz.sh" cargo test --locked --no-run --message-format json-render-diagnostics \
-    -p fuzz -p go -p discovery -p http2 -p proxy -p api -p config -p member -p state -p backup -p archive -p commands -p services -p storage -p transport -p protojson -p ca --features fuzz/guided --lib --test state |
+    -p fuzz -p go -p discovery -p http2 -p proxy -p api -p config -p member -p state -p backup -p archive -p commands -p services -p storage -p transport -p protojson -p ca -p witness --features fuzz/guided --lib --test state |
     sed -n 's/.*"executable":"\([^"]*\)".*/\1/p')
 
 for target in ${targets:-$(basename -s .txt "$corpus"/*.txt)}; do

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use crate::location::Cloud;
 use crate::read_text;
+pub use file::read_variables;
 
 /// The sources of credentials.
 #[derive(Clone, Default)]
@@ -18,6 +19,12 @@ pub struct Access {
     pub file: Option<PathBuf>,
     /// Whether the cloud's metadata address may be asked.
     pub uses_metadata: bool,
+}
+
+impl std::fmt::Debug for Access {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Access").finish_non_exhaustive()
+    }
 }
 
 /// Values by names in lower case, with the cloud's prefix. It has no `Debug`, so that it can't be logged.

@@ -55,6 +55,8 @@ pub(crate) enum Cause {
     /// A bucket with Object Lock rejects uploads without a checksum.
     ChecksumRequired,
     TokenExpired,
+    /// A conditional write was not applied.
+    ConditionFailed,
 }
 
 impl Failure {
@@ -103,6 +105,9 @@ impl Failure {
         let cause = match (status.as_u16(), code) {
             (_, "NoSuchBucket" | "ContainerNotFound") => None,
             (_, "ExpiredToken") => Some(Cause::TokenExpired),
+            (412, _) | (409, "ConditionalRequestConflict" | "BlobAlreadyExists") if is_object => {
+                Some(Cause::ConditionFailed)
+            }
             (404, _) if is_object => Some(Cause::NoSuchObject),
             (400, _)
                 if ["content-md5", "x-amz-checksum"]

@@ -1,12 +1,14 @@
 //! The places where backups lie, folders and buckets, and their encryption.
 //!
-//! Start with [`Archive`], the [`backup::Store`] of a URL. All calls block.
+//! Start with [`Archive`], the [`backup::Store`] of a URL. Its calls block.
+//! [`ConditionalObject`] holds the record of a witness.
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]
 
 mod age;
 mod bucket;
 mod client;
+mod conditional;
 mod credentials;
 mod failure;
 mod folder;
@@ -27,7 +29,8 @@ use backup::{StoreError, Visit};
 use bytes::Bytes;
 use machine::text_file;
 
-pub use credentials::Access;
+pub use conditional::{ConditionalObject, Versioned};
+pub use credentials::{Access, read_variables};
 pub use keys::{Identity, Recipient};
 pub use location::Location;
 pub use store::{Archive, Listing};

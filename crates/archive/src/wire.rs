@@ -39,10 +39,15 @@ const LISTING_MAX: Duration = Duration::from_secs(150);
 const BYTES_PER_SECOND_MIN: usize = 64 << 10;
 /// Largest answer besides an object: a page of a listing.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
+const SMALL_BYTES_MAX: usize = 64 << 10;
 
 /// The size of the object that a request reads.
 #[derive(Clone, Copy)]
 pub(crate) struct Expected(pub(crate) usize);
+
+/// Marks a request for an object that has any name, and at most [`SMALL_BYTES_MAX`].
+#[derive(Clone, Copy)]
+pub(crate) struct SmallObject;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Wire {
@@ -153,9 +158,13 @@ impl HttpService for Wire {
         } else {
             ANSWER_MAX
         };
+        let is_small = head.extensions.get::<SmallObject>().is_some();
         let limits = Limits {
             timeout: self.timeout.unwrap_or(default) + Duration::from_secs(slow_s as u64),
-            bytes_max: ANSWER_BYTES_MAX.max(expected),
+            bytes_max: match is_small {
+                true => SMALL_BYTES_MAX,
+                false => ANSWER_BYTES_MAX.max(expected),
+            },
         };
         let asked = head.uri.clone();
         let request = Request::from_parts(head, body);
@@ -171,7 +180,7 @@ impl HttpService for Wire {
             http_client::Error::Timeout(_) => Failure::new(Retryable, why),
             _ => Failure::other(why),
         })?;
-        let body = checked_body(&server, &asked, &answer).map_err(|mut failure| {
+        let body = checked_body(&server, &asked, &answer, is_small).map_err(|mut failure| {
             failure.message.extend(region_advice(&answer));
             failure
         })?;
@@ -180,7 +189,12 @@ impl HttpService for Wire {
 }
 
 /// The body that the library may parse.
-fn checked_body(server: &Url, asked: &Uri, answer: &Response<Bytes>) -> Result<Bytes, Failure> {
+fn checked_body(
+    server: &Url,
+    asked: &Uri,
+    answer: &Response<Bytes>,
+    is_small: bool,
+) -> Result<Bytes, Failure> {
     let (status, body) = (answer.status(), answer.body());
     let stray = |what: &str| {
         Failure::other(format!(
@@ -197,7 +211,11 @@ fn checked_body(server: &Url, asked: &Uri, answer: &Response<Bytes>) -> Result<B
         // The library must see this status to obey AWS_IMDSV1_FALLBACK.
         Ok(Bytes::new())
     } else if !status.is_success() {
-        Err(Failure::from_response(status, body, is_object(asked)))
+        Err(Failure::from_response(
+            status,
+            body,
+            is_small || is_object(asked),
+        ))
     } else if asked
         .query()
         .is_some_and(|query| query.contains("comp=batch"))

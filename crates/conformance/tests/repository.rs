@@ -29,6 +29,10 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("migrate", &["proto", "storage", "state"]),
     ("backup", &["proto", "storage", "state"]),
     ("archive", &["backup", "contain", "machine", "transport"]),
+    (
+        "witness",
+        &["archive", "client", "contain", "proto", "replica"],
+    ),
     ("http2", &[]),
     ("logging", &["go"]),
     (
@@ -100,6 +104,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "commands",
         &[
+            "witness",
             "ca",
             "health",
             "pki",
@@ -131,9 +136,11 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("conformance", &["proto", "sim"]),
     ("bench", &["http2", "proto"]),
     ("fuzz", &[]),
+    ("model-check", &[]),
 ];
 
 const MEMBER: &[&str] = &[
+    "witness",
     "ca",
     "health",
     "contain",
@@ -152,6 +159,7 @@ const MEMBER: &[&str] = &[
     "transport",
 ];
 const API: &[&str] = &[
+    "witness",
     "machine",
     "ca",
     "protojson",
@@ -169,6 +177,7 @@ const API: &[&str] = &[
     "transport",
 ];
 const LIFECYCLE: &[&str] = &[
+    "witness",
     "machine",
     "ca",
     "go",
@@ -213,7 +222,7 @@ const STOREYS: &[&[&str]] = &[
     &["backend_file", "defragment", "events", "overview", "reads"],
     &["verdict"],
     &["member"],
-    &["backups"],
+    &["backups", "witness_state"],
     &[
         "audit", "auth", "managed", "marks", "memory", "programs", "stages", "traces",
     ],
@@ -224,7 +233,7 @@ const STOREYS: &[&[&str]] = &[
         "peer::metrics",
         "peer::response",
     ],
-    &["calls", "metrics"],
+    &["calls", "metrics", "placement"],
     &["allocator_trim", "error", "roster"],
 ];
 

@@ -60,6 +60,37 @@ pub(super) fn parse(cloud: Cloud, text: &str, profile: &str) -> Result<Settings,
     Ok(found)
 }
 
+/// Reads the values of `names` from a file of `NAME=value` lines.
+///
+/// # Errors
+/// The file is unreadable, or has another name or an empty value.
+pub fn read_variables<const N: usize>(
+    path: &std::path::Path,
+    names: [&str; N],
+) -> Result<[Option<String>; N], String> {
+    let mut values = [const { None }; N];
+    for (line, number) in crate::read_text(path)?.lines().map(str::trim).zip(1..) {
+        if line.is_empty() || line.starts_with(['#', ';']) {
+            continue;
+        }
+        let invalid = |why: &str| format!("{}: line {number} {why}", path.display());
+        let (name, value) = line
+            .trim_start_matches("export ")
+            .split_once('=')
+            .unwrap_or_default();
+        let index = names
+            .iter()
+            .position(|known| known.eq_ignore_ascii_case(name.trim()));
+        let index =
+            index.ok_or_else(|| invalid(&format!("must set one of {}", names.join(", "))))?;
+        values[index] = match unquote(value).map_err(invalid)? {
+            "" => return Err(invalid("has no value; complete or remove it")),
+            value => Some(value.to_owned()),
+        };
+    }
+    Ok(values)
+}
+
 /// Strips the quotes around a value, and the comment after it.
 fn unquote(raw: &str) -> Result<&str, &'static str> {
     let value = raw.trim();

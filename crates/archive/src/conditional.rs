@@ -1,0 +1,114 @@
+//! One small object that is replaced by compare-and-swap. The caller limits the time, and retries.
+
+use bytes::Bytes;
+use contain::Boundary;
+use object_store::path::Path;
+use object_store::{GetOptions, PutMode, PutOptions, UpdateVersion};
+
+use crate::client::{Client, hidden};
+use crate::failure::{Cause, Failure};
+use crate::location::Cloud;
+use crate::wire::SmallObject;
+use crate::{Access, Location};
+
+/// The content of an object at one time.
+pub struct Versioned {
+    pub bytes: Bytes,
+    /// The condition for replacing it.
+    pub version: String,
+    /// Distinguishes writes of the same bytes.
+    pub modified: String,
+}
+
+/// An object, with the credentials of one moment.
+pub struct ConditionalObject {
+    client: Client,
+    cloud: Cloud,
+    path: Path,
+}
+
+impl ConditionalObject {
+    /// Reads the credentials. Makes no request.
+    ///
+    /// # Errors
+    /// The credentials are unusable, or the location is a directory.
+    pub fn open(location: &Location, access: &Access, boundary: &Boundary) -> Result<Self, String> {
+        let Location::Bucket {
+            cloud,
+            name,
+            prefix,
+        } = location
+        else {
+            return Err("a directory does not support conditional writes".into());
+        };
+        Ok(ConditionalObject {
+            client: Client::new(*cloud, name, access, boundary, false)?,
+            cloud: *cloud,
+            path: Path::parse(prefix).map_err(|why| why.to_string())?,
+        })
+    }
+
+    /// Returns `None` if the object does not exist.
+    ///
+    /// # Errors
+    /// The request failed.
+    pub async fn get(&self) -> Result<Option<Versioned>, String> {
+        let mut options = GetOptions::default();
+        options.extensions.insert(SmallObject);
+        let outcome = self.client.store.get_opts(&self.path, options).await;
+        let object = match outcome.map_err(Failure::from) {
+            Err(failure) if failure.cause == Some(Cause::NoSuchObject) => return Ok(None),
+            outcome => outcome.map_err(|failure| self.describe(failure))?,
+        };
+        let meta = object.meta.clone();
+        let version = match self.cloud {
+            Cloud::Google => meta.version.clone(),
+            Cloud::S3 | Cloud::Azure => meta.e_tag,
+        };
+        let time = meta.last_modified.timestamp_millis();
+        Ok(Some(Versioned {
+            bytes: object
+                .bytes()
+                .await
+                .map_err(|why| self.describe(why.into()))?,
+            version: version
+                .filter(|tag| !tag.is_empty())
+                .ok_or("the server returned no ETag")?,
+            modified: format!("{time} {}", meta.version.unwrap_or_default()),
+        }))
+    }
+
+    /// Replaces the version `expected`, or with `None` creates the object. Returns whether that
+    /// condition held.
+    ///
+    /// # Errors
+    /// The request failed, but may still take effect.
+    pub async fn put(&self, bytes: Bytes, expected: Option<&str>) -> Result<bool, String> {
+        let mut options = PutOptions::from(expected.map_or(PutMode::Create, |expected| {
+            PutMode::Update(UpdateVersion {
+                e_tag: Some(expected.into()),
+                version: Some(expected.into()),
+            })
+        }));
+        options.extensions.insert(SmallObject);
+        let outcome = self
+            .client
+            .store
+            .put_opts(&self.path, bytes.into(), options);
+        let Err(failure) = outcome.await.map_err(Failure::from) else {
+            return Ok(true);
+        };
+        match failure.cause {
+            Some(Cause::ConditionFailed) => Ok(false),
+            Some(Cause::NoSuchObject) if expected.is_some() => Ok(false),
+            Some(Cause::ChecksumRequired) => {
+                Err("the bucket requires checksums; set AWS_CHECKSUM_ALGORITHM=sha256".into())
+            }
+            _ => Err(self.describe(failure)),
+        }
+    }
+
+    fn describe(&self, failure: Failure) -> String {
+        hidden(failure.message, &self.client.secrets)
+    }
+}

@@ -1,0 +1,210 @@
+//! Reads and conditionally writes one record, within a timeout.
+//!
+//! The client is kept between requests and discarded after a failure, so that the next request
+//! rereads the credentials and starts at the next endpoint. A read that fails or is unusually slow
+//! is hedged on a new client. Every write follows a read, so it gets a working connection.
+
+mod setup;
+#[cfg(test)]
+mod tests;
+
+use std::pin::pin;
+use std::time::Duration;
+
+use archive::{ConditionalObject, Versioned};
+use contain::Boundary;
+use replica::witness::{Record, Stored};
+use tokio::time::{Instant, timeout};
+
+use crate::{Access, Location, credentials, etcd, record};
+
+const TIMEOUT_MIN: Duration = Duration::from_millis(2500);
+const TIMEOUT_MAX: Duration = Duration::from_secs(8);
+const HEDGE_DELAY_MIN: Duration = Duration::from_millis(300);
+
+/// The failure of an operation on the record.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    #[error("the record does not exist")]
+    Missing,
+    #[error("the record is corrupt: {0}")]
+    Corrupt(String),
+    #[error("the record belongs to another cluster")]
+    Foreign,
+    #[error("the record was changed concurrently")]
+    Conflict,
+    /// A write may have been applied, or may still be.
+    #[error("{0}")]
+    Unavailable(String),
+}
+
+enum Client {
+    Bucket(ConditionalObject),
+    Etcd(Box<etcd::Key>),
+}
+
+/// The store of one witness.
+pub struct Store {
+    location: Location,
+    access: Access,
+    boundary: Boundary,
+    client: Option<Client>,
+    /// The endpoint that was tried first, modulo their number.
+    endpoint: usize,
+    timeout: Duration,
+    /// The duration of the last successful read.
+    latency: Duration,
+}
+
+/// A successful read.
+struct Attempt {
+    client: Client,
+    endpoint: usize,
+    latency: Duration,
+    found: Option<Versioned>,
+}
+
+impl Store {
+    /// Reads no file, and makes no request.
+    ///
+    /// # Errors
+    /// The URL is invalid.
+    pub fn open(url: &str, access: &Access) -> Result<Store, Error> {
+        Ok(Store {
+            location: Location::parse(url).map_err(Error::Unavailable)?,
+            access: access.clone(),
+            boundary: Boundary::new("witness"),
+            client: None,
+            endpoint: 0,
+            timeout: TIMEOUT_MAX,
+            latency: Duration::ZERO,
+        })
+    }
+
+    /// Counts panics in this boundary.
+    #[must_use]
+    pub fn with_boundary(self, boundary: Boundary) -> Store {
+        Store { boundary, ..self }
+    }
+
+    /// Derives the timeout from the duration of the last request, for a caller that retries.
+    pub fn adapt_timeout(&mut self, last: Duration) {
+        self.timeout = (3 * last).clamp(TIMEOUT_MIN, TIMEOUT_MAX);
+    }
+
+    /// # Errors
+    /// [`Error::Missing`], [`Error::Corrupt`] or [`Error::Unavailable`].
+    pub async fn read(&mut self) -> Result<Stored, Error> {
+        let found = self.fetch().await?;
+        decode(found).inspect_err(|_| self.client = None)
+    }
+
+    /// Replaces the version `expected`. With `None`, creates the record.
+    ///
+    /// # Errors
+    /// [`Error::Conflict`] or [`Error::Unavailable`].
+    pub async fn write(&mut self, record: &Record, expected: Option<&str>) -> Result<(), Error> {
+        let (kept, bytes) = (self.client.take(), record::encode(record).into());
+        let put = async {
+            let client = self.connect(kept, self.endpoint).await?;
+            let is_written = match &client {
+                Client::Bucket(object) => object.put(bytes, expected).await?,
+                Client::Etcd(key) => key.put(bytes, expected).await?,
+            };
+            Ok((client, is_written))
+        };
+        let outcome = self.bounded(Box::pin(put)).await;
+        let (client, is_written) = outcome.inspect_err(|_| self.endpoint += 1)?;
+        self.client = Some(client);
+        is_written.then_some(()).ok_or(Error::Conflict)
+    }
+
+    async fn fetch(&mut self) -> Result<Option<Versioned>, Error> {
+        let kept = self.client.take();
+        let outcome = self.bounded(Box::pin(self.hedged(kept))).await;
+        let attempt = outcome.inspect_err(|_| self.endpoint += 1)?;
+        self.client = Some(attempt.client);
+        (self.endpoint, self.latency) = (attempt.endpoint, attempt.latency);
+        Ok(attempt.found)
+    }
+
+    async fn hedged(&self, kept: Option<Client>) -> Result<Attempt, String> {
+        let has_several = matches!(&self.location, Location::Etcd { hosts, .. } if hosts.len() > 1);
+        let has_alternative = kept.is_some() || has_several;
+        let mut first = pin!(self.attempt(kept, self.endpoint));
+        if !has_alternative {
+            return first.await;
+        }
+        let mut second = pin!(self.attempt(None, self.endpoint + 1));
+        let (outcome, other) =
+            match timeout(HEDGE_DELAY_MIN.max(2 * self.latency), &mut first).await {
+                Ok(outcome) => (outcome, second),
+                Err(_) => tokio::select! {
+                    outcome = &mut first => (outcome, second),
+                    outcome = &mut second => (outcome, first),
+                },
+            };
+        match outcome {
+            Ok(attempt) => Ok(attempt),
+            Err(_) => other.await,
+        }
+    }
+
+    async fn attempt(&self, kept: Option<Client>, endpoint: usize) -> Result<Attempt, String> {
+        let mut client = self.connect(kept, endpoint).await?;
+        let begun = Instant::now();
+        let found = match &mut client {
+            Client::Bucket(object) => object.get().await?,
+            Client::Etcd(key) => key.get().await?,
+        };
+        Ok(Attempt {
+            client,
+            endpoint,
+            latency: begun.elapsed(),
+            found,
+        })
+    }
+
+    async fn connect(&self, kept: Option<Client>, endpoint: usize) -> Result<Client, String> {
+        match (kept, &self.location) {
+            (Some(client), _) => Ok(client),
+            (None, Location::Bucket(location)) => {
+                ConditionalObject::open(location, &self.access, &self.boundary)
+                    .map(Client::Bucket)
+                    .map_err(|why| why.replace("ETCD_BACKUP_", "ETCD_WITNESS_"))
+            }
+            (None, Location::Etcd { hosts, key }) => {
+                let mut options = credentials::options(hosts, self.access.file.as_deref())?;
+                options.endpoints.rotate_left(endpoint % hosts.len());
+                // The login must time out first, because only its error names the cause.
+                options.dial_timeout = self.timeout * 2 / 3;
+                Ok(Client::Etcd(Box::new(etcd::Key::open(options, key).await?)))
+            }
+        }
+    }
+
+    /// Turns a timeout or a panic into an error.
+    async fn bounded<T>(&self, work: impl Future<Output = Result<T, String>>) -> Result<T, Error> {
+        let outcome = match timeout(self.timeout, self.boundary.run_async(work)).await {
+            Ok(Ok(outcome)) => outcome,
+            // The panic's message may quote a credential.
+            Ok(Err(_)) => Err("internal error; see the member's log".into()),
+            Err(_) => Err(format!("no response within {:.1?}", self.timeout)),
+        };
+        outcome.map_err(Error::Unavailable)
+    }
+}
+
+fn decode(found: Option<Versioned>) -> Result<Stored, Error> {
+    let Versioned {
+        bytes,
+        version,
+        modified,
+    } = found.ok_or(Error::Missing)?;
+    let record = record::decode(&bytes).map_err(|why| Error::Corrupt(why.into()))?;
+    Ok(Stored {
+        record,
+        version,
+        modified,
+    })
+}

@@ -1,0 +1,117 @@
+//! Creates, probes and retires a record.
+
+use replica::witness::{Record, Stored};
+
+use super::{Client, Error, Store, decode};
+
+const RETIRE_ATTEMPTS: usize = 5;
+
+impl Store {
+    /// Checks that the cluster `cluster_id` may create its record here. Returns the condition for
+    /// [`Store::write`].
+    ///
+    /// # Errors
+    /// The cause and the next step.
+    pub async fn check_unused(&mut self, cluster_id: u64) -> Result<Option<String>, String> {
+        let found = self.fetch().await.map_err(advise)?;
+        if matches!(&self.client, Some(Client::Etcd(key)) if key.cluster_id == Some(cluster_id)) {
+            return Err(
+                "the key is in this cluster, or in one with the same cluster ID; use a \
+                        store that is independent of both members"
+                    .into(),
+            );
+        }
+        let cause = match decode(found) {
+            Err(Error::Missing) => return Ok(None),
+            Ok(stored) if stored.record.is_retired => return Ok(Some(stored.version)),
+            Ok(stored) if stored.record.term == 0 => "the record of an unfinished `witness add`",
+            Ok(_) => "the record of another cluster, or of an earlier witness",
+            Err(_) => "other data, or a corrupt record",
+        };
+        Err(format!(
+            "the key already holds {cause}; choose another key, or delete this one if nothing \
+             uses it"
+        ))
+    }
+
+    /// Verifies that the store enforces both kinds of condition, on the new record of witness `id`.
+    /// Returns its sequence number, which each probe increments.
+    ///
+    /// # Errors
+    /// The cause and the next step.
+    pub async fn probe(&mut self, id: u64) -> Result<u64, String> {
+        let Stored {
+            record, version, ..
+        } = self.read_own(id).await.map_err(advise)?;
+        if record.term != 0 || record.is_retired {
+            return Err(advise(Error::Conflict));
+        }
+        let next = successor(&record);
+        self.write(&next, Some(&version)).await.map_err(advise)?;
+        let unsuitable = |defect| {
+            format!("the store {defect}; use one with strongly consistent conditional writes")
+        };
+        for (expected, defect) in [
+            (
+                Some(version.as_str()),
+                "accepted a write with a stale condition (If-Match)",
+            ),
+            (None, "created the same key twice (If-None-Match)"),
+        ] {
+            match self.write(&successor(&next), expected).await {
+                Err(Error::Conflict) => {}
+                Err(why) => return Err(advise(why)),
+                Ok(()) => return Err(unsuitable(defect)),
+            }
+        }
+        match self.read().await.map_err(advise)?.record == next {
+            true => Ok(next.sequence),
+            false => Err(unsuitable("did not return the last successful write")),
+        }
+    }
+
+    /// Marks the record of witness `id` as retired, unless it already is. Returns that record.
+    ///
+    /// # Errors
+    /// [`Error::Foreign`] if it has another ID, or the failure of a request.
+    pub async fn retire(&mut self, id: u64) -> Result<Record, Error> {
+        for _ in 0..RETIRE_ATTEMPTS {
+            let stored = self.read_own(id).await?;
+            if stored.record.is_retired {
+                return Ok(stored.record);
+            }
+            let retired = Record {
+                is_retired: true,
+                ..successor(&stored.record)
+            };
+            match self.write(&retired, Some(&stored.version)).await {
+                Err(Error::Conflict) => {}
+                outcome => return outcome.map(|()| retired),
+            }
+        }
+        Err(Error::Conflict)
+    }
+
+    async fn read_own(&mut self, id: u64) -> Result<Stored, Error> {
+        let stored = self.read().await?;
+        (stored.record.witness == id)
+            .then_some(stored)
+            .ok_or(Error::Foreign)
+    }
+}
+
+fn successor(record: &Record) -> Record {
+    Record {
+        sequence: record.sequence.saturating_add(1),
+        ..record.clone()
+    }
+}
+
+fn advise(error: Error) -> String {
+    let advice = match error {
+        Error::Unavailable(_) => "check the URL, and that member's --witness-credentials-file",
+        Error::Conflict => "check that no other cluster uses this key",
+        _ => "check that both members reach the same store",
+    };
+    format!("{}; {advice}", error.to_string().trim_end_matches('.'))
+}
