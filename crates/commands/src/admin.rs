@@ -1,4 +1,4 @@
-//! Root's session and the requests of `quorate token` and `quorate cert`.
+//! Root's session and the requests of `quorate token`, `cert` and `witness`.
 
 use std::path::Path;
 use std::time::Duration;
@@ -19,8 +19,20 @@ use serde::de::DeserializeOwned;
 
 use crate::table::Invocation;
 
-/// A rotation waits for all members twice.
-const TIMEOUT: Duration = Duration::from_secs(30);
+/// A route that serves commands.
+pub(crate) struct Target {
+    pub(crate) path: &'static str,
+    pub(crate) timeout: Duration,
+    /// The error if the server lacks the route.
+    pub(crate) not_found: &'static str,
+}
+
+const PKI: Target = Target {
+    path: ADMIN_PATH,
+    // A rotation waits for all members twice.
+    timeout: Duration::from_secs(30),
+    not_found: NOT_MANAGED,
+};
 const NOT_MANAGED: &str =
     "this cluster does not manage its certificates; only a cluster created by `quorate init` does";
 
@@ -77,13 +89,22 @@ pub(crate) fn root_tls(config: &Config) -> Option<TlsOptions> {
     })
 }
 
-/// Sends a command to the first endpoint that can serve it.
+/// Sends a command about tokens or certificates.
 pub(crate) async fn send<T: DeserializeOwned>(
     session: &Session,
     command: &Command,
 ) -> Result<T, CommandError> {
+    post(session, &PKI, command).await
+}
+
+/// Sends a command to the first endpoint that can serve it.
+pub(crate) async fn post<T: DeserializeOwned>(
+    session: &Session,
+    target: &Target,
+    command: &impl serde::Serialize,
+) -> Result<T, CommandError> {
     let http = Http::new(session.options.tls.as_ref(), session.options.dial_timeout)?;
-    let mut request = Request::post(ADMIN_PATH);
+    let mut request = Request::post(target.path);
     if let Some(token) = auth_token(session).await? {
         request = request.header(header::AUTHORIZATION, token);
     }
@@ -95,7 +116,8 @@ pub(crate) async fn send<T: DeserializeOwned>(
     let request: Request<bytes::Bytes> = request.map_err(|why| why.to_string())?;
     let mut last = String::new();
     for endpoint in session.endpoints() {
-        let response = tokio::time::timeout(TIMEOUT, http.send(endpoint, request.clone())).await;
+        let response =
+            tokio::time::timeout(target.timeout, http.send(endpoint, request.clone())).await;
         let response = response.map_or(Err("timeout".to_owned()), |sent| {
             sent.map_err(|why| why.text)
         });
@@ -104,7 +126,7 @@ pub(crate) async fn send<T: DeserializeOwned>(
                 return Ok(serde_json::from_slice(&body)
                     .map_err(|why| format!("invalid response: {why}"))?);
             }
-            Ok((StatusCode::NOT_FOUND, _)) => NOT_MANAGED.to_owned(),
+            Ok((StatusCode::NOT_FOUND, _)) => target.not_found.to_owned(),
             Ok((status, body)) => {
                 let text = harmless(String::from_utf8_lossy(&body).trim_end());
                 if status != StatusCode::SERVICE_UNAVAILABLE {
@@ -127,8 +149,15 @@ async fn auth_token(session: &Session) -> Result<Option<String>, CommandError> {
         Credentials::Token(token) => Some(token),
         Credentials::User { name, password } => {
             let request = pb::AuthenticateRequest { name, password };
-            let response: pb::AuthenticateResponse = session.call(&request).await?;
-            Some(response.token)
+            match session
+                .channel()
+                .await?
+                .call_until(&request, session.deadline())
+                .await
+            {
+                Err(why) if why.is(&proto::error::AUTH_NOT_ENABLED) => None,
+                response => Some(response?.token),
+            }
         }
     })
 }

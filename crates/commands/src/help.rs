@@ -62,6 +62,6 @@ pub(crate) fn overview() -> String {
         text.push('\n');
     }
     let others: Vec<_> = OTHERS.iter().map(|row| row.name).collect();
-    text += &format!("{:9}{}\n\n", "Other", others.join(", "));
+    text += &format!("{:9}{}\n", "Other", others.join(", "));
     text + "Run 'quorate help COMMAND' for flags and examples, such as 'quorate help server'\n"
 }

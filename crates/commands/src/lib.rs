@@ -38,6 +38,7 @@ mod token;
 mod unit;
 mod verify;
 mod version;
+mod witness;
 
 pub use dispatch::run;
 pub use signals::ignore_unused as ignore_unused_signals;

@@ -22,6 +22,7 @@ pub(crate) const GROUPS: &[(&str, &[Row])] = &[
         crate::check_config::ROW,
         crate::status::ROW,
         crate::console::ROW,
+        crate::witness::ROW,
         crate::leave::ROW,
         crate::rejoin::ROW,
         crate::recover::ROW,

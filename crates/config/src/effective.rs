@@ -69,6 +69,7 @@ pub struct Config {
     /// DNS and the catalog.
     pub services: Services,
     pub backups: crate::Backups,
+    pub witness: crate::Witness,
     /// Keepalive of client connections.
     pub keepalive: Keepalive,
     /// Options of listening sockets. `SO_REUSEADDR` is always set.
@@ -191,6 +192,10 @@ pub struct Raft {
     pub strict_reconfig_check: bool,
     /// Largest number of learners.
     pub learners_max: i64,
+    /// Preference for this member as the leader. Higher values win.
+    pub leader_priority: i64,
+    /// Whether this member stays a learner, and serves all requests.
+    pub read_replica: bool,
 }
 
 impl Raft {
@@ -408,6 +413,7 @@ impl Config {
             },
             services: services(&given),
             backups: crate::Backups::new(&given),
+            witness: crate::Witness::new(&given),
             nospace_heals: given.text("nospace-alarm") == "auto",
             keepalive: keepalive(&given),
             socket: SocketOptions {
@@ -645,6 +651,8 @@ fn raft(given: &Given, notes: &mut Vec<Note>) -> Raft {
         write_timeout,
         strict_reconfig_check: given.flag("strict-reconfig-check"),
         learners_max: given.int("max-learners"),
+        leader_priority: given.int("leader-priority"),
+        read_replica: given.flag("read-replica"),
     }
 }
 

@@ -34,6 +34,7 @@ mod tls;
 mod validate;
 mod value;
 mod variables;
+mod witness;
 mod yaml;
 
 #[cfg(test)]
@@ -57,6 +58,7 @@ pub use hints::command_of_a_client;
 pub use logging::{Level, Note};
 pub use shell_file::{Assignment, assignments};
 pub use tls::MANAGED_CERT_LIFETIMES;
+pub use witness::Witness;
 pub use yaml::read_documents;
 
 use std::io;

@@ -88,6 +88,10 @@ pub(crate) const SECTIONS: &[Section] = &[
         rows: serving::BACKUPS,
     },
     Section {
+        title: "Witness",
+        rows: serving::WITNESS,
+    },
+    Section {
         title: "Profiling and Monitoring",
         rows: serving::MONITORING,
     },

@@ -39,6 +39,7 @@ pub use dry_run_disk::DryRunDisk;
 pub use managed::tool_tls;
 pub use preflight::preflight;
 pub use running::{End, Remains, Running};
+pub use settings::witness_access;
 pub use start::{StartError, start};
 
 use config::{Config, ProxyMode};

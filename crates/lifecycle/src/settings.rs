@@ -55,6 +55,7 @@ pub(super) fn boot_params(
             election_ticks: config.raft.election_ticks() as u64,
             tick_us,
             pre_vote: config.raft.pre_vote,
+            read_replica: config.raft.read_replica,
             request_timeout_us,
             log_keep_entries: config.raft.snapshot_catchup_entries,
             log_limits: LogLimits {
@@ -84,6 +85,10 @@ pub(super) fn boot_params(
                     healed.unwrap_or(u64::MAX)
                 }),
                 ..duties::Config::new(member)
+            },
+            witness: replica::witness::Config {
+                allows_cold_start: config.witness.allows_cold_start,
+                last_release: member::witness_state::last_release(&layout.member_dir()),
             },
             // Members, and starts of a member, need different election timeouts.
             // Nothing else uses the seed.
@@ -149,11 +154,16 @@ pub(super) fn settings(
     Settings {
         memory,
         roster,
+        witness_access: witness_access(config),
         quota_shown: config.quota_bytes.unwrap_or(0),
         election_timeout: Duration::from_millis(config.raft.election_ms),
         request_timeout: config.raft.request_timeout(),
         strict_reconfig: config.raft.strict_reconfig_check,
         learners_max: usize::try_from(config.raft.learners_max).unwrap_or(0),
+        preferences: member::placement::Preferences {
+            leader_priority: config.raft.leader_priority,
+            read_replica: config.raft.read_replica,
+        },
         lease_ttl_min_s: lease_ttl_min_s(config),
         version_for_peers: config.version_for_peers,
         enable_v2: config.enable_v2,
@@ -178,6 +188,15 @@ pub(super) fn settings(
         client_cert_optional: config.client_tls.anonymous == transport::tls::Anonymous::Anybody,
         member_dir: config.data_dir.join("member"),
         command_line: config.command_line.clone(),
+    }
+}
+
+/// The sources of a member's credentials for the witness's store.
+pub fn witness_access(config: &Config) -> witness::Access {
+    witness::Access {
+        variables: config.backups.variables.clone(),
+        file: config.witness.credentials_file.clone(),
+        uses_metadata: config.witness.uses_metadata,
     }
 }
 

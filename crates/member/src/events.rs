@@ -92,6 +92,10 @@ pub(crate) fn log_applied(member: &Member, before: &ReadView, facts: &[Fact]) {
             Fact::MemberPromoted(promoted) => {
                 note("promote member").with("promoted-member-id", id_to_hex(promoted.id))
             }
+            Fact::WitnessSet(Some(witness)) => note("added witness")
+                .with("witness-id", id_to_hex(witness.id))
+                .with("url", witness.url.clone()),
+            Fact::WitnessSet(None) => note("removed witness"),
             Fact::ClusterVersionSet(now) => match version.replace(*now) {
                 None => {
                     note("set initial cluster version").with("cluster-version", release_line(*now))

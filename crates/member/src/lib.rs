@@ -25,6 +25,7 @@ pub mod memory;
 pub mod metrics;
 pub mod overview;
 pub mod peer;
+pub mod placement;
 mod programs;
 pub mod reads;
 pub mod roster;
@@ -34,6 +35,7 @@ pub mod testing;
 pub mod threads;
 pub mod traces;
 mod verdict;
+pub mod witness_state;
 
 pub use error::{Error, Overload};
 pub use member::{Limits, Member, Parts, RaftStatus, ReplicaPort, Settings, V2Outlet};

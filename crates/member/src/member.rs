@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant, SystemTime};
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use config::{FeatureGates, VERSION_ETCD};
 use prost::Message;
 use proto::error::{self, RpcError};
@@ -35,9 +35,11 @@ use crate::memory::Memory;
 use crate::metrics::{Metrics, RequestType};
 use crate::peer::client::PeerClient;
 use crate::peer::queues::PeerQueues;
+use crate::placement::{Placement, Preferences};
 use crate::programs::Programs;
 use crate::stages::Stages;
 use crate::traces::Traces;
+use crate::witness_state::WitnessState;
 use gate::RaftGate;
 use verdicts::Verdicts;
 
@@ -76,6 +78,7 @@ pub struct Settings {
     pub strict_reconfig: bool,
     /// Number of learners up to which this member adds more.
     pub learners_max: usize,
+    pub preferences: Preferences,
     /// Shortest TTL in seconds. Shorter ones are raised to this when this member grants a lease.
     pub lease_ttl_min_s: i64,
     /// Version advertised to peers. `None`: our own, or the cluster's if that is lower.
@@ -109,6 +112,8 @@ pub struct Settings {
     pub managed: Option<Arc<crate::managed::Managed>>,
     /// `None` unless `--initial-cluster-state` is `auto`.
     pub roster: Option<Arc<crate::roster::Roster>>,
+    /// The sources of credentials for the witness's store.
+    pub witness_access: witness::Access,
     /// Whether a password may stand in for a client certificate.
     pub client_cert_optional: bool,
     /// Directory of this member's data, for the log.
@@ -126,6 +131,7 @@ impl Default for Settings {
             request_timeout: Duration::from_secs(7),
             strict_reconfig: true,
             learners_max: 1,
+            preferences: Preferences::default(),
             lease_ttl_min_s: state::lease::TTL_MIN_S,
             version_for_peers: None,
             enable_v2: true,
@@ -143,6 +149,7 @@ impl Default for Settings {
             auth: auth::Options::default(),
             managed: None,
             roster: None,
+            witness_access: witness::Access::default(),
             client_cert_optional: false,
             member_dir: PathBuf::new(),
             command_line: Vec::new(),
@@ -224,6 +231,8 @@ pub struct Member {
     /// Queues for messages to the other members.
     pub links: Arc<PeerQueues>,
     pub programs: Programs,
+    pub witness: WitnessState,
+    pub placement: Placement,
     pub marks: Marks,
     pub(crate) verdicts: Verdicts,
     pub gate: RaftGate,
@@ -270,6 +279,8 @@ impl Member {
             credentials: Credentials::new(&parts.settings.auth),
             links: Arc::new(PeerQueues::new(parts.member_id)),
             programs: Programs::load(parts.settings.member_dir.clone()),
+            placement: Placement::default(),
+            witness: WitnessState::new(parts.settings.witness_access.clone()),
             marks: Marks::default(),
             verdicts: Verdicts::load(parts.settings.member_dir.clone()),
             gate: RaftGate::default(),
@@ -301,6 +312,16 @@ impl Member {
     pub fn runs_quorate(&self, id: u64) -> Option<bool> {
         let is_connected_quorate = self.links.is_quorate(id).then_some(true);
         is_connected_quorate.or_else(|| self.programs.is_quorate(id))
+    }
+
+    /// Whether this member is a learner that serves all requests.
+    pub fn is_read_replica(&self) -> bool {
+        self.raft.is_learner() && self.settings.preferences.read_replica
+    }
+
+    /// Whether this member is a learner that rejects most requests, as in etcd.
+    pub fn is_restricted_learner(&self) -> bool {
+        self.raft.is_learner() && !self.settings.preferences.read_replica
     }
 
     /// Locks the watchers of v2 keys. Don't wait for anything while holding the lock.
@@ -506,7 +527,8 @@ impl Member {
             let all = &view.members().members;
             let others = all.keys().filter(|id| **id != self.member_id);
             let connected = 1 + others.filter(|id| is_connected(**id)).count();
-            connected < all.len() / 2 + 1
+            let is_alone = self.raft.get().witness.is_some_and(|it| it.is_alone);
+            !is_alone && connected < all.len() / 2 + 1
         } else {
             !is_connected(leader)
         };
@@ -558,7 +580,7 @@ impl Member {
             cluster_id: self.cluster_id,
             member_id: self.member_id,
             revision,
-            raft_term: self.raft.get().term,
+            raft_term: self.raft.term.load(Ordering::Acquire),
             leader_id: self.raft.leader.load(Ordering::Relaxed),
         })
     }
@@ -613,6 +635,7 @@ pub struct RaftStatus {
     is_quarantined: AtomicBool,
     /// The same, for tasks that wait for a change.
     quarantine: watch::Sender<bool>,
+    witness: ArcSwapOption<replica::witness::Status>,
     leaders_seen: Counter,
     /// Time at which this member last became leader. Locked only to read or write it.
     led_since: Mutex<Option<Instant>>,
@@ -668,6 +691,9 @@ impl RaftStatus {
             self.is_quarantined.store(now, Ordering::Release);
             self.quarantine.send_replace(now);
         }
+        if self.witness.load().as_deref() != status.witness.as_ref() {
+            self.witness.store(status.witness.map(Arc::new));
+        }
         // Most updates change only an index, and no task waits for those.
         if before != now {
             self.leaders.send_replace(now);
@@ -693,6 +719,7 @@ impl RaftStatus {
             leases_expired: self.leases_expired.load(Ordering::Acquire),
             reads_are_local: self.reads_are_local.load(Ordering::Acquire),
             is_quarantined: self.is_quarantined(),
+            witness: self.witness.load().as_deref().copied(),
         }
     }
 

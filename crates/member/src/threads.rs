@@ -23,6 +23,7 @@
 //! | completed jobs to replica | jobs in flight | (can't be) |
 //! | replica to log, to apply | requests that the replica admits | (can't be) |
 //! | apply to store, to hash | one job | (can't be) |
+//! | replica to witness | one request | (can't be) |
 //! | readers to scrub | one request for each thread | (can't be) |
 //! | to a peer, per stream | 4096 messages, 64 MiB | drop; raft probes ([`crate::peer::queues`]) |
 //! | apply to a hub | [`HUB_QUEUE_MAX`] | skip; the hub reads the events from a later view |
@@ -35,6 +36,7 @@ mod handle;
 pub mod metered;
 mod scrub;
 pub(crate) mod snapshots;
+mod witness_driver;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -315,6 +317,7 @@ impl Threads {
             effects: Vec::new(),
             last_peer: 0,
             heartbeats: Heartbeats::new(around.tick),
+            witness: Default::default(),
         });
         threads.spawn("replica", move || replica.run(around.tick, &alarm))?;
         Ok(threads)

@@ -83,6 +83,7 @@ table! {
     GatewayAlpha    Prefix("/v3alpha/")            [OfMethod]                         [OfMethod],
     // Its records have a fixed limit, `ca::registry::RECORDS_MAX`.
     Pki             Exact("/quorate/pki")          []                                 [],
+    Witness         Exact("/quorate/witness")      []                                 [],
     Metrics         Exact("/metrics")              []                                 [Members],
     Health          Exact("/health")               []                                 [],
     Livez           Below("/livez")                []                                 [],

@@ -5,6 +5,7 @@
 //! is healthy. Source: upstream `server/etcdserver/api/etcdhttp`, `server/embed/serve.go`.
 
 mod access;
+mod admin;
 mod console;
 mod debug;
 mod health;
@@ -14,6 +15,7 @@ mod process;
 mod routes;
 mod v2;
 mod v3;
+mod witness;
 
 use std::rc::Rc;
 
@@ -143,7 +145,7 @@ fn with_type(kind: &'static str, body: impl Into<Bytes>) -> Response<Body> {
 }
 
 /// Builds an error like Go's `http.Error`: the text, and a newline.
-fn error(code: StatusCode, text: &str) -> Response<Body> {
+pub(crate) fn error(code: StatusCode, text: &str) -> Response<Body> {
     let mut response = with_type("text/plain; charset=utf-8", format!("{text}\n"));
     let nosniff = HeaderValue::from_static("nosniff");
     response

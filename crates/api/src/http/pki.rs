@@ -1,7 +1,5 @@
 //! Serves `quorate token` and `quorate cert`, to root only.
 
-use std::time::Instant;
-
 use ca::protocol::{Command, REQUEST_BYTES_MAX};
 use http::Response;
 use member::Error;
@@ -13,40 +11,18 @@ use transport::grpc::body::Body;
 use transport::origins;
 
 use super::routes::Exchange;
-use super::{error, v3, with_type, wrong_method};
-use crate::access;
-use crate::admission::{Cost, admitted, body_limit};
-use crate::call::Call;
-use crate::observe::audit;
+use super::{admin, error, with_type, wrong_method};
+use crate::admission::{Cost, admitted};
 
 /// Upper bound of a record, in bytes.
 const RECORD_BYTES: u64 = 512;
 
 pub(super) async fn answer(exchange: Exchange<'_>) -> Response<Body> {
-    let (client, method) = (exchange.client, exchange.request.method());
-    let mut line = audit::begin_http(
-        &client.shard,
-        &client.caller,
-        Api::Pki,
-        method,
-        exchange.path,
-    );
-    let response = respond(exchange, &mut line).await;
-    let response = response
-        .unwrap_or_else(|why| error(transport::json::http_status(why.code()), &why.message()));
-    if let Some(line) = line {
-        line.end(response.status().as_str(), Instant::now());
-    }
-    response
+    admin::audited(exchange, Api::Pki, respond).await
 }
 
 async fn respond(exchange: Exchange<'_>, line: &mut Option<Line>) -> Result<Response<Body>, Error> {
-    let Exchange {
-        client,
-        request,
-        body,
-        ..
-    } = exchange;
+    let (client, request) = (exchange.client, exchange.request);
     let member = &client.shard.member;
     let Some(managed) = &member.settings().managed else {
         return Ok(super::not_found());
@@ -61,25 +37,8 @@ async fn respond(exchange: Exchange<'_>, line: &mut Option<Line>) -> Result<Resp
         return Err(Error::new(Code::PermissionDenied, why));
     }
     // The records are permissions of a role, and have the same rules of access.
-    let (method, metadata) = (
-        Method::RoleGrantPermission,
-        v3::metadata(request.headers())?,
-    );
-    let call = Call::new(
-        client.shard.clone(),
-        client.caller.clone(),
-        method,
-        metadata,
-    );
-    line.iter_mut()
-        .for_each(|line| audit::push_user(line, &call));
-    access::authorize(&call).await?;
-    let body = match body {
-        Some(body) => body_limit::read(body, client, REQUEST_BYTES_MAX)
-            .await?
-            .unwrap_or_default(),
-        None => Default::default(),
-    };
+    let method = Method::RoleGrantPermission;
+    let (call, body) = admin::authorize(exchange, method, REQUEST_BYTES_MAX, line).await?;
     let command = serde_json::from_slice(&body);
     let command = command.map_err(|why| Error::new(Code::InvalidArgument, why.to_string()))?;
     // No command has a secret.

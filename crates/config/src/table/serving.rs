@@ -138,7 +138,11 @@ pub(super) const CLUSTERING: &[Row] = &[
     Row::new("auto-compaction-retention", Text, "0", "234567", Works,
         "History to retain: hours, a duration such as 30m, or a revision count; 0 disables auto-compaction."),
     Row::new("max-learners", Int, "1", "67", Works,
-        "Maximum number of learners in the cluster."),
+        "Maximum number of learners in the cluster, not counting read replicas."),
+    Row::new("leader-priority", Int, "0", "", Works,
+        "Leadership moves to the healthy voter with the highest priority, which may be negative."),
+    Row::new("read-replica", Bool, "false", "", Works,
+        "Serve all client requests as a learner, and never become a voter."),
     Row::new("version-for-peers", Text, "auto", "", Works,
         "Version advertised to peers, such as 3.5, which caps the cluster version; auto means the lower of the cluster version and this binary's."),
 ];
@@ -166,6 +170,16 @@ pub(super) const BACKUPS: &[Row] = &[
         "Number of days to retain daily backups."),
     Row::new("backup-keep-weekly", Uint, "5", "", Works,
         "Number of weeks to retain weekly backups."),
+];
+
+#[rustfmt::skip]
+pub(super) const WITNESS: &[Row] = &[
+    Row::new("witness-credentials-file", Text, "", "", Works,
+        "Credentials file for the witness: as for backups, or ETCDCTL_ENDPOINTS, _USER, _PASSWORD, _CACERT, _CERT and _KEY lines for etcd://."),
+    Row::new("witness-use-metadata", Bool, "false", "", Works,
+        "If no credentials are set for the witness's bucket, fetch them from the cloud's instance metadata service."),
+    Row::new("witness-cold-start", Bool, "false", "", Works,
+        "Let an in-sync member take over without having reached the other one since it started. Unsafe if its data or the record was restored from a copy."),
 ];
 
 #[rustfmt::skip]

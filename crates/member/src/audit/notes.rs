@@ -42,6 +42,7 @@ pub enum Api {
     V2,
     Debug,
     Pki,
+    Witness,
 }
 
 impl Api {
@@ -52,6 +53,7 @@ impl Api {
             Api::V2 => "v2",
             Api::Debug => "debug",
             Api::Pki => "pki",
+            Api::Witness => "witness",
         }
     }
 }

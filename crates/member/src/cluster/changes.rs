@@ -13,15 +13,24 @@ use proto::raftpb::{ConfChange, ConfChangeType};
 use replica::{MemberId, Reply, Request, members};
 use state::Response;
 use state::membership::{
-    ChangeContext, Member as ClusterMember, id_to_hex, learner_to_json, member_id,
+    ChangeContext, Member as ClusterMember, WITNESS_FORBIDS_THIRD, id_to_hex, learner_to_json,
+    member_id,
 };
 use transport::url::Url;
 
-use super::forward;
+use super::witnessing::guard;
+use super::{forward, read_replicas};
 use crate::Member;
 
 /// The reason for rejecting a change.
 pub type ChangeError = &'static RpcError;
+
+/// The rejections of a forwarded promotion that the leader passes back verbatim.
+pub(crate) const PROMOTION_REFUSALS: [ChangeError; 3] = [
+    &error::LEARNER_NOT_READY,
+    &WITNESS_FORBIDS_THIRD,
+    &guard::UNSUPPORTED,
+];
 
 /// Adds a learner or a voter. Returns the new member, and then all members.
 pub async fn add(
@@ -52,7 +61,7 @@ pub async fn add(
     let (kind, context) = if is_learner {
         (
             ConfChangeType::ConfChangeAddLearnerNode,
-            learner_to_json(&added, member.settings().learners_max),
+            learner_to_json(&added, read_replicas::learners_max(member)),
         )
     } else {
         (ConfChangeType::ConfChangeAddNode, added.to_json())
@@ -67,7 +76,7 @@ pub(crate) async fn add_joining(
     member: &Member,
     learner: &ClusterMember,
 ) -> Result<Vec<ClusterMember>, ChangeError> {
-    let context = learner_to_json(learner, member.settings().learners_max);
+    let context = learner_to_json(learner, read_replicas::learners_max(member));
     let change = ConfChange {
         id: Some(member.ids.next()),
         r#type: Some(ConfChangeType::ConfChangeAddLearnerNode as i32),
@@ -162,6 +171,9 @@ pub async fn promote_here(
             _ => &error::NOT_LEADER,
         });
     }
+    if read_replicas::contains(member, id) {
+        return Err(&read_replicas::NOT_PROMOTABLE);
+    }
     let context = ChangeContext {
         member: ClusterMember {
             id,
@@ -186,8 +198,14 @@ fn refusal_in(why: &crate::peer::client::RequestError) -> Option<ChangeError> {
         return Some(&error::MEMBER_NOT_FOUND);
     }
     let text = why.refused_with(StatusCode::PRECONDITION_FAILED)?;
-    if text.contains(error::LEARNER_NOT_READY.text) {
-        return Some(&error::LEARNER_NOT_READY);
+    if text == read_replicas::NOT_PROMOTABLE.text {
+        return Some(&read_replicas::NOT_PROMOTABLE);
+    }
+    if let Some(why) = PROMOTION_REFUSALS
+        .iter()
+        .find(|why| text.contains(why.text))
+    {
+        return Some(why);
     }
     text.contains("can only promote a learner member")
         .then_some(&error::MEMBER_NOT_LEARNER)
@@ -205,6 +223,7 @@ async fn change(
         node_id: Some(id),
         context: (!context.is_empty()).then(|| context.into()),
     };
+    guard::check(member, &change).await?;
     if member.settings().strict_reconfig {
         let view = member.view.load_full();
         let connected_us = |id| {
@@ -222,10 +241,20 @@ async fn change(
             );
         })?;
     }
-    propose(member, change).await
+    submit(member, change).await
 }
 
+/// Proposes a change without the strict check.
 async fn propose(member: &Member, change: ConfChange) -> Result<Vec<ClusterMember>, ChangeError> {
+    guard::check(member, &change).await?;
+    submit(member, change).await
+}
+
+/// Proposes a change without any check, and waits until it is applied.
+pub(super) async fn submit(
+    member: &Member,
+    change: ConfChange,
+) -> Result<Vec<ClusterMember>, ChangeError> {
     let begun = Instant::now();
     match member.ask(Request::ChangeMembers { change }).await {
         Ok(Reply::Applied(applied)) => match applied.outcome {

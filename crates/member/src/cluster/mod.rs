@@ -11,4 +11,7 @@ mod discover;
 pub mod forward;
 pub mod managed;
 pub mod monitor;
+pub mod placement;
+pub mod read_replicas;
 pub mod root_password;
+pub mod witnessing;

@@ -26,8 +26,10 @@ use position::LogReport;
 use proof::{PROOF, Proof, Proofs};
 
 pub mod auto;
+pub(crate) mod placement;
 pub mod position;
 pub(crate) mod proof;
+pub(crate) mod witness_check;
 
 /// Largest answer with records. It ends with the first record beyond a MiB.
 const RECORDS_MAX: usize = (1 << 30) + (2 << 20);

@@ -16,7 +16,9 @@ use replica::{Reply, Request as InternalCall};
 use serde_json::Value;
 use state::membership::{Member as ClusterMember, id_from_hex, id_to_hex};
 
+use super::client::placement::Query;
 use super::client::position::{self, LogReport, Position};
+use super::client::witness_check::Check;
 use super::client::{CLUSTER_ID, Coverage, auto};
 use super::response::{Rejection, allow, not_found, refuse, with_type};
 use crate::Member;
@@ -24,6 +26,8 @@ use crate::cluster::auto::admission;
 use crate::cluster::changes;
 use crate::cluster::forward;
 use crate::cluster::managed::rotation;
+use crate::cluster::witnessing;
+use crate::cluster::{placement, read_replicas};
 use crate::reads;
 use crate::roster::Roster;
 
@@ -103,6 +107,11 @@ pub(crate) async fn answer_member(
             .map(|_| json("{}"))
             .map_err(|why| refuse(StatusCode::CONFLICT, why.text));
     }
+    if let Some(check) = Check::parse(path) {
+        allow(method, Method::POST)?;
+        let outcome = Box::pin(witnessing::respond(member, check)).await;
+        return Ok(json(serde_json::json!(outcome).to_string()));
+    }
     let route = path.strip_prefix("/members/");
     let (name, rest) = route
         .and_then(|route| route.split_once('/'))
@@ -110,6 +119,8 @@ pub(crate) async fn answer_member(
     allow(method, Method::GET)?;
     match name {
         "report" => report(member, rest),
+        "candidacy" => candidacy(member, caller, rest, Query::Local).await,
+        "reach" => candidacy(member, caller, rest, Query::WithReach).await,
         "authority" => authority(member, rest).ok_or_else(not_found),
         "digest" => digest(member, rest).await,
         "history" => coverage(member, caller, rest).await,
@@ -124,13 +135,24 @@ fn authority(member: &Member, version: &str) -> Option<PeerResponse> {
     serde_json::to_vec(&exchange).ok().map(json)
 }
 
-fn report(member: &Member, id: &str) -> Outcome {
+fn check_receiver(member: &Member, id: &str) -> Result<(), Rejection> {
     if id != id_to_hex(member.member_id) {
         return Err(refuse(
             StatusCode::PRECONDITION_FAILED,
             "another member has this address",
         ));
     }
+    Ok(())
+}
+
+async fn candidacy(member: &Member, caller: u64, id: &str, query: Query) -> Outcome {
+    check_receiver(member, id)?;
+    let report = placement::candidacy(member, caller, query).await;
+    Ok(json(serde_json::json!(report).to_string()))
+}
+
+fn report(member: &Member, id: &str) -> Outcome {
+    check_receiver(member, id)?;
     let report = serde_json::json!(crate::overview::report(member));
     Ok(json(report.to_string()))
 }
@@ -190,6 +212,9 @@ fn members(member: &Member) -> PeerResponse {
         member_id: member.member_id,
         last: Position { term, index },
         has_leader: raft.leader != 0 && !raft.is_learner,
+        exempt_learners: read_replicas::exempt(member).len() as u64,
+        witness: (view.members().witness())
+            .map(|_| raft.witness.is_some_and(|status| status.problem.is_none())),
         is_corrupt: view.alarms().is_quarantined(member.member_id)
             || view.alarms().has(member.member_id, pb::AlarmType::Corrupt),
     };
@@ -262,11 +287,14 @@ fn may_promote(member: &Member, token: Option<&HeaderValue>) -> Result<(), &'sta
 fn promotion_refusal(why: &'static RpcError) -> Rejection {
     match *why {
         error::MEMBER_NOT_FOUND => refuse(StatusCode::NOT_FOUND, "membership: ID not found"),
+        read_replicas::NOT_PROMOTABLE => refuse(StatusCode::PRECONDITION_FAILED, why.text),
         error::MEMBER_NOT_LEARNER => refuse(
             StatusCode::PRECONDITION_FAILED,
             "membership: can only promote a learner member",
         ),
-        error::LEARNER_NOT_READY => refuse(StatusCode::PRECONDITION_FAILED, why.text),
+        _ if changes::PROMOTION_REFUSALS.contains(&why) => {
+            refuse(StatusCode::PRECONDITION_FAILED, why.text)
+        }
         _ => {
             let mut answer = json(r#"{"message":"Internal Server Error"}"#);
             *answer.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;

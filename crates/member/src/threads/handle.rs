@@ -22,6 +22,7 @@ use replica::{Effect, Input, MemberId, Replica, Reply, Ticket, housekeeping};
 use state::membership::id_to_hex;
 
 use super::apply::{ApplyHandle, ApplyInput};
+use super::witness_driver::WitnessDriver;
 use super::{Alarm, DRAIN_MAX, INBOX_MAX, LogInput, now_since};
 use crate::Member;
 use crate::allocator_trim::{self, Burst};
@@ -310,6 +311,7 @@ pub(super) struct ReplicaDriver {
     /// The member that has acknowledged entries last, or 0.
     pub last_peer: u64,
     pub heartbeats: Heartbeats,
+    pub witness: WitnessDriver,
 }
 
 impl ReplicaDriver {
@@ -368,8 +370,10 @@ impl ReplicaDriver {
                 }
                 Effect::Status(status) => {
                     events::log_role_change(&self.member, &status);
+                    self.witness.observe(&self.member, &status);
                     self.member.raft.set(status);
                 }
+                Effect::Followers(followers) => self.member.placement.set_followers(followers),
                 // Only for the log: raft has already begun the transfer.
                 Effect::HandsOver(successor) => tracing::warn!(
                     "transferee-member-id" = id_to_hex(successor.0),
@@ -397,6 +401,7 @@ impl ReplicaDriver {
                 Effect::MembersChanged => links.members_changed(),
                 // Ask the other members whether this one has started before.
                 Effect::AskPast => self.member.prior_membership_wanted.notify_one(),
+                Effect::Witness(call) => self.witness.send(&self.member, call),
                 Effect::Removed => self.member.was_removed(),
                 Effect::Stop(fault) => self.alarm.raise(fault),
             }

@@ -13,6 +13,7 @@ fn panics(lines: &mut Lines, now: &Now) {
             .managed
             .as_ref()
             .map(|managed| &managed.boundary),
+        (member.raft.get().witness).map(|_| &member.witness.boundary),
         Some(&metrics.console),
         Some(&metrics.services),
         member.traces.as_ref().map(|traces| traces.boundary()),

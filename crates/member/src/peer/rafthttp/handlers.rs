@@ -268,6 +268,8 @@ impl Handlers {
         let body = StreamBody::attach(context.member.clone(), from, kind, context.timeouts.read)
             .ok_or_else(|| refuse(StatusCode::NOT_FOUND, "error sender not found"))?;
         note_program(&context.member, from, headers::program(request.headers()));
+        let peers = context.member.peers();
+        (context.member.placement).peer_connected(from, request.headers(), &peers);
         if let Some(running) = self.peers.borrow().get(&from) {
             running.peer.has_come();
         }
@@ -289,6 +291,9 @@ impl Handlers {
             && let Some(running) = self.peers.borrow().get(&from)
         {
             (running.peer.takes_rows).set(headers::is_quorate(request.headers()));
+            running.peer.note_witness_support(request.headers());
+            let supported = running.peer.check_witness_support();
+            supported.map_err(|why| refuse(StatusCode::PRECONDITION_FAILED, &why.to_string()))?;
         }
         own.check(request.headers(), version).map_err(|refusal| {
             let headers = request.headers();

@@ -23,6 +23,8 @@ pub(crate) const SNAPSHOT_FORMS: HeaderName = HeaderName::from_static("x-quorate
 /// Kinds of log entries that the sender applies besides etcd's, separated by commas.
 const ENTRIES: HeaderName = HeaderName::from_static("x-quorate-entries");
 const RENUMBER: &str = "renumber";
+const WITNESS: &str = "witness";
+const OWN_ENTRIES: &str = "renumber,witness";
 
 /// Oldest cluster version that supports this protocol. Source: upstream
 /// `api/version`, `MinClusterVersion`.
@@ -89,7 +91,7 @@ impl Own {
         headers.insert(MIN_CLUSTER_VERSION, HeaderValue::from_static(wanted));
         headers.insert(CLUSTER_ID, self.cluster());
         headers.insert(SNAPSHOT_FORMS, HeaderValue::from_static(rows::ROWS));
-        headers.insert(ENTRIES, HeaderValue::from_static(RENUMBER));
+        headers.insert(ENTRIES, HeaderValue::from_static(OWN_ENTRIES));
         if let Some(urls) = &self.urls {
             headers.insert(PEER_URLS, urls.clone());
         }
@@ -135,6 +137,13 @@ pub(crate) fn program(headers: &HeaderMap) -> Program {
         Some(version) if version >= (3, 6) => Program::EtcdWithoutV2,
         _ => Program::EtcdWithV2,
     }
+}
+
+/// Whether the sender applies the entries that add and remove a witness.
+pub(crate) fn supports_witness(headers: &HeaderMap) -> bool {
+    text_of(headers, &ENTRIES)
+        .split(',')
+        .any(|kind| kind == WITNESS)
 }
 
 /// Whether the sender is a release of etcd that can't be in one cluster with us.

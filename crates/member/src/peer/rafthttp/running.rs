@@ -17,6 +17,7 @@ use super::headers::Own;
 use super::urls::{Picker, Urls};
 use super::{pipeline, probe, report, snapshot_out, stream_in};
 use crate::Member;
+use crate::cluster::witnessing::guard::UNSUPPORTED;
 use crate::peer::codec::Kind;
 use crate::peer::metrics::PeerMetrics;
 use crate::peer::queues::PeerQueues;
@@ -62,6 +63,44 @@ impl Peer {
     pub(crate) fn introduce(&self, headers: &mut HeaderMap) {
         let (own, version) = (&self.context.own, self.context.member.version_for_peers());
         own.introduce(headers, version, self.takes_rows.get());
+        self.context.member.settings().preferences.add_to(headers);
+    }
+
+    /// Records whether the peer supports witnesses, from the headers of its request.
+    pub(crate) fn note_witness_support(&self, headers: &HeaderMap) {
+        let (member, is_supported) = (
+            &self.context.member,
+            super::headers::supports_witness(headers),
+        );
+        if member.witness.is_supported_by(self.id) != Some(is_supported) {
+            member
+                .witness
+                .set_support(self.id, is_supported, &member.peers());
+            if let Err(why) = self.check_witness_support() {
+                tracing::error!(
+                    "remote-peer-id" = id_to_hex(self.id),
+                    "rejected peer: {why}"
+                );
+            }
+        }
+    }
+
+    /// Fails if the peer must get no messages, because it would not count the witness as a voter.
+    pub(crate) fn check_witness_support(&self) -> Result<(), PeerError> {
+        let (member, view) = (&self.context.member, self.context.member.view.load());
+        let is_learner = view
+            .members()
+            .get(self.id)
+            .is_some_and(|peer| peer.is_learner);
+        match (
+            view.members().witness(),
+            member.witness.is_supported_by(self.id),
+        ) {
+            (Some(_), Some(false)) => Err(PeerError::Content(UNSUPPORTED.text.into())),
+            // A voter was checked when the witness was added, or at its promotion.
+            (Some(_), None) if is_learner => Err(PeerError::Late("the peer has not connected yet")),
+            _ => Ok(()),
+        }
     }
 
     pub(crate) fn links(&self) -> &PeerQueues {
@@ -90,6 +129,7 @@ impl Peer {
     /// # Errors
     /// The peer cannot be reached. The next call tries its next URL.
     pub(crate) async fn connect(&self) -> Result<Connection, PeerError> {
+        self.check_witness_support()?;
         let url = self.urls.borrow().pick().ok_or(PeerError::NoUrl)?;
         let opened =
             Connection::open(url.clone(), &self.context.dialer, self.context.timeouts).await;

@@ -1,0 +1,166 @@
+//! Sends the replica's requests to the witness's store, and logs changes of the witness's status.
+//!
+//! The thread starts with the first request, and ends when the witness is removed.
+
+use std::io;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use replica::witness::{Call, Problem, Request, Response};
+use replica::{Input, Status};
+use tokio::sync::{mpsc, watch};
+use witness::{Error, Explanation, Store};
+
+use crate::Member;
+use crate::witness_state::save_release;
+
+#[derive(Default)]
+pub(super) struct WitnessDriver {
+    /// Holds at most one request for each witness.
+    jobs: Option<mpsc::UnboundedSender<Job>>,
+    thread: Option<JoinHandle<()>>,
+    is_stopping: watch::Sender<bool>,
+    /// The problems that were logged since the witness was last ready.
+    logged: Vec<Problem>,
+}
+
+/// A request. It reports its outcome when dropped, so exactly once on every path.
+struct Job {
+    member: Arc<Member>,
+    call: Box<Call>,
+    outcome: Result<Response, Error>,
+}
+
+impl Drop for Job {
+    fn drop(&mut self) {
+        self.member
+            .witness
+            .count_request(self.outcome.as_ref().err());
+        let response = self.outcome.clone().unwrap_or_else(|error| match error {
+            Error::Conflict => Response::Conflict,
+            Error::Missing => Response::Missing,
+            Error::Corrupt(_) => Response::Corrupt,
+            Error::Foreign | Error::Unavailable(_) => Response::Unavailable,
+        });
+        self.member
+            .report(Input::Witness(self.call.witness.id, Box::new(response)));
+    }
+}
+
+impl WitnessDriver {
+    pub(super) fn send(&mut self, member: &Arc<Member>, call: Box<Call>) {
+        let failure = |why: String| Err(Error::Unavailable(why));
+        let outcome = failure("the witness thread has ended".into());
+        let mut job = Job {
+            member: member.clone(),
+            call,
+            outcome,
+        };
+        let running = self.jobs.take().filter(|jobs| !jobs.is_closed());
+        match running.map_or_else(|| self.spawn(member), Ok) {
+            Ok(jobs) => drop(self.jobs.insert(jobs).send(job)),
+            Err(why) => job.outcome = failure(format!("cannot start a thread: {why}")),
+        }
+    }
+
+    fn spawn(&mut self, member: &Member) -> io::Result<mpsc::UnboundedSender<Job>> {
+        let (sender, jobs) = mpsc::unbounded_channel();
+        let (previous, mut is_stopping) = (self.thread.take(), self.is_stopping.subscribe());
+        let boundary = member.witness.boundary.clone();
+        let body = move || {
+            boundary.adopt_thread();
+            // Only one thread may write the note.
+            let _ = previous.map(JoinHandle::join);
+            let Ok(runtime) = transport::runtime() else {
+                return;
+            };
+            runtime.block_on(async {
+                tokio::select! {
+                    () = serve(jobs) => {}
+                    _ = is_stopping.changed() => {}
+                }
+            });
+            runtime.shutdown_background();
+        };
+        self.thread = Some(
+            std::thread::Builder::new()
+                .name("witness".into())
+                .spawn(body)?,
+        );
+        Ok(sender)
+    }
+
+    /// Call it before `status` is stored in [`Member::raft`].
+    pub(super) fn observe(&mut self, member: &Member, status: &Status) {
+        let Some(now) = status.witness else {
+            self.jobs = None;
+            return self.logged.clear();
+        };
+        let before = member.raft.get().witness.unwrap_or_default();
+        if now.is_alone && !before.is_alone {
+            tracing::warn!(
+                "continuing with the witness and without the other member: new writes have only \
+                 one copy; start, reconnect or replace that member"
+            );
+        }
+        if now.is_ready && !before.is_ready {
+            tracing::info!("the witness is ready: both members are in sync");
+            self.logged.clear();
+        }
+        // A member with a leader resolves these by catching up.
+        let is_transient = status.leader != 0
+            && matches!(now.problem, Some(Problem::OutOfSync | Problem::ColdStart));
+        if let Some(problem) = now.problem
+            && !is_transient
+            && !self.logged.contains(&problem)
+        {
+            self.logged.push(problem);
+            let Explanation { cause, remedy, .. } = witness::explain(problem);
+            let view = member.view.load();
+            let url = view.members().witness().map(|witness| &witness.url);
+            tracing::warn!(
+                url,
+                error = member.witness.last_error(),
+                "{cause}; {remedy}"
+            );
+        }
+    }
+}
+
+impl Drop for WitnessDriver {
+    fn drop(&mut self) {
+        self.is_stopping.send_replace(true);
+        let _ = self.thread.take().map(JoinHandle::join);
+    }
+}
+
+async fn serve(mut jobs: mpsc::UnboundedReceiver<Job>) {
+    let (mut current, mut last) = (None, Duration::ZERO);
+    while let Some(mut job) = jobs.recv().await {
+        let (witness, begun) = (&job.call.witness, Instant::now());
+        current.take_if(|(id, _)| *id != witness.id);
+        let open = || (witness.id, job.member.witness.open(&witness.url));
+        job.outcome = match &mut current.get_or_insert_with(open).1 {
+            Ok(store) => {
+                store.adapt_timeout(last);
+                perform(&job.member, store, &job.call.request).await
+            }
+            Err(why) => Err(why.clone()),
+        };
+        last = begun.elapsed();
+    }
+}
+
+async fn perform(member: &Member, store: &mut Store, request: &Request) -> Result<Response, Error> {
+    if let Some(position) = request.release() {
+        save_release(&member.settings().member_dir, position)?;
+    }
+    match request {
+        Request::Read => store.read().await.map(Response::Read),
+        Request::Write { record, expected } => {
+            store.write(record, Some(expected)).await?;
+            Ok(Response::Written)
+        }
+    }
+}
