@@ -20,7 +20,7 @@ use crate::call::Call;
 /// Refusal of a member that is out of service. Clients of etcd repeat a call with another member,
 /// even a write, only after this text. Source: upstream `client/v3/retry.go`,
 /// `isSafeRetryMutableRPC`.
-const OUT_OF_SERVICE: &str = "there is no connection available";
+pub(crate) const OUT_OF_SERVICE: &str = "there is no connection available";
 
 /// Rejects a call if this member must not serve clients, because its data differs from that of a
 /// majority.
@@ -46,7 +46,7 @@ pub(crate) fn check(call: &Call) -> Result<(), Error> {
         need_service(member)?;
     }
     // A learner answers serializable reads. `range::range` rejects the others.
-    if method.learner == Learner::Rejects && member.raft.is_learner() {
+    if method.learner == Learner::Rejects && member.is_restricted_learner() {
         return Err(Error::from(&error::NOT_SUPPORTED_FOR_LEARNER));
     }
     let version = call.metadata.client_version();

@@ -24,6 +24,8 @@ mod route;
 mod service;
 mod services;
 mod shard;
+mod startup;
 mod users;
 
 pub use service::Api;
+pub use startup::StartupGate;

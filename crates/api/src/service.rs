@@ -7,11 +7,12 @@ use ::http::Request;
 use ::http::request::Parts;
 use member::Member;
 use member::calls::{self, watching};
+use transport::grpc::refusals::is_grpc;
 use transport::{Answering, Caller, Handler, Incoming, Protocols, Transport};
 
 use crate::admission::{Budgets, Limits};
 use crate::shard::Shard;
-use crate::{grpc, http};
+use crate::{StartupGate, grpc, http};
 
 /// What the connection threads of a member share.
 #[derive(Clone)]
@@ -20,6 +21,7 @@ pub struct Api {
     hubs: Arc<watching::Hubs>,
     budgets: Arc<Budgets>,
     threads: usize,
+    pub gate: StartupGate,
 }
 
 impl Api {
@@ -29,6 +31,7 @@ impl Api {
             member,
             hubs,
             threads,
+            gate: StartupGate::default(),
         }
     }
 
@@ -47,7 +50,7 @@ impl Api {
             let beside = shard
                 .clone()
                 .run(answers[number].clone(), deliveries[number].clone());
-            (Rc::new(Service(shard)), beside)
+            (Rc::new(Service(shard, self.gate.clone())), beside)
         })
     }
 
@@ -58,7 +61,7 @@ impl Api {
 }
 
 /// Handles all requests on the connections of one thread.
-struct Service(Rc<Shard>);
+struct Service(Rc<Shard>, StartupGate);
 
 impl Handler for Service {
     fn handle(self: Rc<Self>, head: Rc<Parts>, body: Incoming, caller: Rc<Caller>) -> Answering {
@@ -67,8 +70,19 @@ impl Handler for Service {
             caller.disconnect();
             return Box::pin(std::future::pending());
         }
+        if self.1.blocks(&head, &caller) {
+            return Box::pin(async move {
+                let Some(rejection) = self.1.wait(&self.0.member, &head).await else {
+                    return self.handle(head, body, caller).await;
+                };
+                if head.version == ::http::Version::HTTP_2 && !is_grpc(&head) {
+                    transport::unread::discard(body).await;
+                }
+                rejection
+            });
+        }
         let shard = self.0.clone();
-        match (caller.protocols, transport::grpc::refusals::is_grpc(&head)) {
+        match (caller.protocols, is_grpc(&head)) {
             (Protocols::Both | Protocols::Grpc, true) => {
                 Box::pin(grpc::serve(shard, caller, head, body))
             }

@@ -4,7 +4,8 @@
  * etcd members report only some of these fields.
  * @typedef {{ program: string, leader?: string, applied?: number, revision?: string, keys?: number,
  *   size?: number, quota?: number, memory?: number, memoryLimit?: number, backups?: Backups | null,
- *   syncSeconds: number | null, roundTripSeconds: number | null }} Report
+ *   isReadReplica?: boolean,
+ *   syncSeconds: number | null, roundTripSeconds: number | null, witness?: { url: string } }} Report
  */
 /**
  * @typedef {{ url: string, isEncrypted: boolean, revision: string | null, behindSeconds: number,

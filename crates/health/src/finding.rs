@@ -53,6 +53,17 @@ templates! {
     Lagging => "{0} is {1} log entries behind.",
     Learner => "{0} is a learner and does not vote.",
     EvenVoters => "{0} voting members tolerate no more failures than {1}.",
+    OnlyOneCopy => "New writes have only one copy: {0} is running alone with the witness.",
+    WitnessNotReady => "{0} is not ready to continue alone yet.",
+    WitnessUnreachable => "{0} reports the witness unreachable: {1}",
+    WitnessMissing => "The witness record is missing, according to {0}.",
+    WitnessCorrupt => "The witness record is corrupt, according to {0}.",
+    WitnessForeign => "The witness record belongs to another cluster, according to {0}.",
+    WitnessRetired => "The witness record is retired, according to {0}.",
+    WitnessRecordRolledBack => "The witness record was rolled back, according to {0}.",
+    WitnessDiskRolledBack => "A disk was rolled back: {0} lacks data that it wrote alone.",
+    WitnessOutOfSync => "{0} may have missed writes, so it cannot take over.",
+    WitnessColdStart => "{0} restarted alone, and cannot verify that its data is current.",
     Quarantined => "{0} is quarantined because its data differs from the majority's.",
     DataDisputed => "{0} and a peer have different data, and neither has a majority.",
     FilesCorrupt => "{0} has found corrupt files.",
@@ -104,7 +115,30 @@ templates! {
     Start => "Start it with the settings that \"member add\" printed.",
     StartOrRemove => "Start it with the settings that \"member add\" printed, or remove it.",
     Promote => "Promote it if it should count toward the quorum.",
+    RemoveWitnessThenPromote => "To make it a third voter, run \"quorate witness remove\", then \
+        promote it.",
     AddMember => "Add a member to get an odd number: see docs/clusters.md.",
+    AddMemberOrWitness => "Add a third member (docs/clusters.md). With only two machines, run \
+        \"quorate witness add URL\" so that either may fail: see docs/witness.md.",
+    RestoreSecondCopy => "Bring the other member back, or replace it with \"quorate rejoin\". \
+        Until it has caught up, losing the disk of {0} loses these writes.",
+    AddSecondVoter => "Add a second member as a learner and promote it. To stay with one member, \
+        run \"quorate witness remove\".",
+    CheckWitnessStore => "Check the store, the network and --witness-credentials-file. Until \
+        then, this member cannot take over or restart alone.",
+    ReplaceWitness => "With all members running, run \"quorate witness remove\", then \"quorate \
+        witness add URL\". Never restore or share the record.",
+    StartPartnerThenReplace => "Start the other member, then remove the witness and add it again. \
+        If that member is permanently lost, run \"quorate recover\" on {0}.",
+    StartPartner => "Start or reconnect the other member, which may still be serving. Only if it \
+        is permanently lost, run \"quorate recover\" on {0}: it shows what is lost.",
+    AllowColdStart => "Start the other member. Or, if neither this disk nor the witness record \
+        was restored from a copy, restart {0} with --witness-cold-start. The last resort is \
+        \"quorate recover\".",
+    RestoreLatestDisk => "Stop {0} and put its latest data directory back. If that is lost, stop \
+        both members, and run \"quorate recover\" on the one whose dry run shows the longer log.",
+    RejoinRecovered => "If the other member was recovered, stop {0} and run \"quorate rejoin \
+        --set-aside\" there. Otherwise start the other member.",
     Rejoin => "Replace its data by running these commands on its host.",
     ResolveDispute => "Start all members so that a majority can decide: see docs/corruption.md.",
     ReplaceAndDisarm => "Compare the hashes and replace the member that differs \

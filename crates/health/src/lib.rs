@@ -20,6 +20,6 @@ mod tests;
 
 pub use finding::{Finding, Kind, Remedy, Severity, shell_quote};
 pub use metrics::Metrics;
-pub use overview::{Alarm, Backups, Id, Member, Overview, Report, Sample, SlowRequest};
+pub use overview::{Alarm, Backups, Id, Member, Overview, Report, Sample, SlowRequest, Witness};
 pub use probes::{Diagnosis, Failure, Probe, Read, diagnose};
 pub use rules::{Assessed, Assessment, Health, assess};

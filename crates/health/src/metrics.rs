@@ -1,6 +1,6 @@
 //! Reads `/metrics`, which needs neither a login nor a quorum, and which etcd serves too.
 
-use crate::{Backups, Id, Report};
+use crate::{Backups, Id, Report, Witness};
 
 /// A page in the Prometheus text format. Empty if it could not be fetched.
 #[derive(Clone, Debug, Default)]
@@ -61,10 +61,31 @@ impl Metrics {
             report.memory = self.value("quorate_memory_used_bytes");
             report.memory_limit = self.value("quorate_memory_limit_bytes");
             report.is_memory_short = self.is_set("quorate_memory_short");
+            report.is_read_replica = self.is_set("quorate_read_replica");
             report.damaged_files = self.value("quorate_damaged_files_total").unwrap_or(0);
             report.repaired_files = self.value("quorate_repaired_files_total").unwrap_or(0);
             report.backups = Some(self.backups());
+            report.witness = self.witness();
         }
+    }
+
+    fn witness(&self) -> Option<Witness> {
+        let mut problems = self.series("quorate_witness_problem");
+        let problem = problems.find(|(_, value)| *value > 0.0);
+        self.is_set("quorate_witness_enabled").then(|| Witness {
+            is_alone: self.is_set("quorate_witness_alone"),
+            is_ready: self.is_set("quorate_witness_ready"),
+            problem: problem.and_then(|(labels, _)| Some(labels.split('"').nth(1)?.to_owned())),
+            ..Witness::default()
+        })
+    }
+
+    /// The report of a member that has no leader and cannot get the witness's vote.
+    pub(crate) fn blocked_report(&self) -> Option<Report> {
+        let mut report = Report::default();
+        self.complete(&mut report);
+        let is_blocked = report.is_leaderless() && report.witness.as_ref()?.problem.is_some();
+        is_blocked.then_some(report)
     }
 
     fn backups(&self) -> Option<Backups> {

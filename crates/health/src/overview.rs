@@ -81,6 +81,11 @@ impl Member {
         self.report.as_ref().is_some_and(test)
     }
 
+    /// The member's view of the witness.
+    pub fn witness(&self) -> Option<&Witness> {
+        self.report.as_ref()?.witness.as_ref()
+    }
+
     /// Index of the last applied log entry.
     pub fn applied(&self) -> Option<u64> {
         self.report.as_ref()?.applied
@@ -125,6 +130,8 @@ pub struct Report {
     pub memory_limit: Option<u64>,
     pub is_memory_short: bool,
     pub is_disk_full: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_read_replica: bool,
     #[serde(rename = "isOutOfService")]
     pub is_quarantined: bool,
     /// The member's data differs from a peer's, and no majority has decided which is correct.
@@ -146,6 +153,9 @@ pub struct Report {
     /// User and expiry of the issued client certificates that expire first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub client_certificates: Vec<(String, i64)>,
+    /// `None` without a witness, and on a learner.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub witness: Option<Witness>,
 }
 
 fn present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Option<Backups>>, D::Error> {
@@ -198,6 +208,22 @@ pub struct Backups {
     pub error: Option<String>,
     #[serde(rename = "damage")]
     pub corruption: Option<String>,
+}
+
+/// A member's view of the witness, as of its last request to the store.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Witness {
+    /// Empty if unknown.
+    pub url: String,
+    /// The member commits without the other one.
+    pub is_alone: bool,
+    /// The member would continue if the other one failed.
+    pub is_ready: bool,
+    /// The reason that the witness would not vote for the member, such as `out-of-sync`.
+    pub problem: Option<String>,
+    /// The store's last error.
+    pub error: Option<String>,
 }
 
 /// An active alarm.

@@ -9,6 +9,7 @@ use serde::Serialize;
 use crate::Kind::*;
 use crate::Remedy::*;
 use crate::Severity::{Advice, Critical, Warning};
+use crate::rules::witness;
 use crate::{
     Alarm, Assessed, Assessment, Finding, Health, Id, Member, Metrics, Overview, Report, assess,
 };
@@ -184,9 +185,16 @@ fn merge(listed: &Member, responses: &[&Probe], probes: &[Probe]) -> Member {
     let is_connected = responses.iter().all(|probe| probe.overview.is_none())
         && (responses.iter())
             .any(|probe| probe.read == Some(Read::Served) && probe.metrics.is_connected_to(id));
+    // A member that was restarted without a leader serves only its metrics.
+    let own = probes
+        .iter()
+        .filter(|probe| probe.metrics.member() == Some(id));
+    let mut own = own.filter(|probe| probe.status.is_none());
+    let blocked = own.find_map(|probe| probe.metrics.blocked_report());
     // Of an etcd member, peers know only the version.
     let report = (relayed().find(|report| report.applied.is_some()).cloned())
         .or_else(|| direct?.basic_report())
+        .or_else(|| blocked.clone())
         .or_else(|| relayed().next().cloned())
         .or_else(|| is_connected.then(Report::default));
     let attempt = probes.iter().find(|probe| probe.advertiser == Some(id));
@@ -197,7 +205,7 @@ fn merge(listed: &Member, responses: &[&Probe], probes: &[Probe]) -> Member {
     let read = direct.and_then(|probe| probe.read.filter(|read| *read != Read::Quarantined));
     Member {
         report,
-        error: error.filter(|_| direct.is_none()),
+        error: error.filter(|_| direct.is_none() && blocked.is_none()),
         serves_reads: read.map(|read| read == Read::Served),
         ..listed.clone()
     }
@@ -219,7 +227,11 @@ fn without_member_list(probes: &[Probe]) -> Assessed {
         .iter()
         .filter_map(|probe| probe.metrics.has_leader())
         .max();
-    if has_leader == Some(false) {
+    let is_blocked =
+        |probe: &Probe| has_leader == Some(false) && probe.metrics.blocked_report().is_some();
+    if probes.iter().any(is_blocked) {
+        add(NoLeader, CheckPeerNetwork, &[]);
+    } else if has_leader == Some(false) {
         add(NoLeader, CheckQuorum, &[]);
     } else if probes
         .iter()
@@ -233,6 +245,7 @@ fn without_member_list(probes: &[Probe]) -> Assessed {
         match probe.failure {
             Failure::LoginTimeout => {}
             Failure::Denied(_) => add(AccessDenied, CheckCredentials, &values),
+            _ if is_blocked(probe) => {}
             _ if responds => add(MembersUnknown, AskVoter, &values),
             _ => add(Unreachable, CheckConnection, &values),
         }
@@ -248,6 +261,8 @@ fn without_member_list(probes: &[Probe]) -> Assessed {
             });
         }
     }
+    let problems = (overview.members.iter()).filter_map(|it| witness::problem(it, false));
+    assessment.findings.splice(..0, problems);
     if has_leader == Some(false) {
         assessment.health = Health::Unavailable;
     }

@@ -1,5 +1,7 @@
 //! The health rules.
 
+pub(crate) mod witness;
+
 use serde::Serialize;
 
 use crate::Kind::*;
@@ -78,6 +80,7 @@ pub fn assess(mut overview: Overview, now: i64) -> Assessed {
         },
     };
     rules.quorum();
+    rules.witness();
     rules.alarms();
     for member in &overview.members {
         let Some(report) = &member.report else {
@@ -133,11 +136,12 @@ impl<'a> Rules<'a> {
         values: &[&dyn ToString],
     ) {
         let remedy = match remedy {
+            Promote if self.has_witness() && self.voters.len() > 1 => RemoveWitnessThenPromote,
             _ if self.has_quorum() => remedy,
             RestartOrRejoin => Restart,
             StartOrRemove => Start,
             Rejoin | ReplaceAndDisarm | ReclaimSpace | ReclaimMemory => RestoreQuorumFirst,
-            Promote | AddMember => return,
+            Promote | AddMember | AddMemberOrWitness => return,
             _ => remedy,
         };
         self.result.add(Finding {
@@ -196,11 +200,12 @@ impl<'a> Rules<'a> {
         // A linearizable read proves a quorum, even if most members are hidden from the client.
         let reader = (self.voters.iter()).find(|voter| voter.serves_reads == Some(true));
         let leader = self.leader().filter(|_| connected >= required);
+        let leader = leader.or(self.lone_leader().map(|leader| leader.id));
         if let Some(leader) = leader.or_else(|| reader?.report.as_ref()?.leader) {
-            let writing = self.count_voters(can_append);
+            let writing = self.count_voters(can_append) + usize::from(self.can_fail_over());
             self.result.leader = Some(leader);
             self.result.failures_tolerated = Some(writing.saturating_sub(required));
-        } else if reachable >= required {
+        } else if reachable >= required || self.can_witness_vote() {
             self.add((Critical, NoLeader, CheckPeerNetwork), None, &[]);
         } else {
             let intact = (self.voters.iter()).filter(|voter| voter.reports(|r| !r.is_quarantined));
@@ -266,7 +271,7 @@ impl<'a> Rules<'a> {
         } else if member.serves_reads == Some(false) {
             let is_total = (self.voters.iter()).all(|voter| voter.serves_reads != Some(true));
             self.add((critical_if(is_total), ReadsFailing, CheckLoad), about, &[]);
-        } else if member.is_learner && !report.is_quarantined {
+        } else if member.is_learner && !report.is_read_replica && !report.is_quarantined {
             self.add((Advice, Learner, Promote), about, &[]);
         }
     }
@@ -288,7 +293,10 @@ impl<'a> Rules<'a> {
     fn resources(&mut self, member: &Member, report: &Report) {
         let about = Some(member);
         if report.is_disk_full {
-            let severity = critical_if(self.count_voters(can_append) <= self.voters.len() / 2);
+            let severity = critical_if(match self.lone_leader() {
+                Some(leader) => !leader.reports(can_append),
+                None => self.count_voters(can_append) <= self.voters.len() / 2,
+            });
             self.add((severity, DiskFull, FreeDisk), about, &[]);
         }
         let used = percent(report.size, report.quota);
@@ -377,9 +385,14 @@ impl<'a> Rules<'a> {
     fn configuration(&mut self) {
         let voters = self.voters.len();
         let is_complete = self.count_voters(|_| true) == self.overview.members.len();
-        if voters > 0 && voters.is_multiple_of(2) && is_complete {
+        if voters > 0 && voters.is_multiple_of(2) && is_complete && !self.has_witness() {
+            let quorate = self.count_voters(|report| report.program.starts_with("Quorate"));
+            let remedy = match (voters, quorate) {
+                (2, 2) => AddMemberOrWitness,
+                _ => AddMember,
+            };
             self.add(
-                (Advice, EvenVoters, AddMember),
+                (Advice, EvenVoters, remedy),
                 None,
                 &[&voters, &(voters - 1)],
             );

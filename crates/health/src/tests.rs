@@ -298,3 +298,62 @@ fn probes_are_combined_by_member_id() {
         assert_eq!(summary(&diagnose(&probes, NOW).state), expected);
     }
 }
+
+#[test]
+fn the_witness_counts_toward_the_quorum_and_the_tolerance() {
+    #[rustfmt::skip]
+    let table = [
+        ("{READY},{READY}", "Healthy 1"),
+        (r#"{READY},{READY},{"isLearner":true}"#, "Healthy 1 Learner"),
+        ("{ALONE},null", "Degraded 0 OnlyOneCopy MemberUnreachable"),
+        ("{ALONE}", "Degraded 0 OnlyOneCopy"),
+        (r#"{ALONE},{<out-of-sync>,"leader":"0"}"#, "Degraded 0 OnlyOneCopy MemberIsolated"),
+        (r#"{ALONE},{READY,"isDiskFull":true}"#, "Degraded 0 OnlyOneCopy DiskFull"),
+        (r#"{ALONE,"isDiskFull":true},{READY}"#, "Unavailable 0 DiskFull OnlyOneCopy"),
+        ("{READY},{<unreachable>}", "Degraded 0 WitnessUnreachable"),
+        ("{<missing>},{<corrupt>}", "Degraded 0 WitnessMissing WitnessCorrupt"),
+        ("{READY},{<cold-start>}", "Degraded 0 WitnessNotReady"),
+        ("{READY},{<from-a-later-release>}", "Degraded 0 WitnessNotReady"),
+        (r#"{"applied":9001},{<retired>}"#, "Healthy 0 EvenVoters"),
+        ("null,{READY}", "Unavailable - NoLeader MemberUnreachable"),
+        ("null,{<out-of-sync>}", "Unavailable - NoQuorum WitnessOutOfSync MemberUnreachable"),
+    ];
+    for (members, expected) in table {
+        let json = members
+            .replace("READY", r#""witness":{"isReady":true}"#)
+            .replace("ALONE", r#""witness":{"isAlone":true}"#)
+            .replace('<', r#""witness":{"problem":""#)
+            .replace('>', r#""}"#);
+        assert_eq!(summary(&assess(cluster(&json), NOW)), expected, "{members}");
+    }
+}
+
+#[test]
+fn a_witness_is_suggested_only_to_two_quorate_members() {
+    for (second, expected) in [("Quorate", true), ("etcd 3.6.0", false)] {
+        let members = format!(r#"{{"program":"Quorate 1"}},{{"program":"{second}"}}"#);
+        let findings = assess(cluster(&members), NOW).assessment.findings;
+        assert_eq!(findings[0].advice.contains("witness add"), expected);
+    }
+}
+
+#[test]
+fn metrics_alone_explain_every_witness_problem() {
+    let reasons = "unreachable missing corrupt foreign retired record-rolled-back \
+        disk-rolled-back out-of-sync cold-start";
+    for reason in reasons.split(' ') {
+        let probe = Probe {
+            failure: Failure::LoginTimeout,
+            metrics: Metrics(format!(
+                "etcd_server_id{{server_id=\"1\"}} 1\netcd_server_has_leader 0\n\
+                 quorate_memory_limit_bytes 1\nquorate_witness_enabled 1\n\
+                 quorate_witness_problem{{reason=\"inactive\"}} 0\n\
+                 quorate_witness_problem{{reason=\"{reason}\"}} 1"
+            )),
+            ..Probe::default()
+        };
+        let report = json!(diagnose(&[probe], NOW));
+        assert_eq!(report["health"], "unavailable");
+        assert_eq!(report["findings"][0]["kind"], format!("witness-{reason}"));
+    }
+}

@@ -66,6 +66,7 @@ pub struct Running {
 
 /// The steps between taking part in the cluster and serving clients.
 pub(super) struct Admission {
+    pub gate: api::StartupGate,
     /// Whether `auto` has just created this member, so that clients wait for a promotion.
     pub is_forming: bool,
     /// Whether `auto` has just created the cluster, too. Raft alone would report it as ready.
@@ -76,6 +77,20 @@ pub(super) struct Admission {
 }
 
 impl Admission {
+    /// Opens the client ports early if the witness withholds its vote, so that `quorate status`
+    /// and monitoring see the reason. Never returns.
+    async fn report_outage(&self, member: &Member, clients: &[&Listening], transport: &Transport) {
+        until_leaderless(member).await;
+        while member::overview::witness_outage(member).is_none() {
+            tokio::time::sleep(member.settings().election_timeout / 2).await;
+        }
+        self.gate.close();
+        // The gate cannot tell a Unix socket's clients from the member's own DNS server.
+        let mut tcp = clients.to_vec();
+        tcp.retain(|each| each.listener.port().is_some());
+        accept_all(&tcp, transport).await;
+    }
+
     async fn until_passed(&self, member: &Arc<Member>, config: &Config) {
         until_published(member, &config.name, &urls(&config.urls.advertise_client)).await;
         addresses::update_if_alone(member, config).await;
@@ -146,7 +161,12 @@ impl Running {
         };
         let admitted = Notify::new();
         let serve_clients = async {
-            self.admission.until_passed(member, config).await;
+            tokio::select! {
+                () = self.admission.until_passed(member, config) => self.admission.gate.open(),
+                () = self.admission.report_outage(member, &clients, transport) => return,
+            }
+            member.placement.set_serving();
+            member::cluster::read_replicas::warn_if_voter(member);
             admitted.notify_one();
             formed.notify_one();
             log_ready(clients.iter().chain(&metrics).copied());
@@ -175,6 +195,7 @@ impl Running {
         let mut presence = Presence::new(config);
         let stop_requested = async {
             self.control.stop_requested().await;
+            member.placement.set_stopping();
             auto::scale_down::linger(member).await;
         };
         let end = self.runtime.block_on(async {

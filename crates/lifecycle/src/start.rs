@@ -171,11 +171,13 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
         Peers::start(peer_options, member.clone(), snapshots, sockets.peers).map_err(no_thread)?;
     let options = transport_options(&config, cores, files, &memory);
     let api = Api::new(member.clone(), queues.hubs, options.threads);
+    let gate = api.gate.clone();
     let transport = api.start(&options, queues.answers, queues.deliveries);
     let transport = transport.map_err(no_thread)?;
     let is_first_voter = is_forming && beginning.remotes.is_empty();
     spawn_tasks(&runtime, &config, member, is_new, beginning.remotes);
     let admission = Admission {
+        gate,
         is_first_voter,
         is_forming,
         root_password: checked.root_password,
@@ -337,6 +339,7 @@ fn spawn_tasks(
     };
     runtime.spawn(member::cluster::auto::run(member.clone()));
     runtime.spawn(monitor::run(member.clone()));
+    runtime.spawn(member::cluster::placement::run(member.clone()));
     runtime.spawn(member::cluster::managed::run(member.clone()));
     runtime.spawn(corruption::run(member.clone(), checks));
     runtime.spawn(bootstrap::answer_prior_membership(member.clone(), remotes));

@@ -59,6 +59,7 @@ pub fn report(member: &Member) -> Report {
         memory_limit: Some(memory.limit()),
         is_memory_short: memory.is_short(),
         is_disk_full: member.metrics.is_disk_full.get() > 0,
+        is_read_replica: member.is_read_replica(),
         is_quarantined: member.raft.is_quarantined(),
         is_disputed: member.verdicts.is_disputed(),
         sync_seconds: mean(now.syncs, before.syncs),
@@ -66,12 +67,33 @@ pub fn report(member: &Member) -> Report {
         damaged_files: member.metrics.damaged_files.get(),
         repaired_files: member.metrics.repaired_files.get(),
         backups: Some(member.backups.as_ref().map(|backups| backups.report())),
+        witness: witness_report(member),
         certificate_lifetime: managed.map(|managed| managed.lifetime),
         client_certificates: managed
             .map(|managed| managed.first_to_expire(&view))
             .unwrap_or_default(),
         certificates_end: sides.flat_map(|side| side.ends()).map(|(_, end)| end).min(),
     }
+}
+
+/// This member's view of the witness. `None` without one, and on a learner.
+pub fn witness_report(member: &Member) -> Option<health::Witness> {
+    let status = member.raft.get().witness?;
+    Some(health::Witness {
+        url: member.view.load().members().witness()?.url.clone(),
+        is_alone: status.is_alone,
+        is_ready: status.is_ready,
+        problem: (status.problem).map(|problem| witness::explain(problem).name.to_owned()),
+        error: status.problem.and(member.witness.last_error()),
+    })
+}
+
+/// The cause and the remedy, if this member has no leader and cannot get the witness's vote.
+/// Reveals no more than the metrics do, so it needs no login.
+pub fn witness_outage(member: &Member) -> Option<String> {
+    let raft = member.raft.get();
+    let text = witness::explain(raft.witness.filter(|_| raft.leader == 0)?.problem?);
+    Some(format!("no leader: {}; {}", text.cause, text.remedy))
 }
 
 /// All members, the alarms, the findings, and this member's last hour.

@@ -92,6 +92,12 @@ async fn serve(exchange: Exchange<'_>) -> Response<Body> {
     if let Err(refusal) = guard::check_call(headers) {
         return *refusal;
     }
+    // A login needs a leader, and without a login the console shows no findings.
+    if name == "v3/auth/authenticate"
+        && let Some(why) = member::overview::witness_outage(member)
+    {
+        return v3::refuse(&Error::new(Code::Unavailable, why));
+    }
     if let Some(method) = name.strip_prefix("v3/") {
         return core_async(v3::call(exchange, method)).await;
     }

@@ -7,8 +7,10 @@ mod absent;
 mod backups;
 mod features;
 mod peers;
+mod placement;
 mod tls;
 mod v2;
+mod witness;
 
 use std::sync::Arc;
 
@@ -51,9 +53,11 @@ fn rows() -> impl Iterator<Item = &'static Row> {
         TABLE,
         backups::TABLE,
         features::TABLE,
+        placement::TABLE,
         peers::TABLE,
         tls::TABLE,
         v2::TABLE,
+        witness::TABLE,
         absent::TABLE,
     ];
     tables.into_iter().flatten()

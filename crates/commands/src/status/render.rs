@@ -154,8 +154,14 @@ impl Page {
                 let end = Duration::from_secs(end.try_into().unwrap_or(0));
                 format!("earliest certificate expiry {}", go::rfc3339::seconds(end))
             });
+        let urls = reports().filter_map(|report| Some(&report.witness.as_ref()?.url));
+        let witness = urls.max().map(|url| match url.as_str() {
+            "" => "configured".to_owned(),
+            url => url.to_owned(),
+        });
         let facts = [
             ("Cluster", Some(data.join(", "))),
+            ("Witness", witness),
             ("Alarms", alarms.or(Some("none".into()))),
             (
                 "Backups",
@@ -195,6 +201,7 @@ fn row(member: &Member, state: &Assessed) -> [(&'static str, String); 7] {
         None => (RED, "unreachable"),
         Some(report) if report.is_empty() => (YELLOW, "unknown"),
         Some(report) if report.is_quarantined => (RED, "quarantined"),
+        Some(report) if report.is_read_replica => (PLAIN, "read replica"),
         _ if member.is_learner => (PLAIN, "learner"),
         _ if state.assessment.leader == Some(member.id) => (GREEN, "leader"),
         Some(it) if it.is_leaderless() || state.assessment.leader.is_none() => {

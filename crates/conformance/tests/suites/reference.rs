@@ -25,6 +25,8 @@ A member serves these metrics in the Prometheus text format at `/metrics`, on it
 const SECTIONS: &[(&str, &str, &str)] = &[
     ("quorate_backup_", "Backups",
         "Exported with `--backup-url`. A follower reports zeros, except for its own check."),
+    ("quorate_witness_", "Witness",
+        "Zero without a [witness](witness.md). [Status](status.md#witness) lists each `reason`."),
     ("quorate_", "Memory, storage and limits",
         "Specific to Quorate. The audit log metric requires `--audit-log`."),
     ("etcd_network_tls_", "TLS",

@@ -14,6 +14,17 @@ QuorateAlarm:
   expr: etcd_debugging_server_alarms{MEMBERS} > 0
   severity: critical
   summary: An alarm is active. Run `quorate status`.
+QuorateOnlyOneCopy:
+  expr: quorate_witness_alone{MEMBERS} == 1
+  severity: critical
+  summary: A member runs alone with the witness, so new writes have only one copy.
+QuorateWitnessUnreachable:
+  expr: quorate_witness_problem{MEMBERS,reason='unreachable'} == 1
+  for: 2m
+  summary: The witness is unreachable, so a member cannot take over.
+QuorateWitnessProblem:
+  expr: quorate_witness_problem{MEMBERS,reason!='unreachable'} == 1
+  summary: The witness would not vote for a member. Run `quorate status`.
 QuorateFrequentElections:
   expr: increase(etcd_server_leader_changes_seen_total{MEMBERS}[15m]) > 3
   summary: A slow disk or network is causing elections.
