@@ -44,6 +44,9 @@ pub struct JoinResponse {
     /// Whether the responding member has `--backup-url`.
     #[serde(default)]
     pub has_backups: bool,
+    /// Whether the cluster has a witness, which limits it to two voters.
+    #[serde(default)]
+    pub has_witness: bool,
     /// Only after a commit.
     pub authority: Option<Authority>,
 }

@@ -40,6 +40,7 @@ the token may be omitted.",
         let own = vec![
             flags::rest(),
             flags::text("token-file", "read the token from this file"),
+            flags::switch("read-replica", "serve clients, but never become a voter"),
         ];
         [setup::flags(), own].concat()
     },
@@ -74,6 +75,14 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
         }
         (Some((config, state)), _) => {
             setup::check_unchanged(call.given, &site, &config)?;
+            if call.given.is_on("read-replica") && !config.raft.read_replica {
+                return Err(format!(
+                    "{} already describes a voter. To convert it, first run `quorate leave{}`",
+                    site.conf.display(),
+                    site.flag()
+                )
+                .into());
+            }
             (config, state)
         }
         (None, token) => {
@@ -125,6 +134,9 @@ async fn enroll(
 ) -> Result<(Config, State), String> {
     let contact = Contact::verify(token).await?;
     let mut draft = setup::draft(call.given, site, contact.local_address().await)?;
+    if call.given.is_on("read-replica") {
+        draft.set_read_replica();
+    }
     site.check_empty(&draft.config(site)?, false)?;
     let hash = Some(fingerprint(&token.secret));
     let earlier = site.state()?.filter(|state| state.stage == Stage::Begun);
@@ -143,8 +155,9 @@ async fn enroll(
     let listener = TcpListener::bind(draft.address.peer).await;
     let listener =
         listener.map_err(|why| format!("cannot listen on {}: {why}", draft.address.peer))?;
+    let votes = !draft.config(site)?.raft.read_replica;
     let admitted = tokio::select! {
-        admitted = negotiate(&contact, request) => admitted?,
+        admitted = negotiate(&contact, request, votes) => admitted?,
         never = greet(listener, fingerprint(&state.claim)) => never,
     };
     eprintln!(
@@ -186,7 +199,11 @@ async fn greet(listener: TcpListener, greeting: String) -> ! {
     }
 }
 
-async fn negotiate(contact: &Contact, check: JoinRequest) -> Result<JoinResponse, String> {
+async fn negotiate(
+    contact: &Contact,
+    check: JoinRequest,
+    votes: bool,
+) -> Result<JoinResponse, String> {
     let check_all = async |listed: &JoinResponse| {
         for voter in listed.members.iter().filter(|member| !member.is_learner) {
             let url = voter.peer_urls.first().ok_or("a member has no peer URL")?;
@@ -195,6 +212,13 @@ async fn negotiate(contact: &Contact, check: JoinRequest) -> Result<JoinResponse
         Ok::<_, String>(())
     };
     let listed = ask(contact, &contact.url, &check).await?;
+    let voters = listed.members.iter().filter(|member| !member.is_learner);
+    if votes && listed.has_witness && voters.count() > 1 {
+        return Err(format!(
+            "{}. To replace a lost member, run `etcdctl member remove ID` instead",
+            state::membership::WITNESS_FORBIDS_THIRD.text
+        ));
+    }
     check_all(&listed).await?;
     contact::check_client_ports(&listed.members).await?;
     let commit = JoinRequest {

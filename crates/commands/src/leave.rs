@@ -132,6 +132,14 @@ fn remove(arguments: &Arguments, place: &Place) -> Result<Option<Remaining>, Str
     match own {
         Some(own) => {
             remaining.check()?;
+            let is_voter = listing.member(own).is_some_and(|own| !own.is_learner);
+            if is_voter && remaining.has_witness {
+                return Err(format!(
+                    "the remaining member would depend on the witness; first run `quorate witness \
+                     remove` while both members are running. If this one cannot run, first run \
+                     `etcdctl member remove {own:x}` on the other"
+                ));
+            }
             if let Some(leader) = cluster.transfer_leadership(own, &remaining.running)? {
                 say!("Transferred the leadership to member {leader:x}.");
             }
@@ -222,26 +230,31 @@ struct Remaining {
     voters: usize,
     /// The IDs of those that respond.
     running: Vec<u64>,
+    has_witness: bool,
 }
 
 impl Remaining {
     fn ask(peers: &Peers, listing: &Listing, own: Option<u64>) -> Remaining {
         let voters = (listing.members.iter()).filter(|m| !m.is_learner && Some(m.id) != own);
+        let mut has_witness = false;
         let responds = |member: &&Member| {
-            let replies = peers.ask(&member.peer_ur_ls);
-            replies
-                .iter()
-                .flatten()
-                .any(|reply| reply.id == listing.cluster_id)
+            let mut replies = peers.ask(&member.peer_ur_ls).into_iter().flatten();
+            let reply = replies.find(|reply| reply.id == listing.cluster_id);
+            has_witness |= reply.as_ref().and_then(|it| it.log?.witness).is_some();
+            reply.is_some()
         };
         Remaining {
             voters: voters.clone().count(),
             running: voters.filter(responds).map(|member| member.id).collect(),
+            has_witness,
         }
     }
 
     fn quorum(&self) -> usize {
-        self.voters / 2 + 1
+        match self.has_witness {
+            true => 1,
+            false => self.voters / 2 + 1,
+        }
     }
 
     fn check(&self) -> Result<(), String> {
@@ -295,6 +308,7 @@ mod tests {
             let rest = super::Remaining {
                 voters,
                 running: (0..running).collect(),
+                has_witness: false,
             };
             let text = rest.check().map_or_else(|why| why, |()| rest.tolerance());
             assert!(text.contains(expected), "{text}");

@@ -19,13 +19,13 @@ use archive::Identity;
 use backup::Line;
 use clap::{Arg, ArgMatches};
 use cli::flags::{Given as _, repeated, switch, text, unsigned};
-use cli::{CommandError, say, show};
+use cli::{CommandError, harmless, say, show};
 use config::Config;
 use ctl::restore::FOUNDING_TERM;
 use lifecycle::aside::Reserved;
 use lifecycle::recover::plan::{self, Choice, Facts, Refusal};
-use lifecycle::recover::{Local, Survey, Swap, is_prepared, migrate_from_etcd};
-use state::membership::Member;
+use lifecycle::recover::{Local, Survey, Swap, WitnessCheck, is_prepared, migrate_from_etcd};
+use state::membership::{Member, Witness};
 
 use crate::backup::restore::BUMP_MAX;
 use crate::backup::source::{self, is_given};
@@ -86,6 +86,7 @@ fn flags() -> Vec<Arg> {
             .value_name("STATE"),
         switch("from-backup", "ignore this member's data, for example if it is corrupt"),
         switch("skip-backups", "do not read the backup repository"),
+        switch("skip-witness", "do not read or retire the witness, for a drill on a copy"),
         unsigned("line", "backup timeline, as shown by `quorate backup list`"),
         repeated("identity", "age secret key for encrypted backups; repeatable").value_name("FILE"),
         unsigned(
@@ -169,7 +170,13 @@ impl Recovery<'_> {
         }
         report::members(config, &facts);
         let first = place.as_user(|| self.assess(facts, true))?;
-        report::plan(config, &first, self.given.unsigned("bump-revision") > 0);
+        let stored = first.facts.local.stored();
+        let witness = match stored.and_then(|own| Some((own.witness.as_ref()?, own.identity))) {
+            Some((witness, me)) => place.as_user(|| self.check_witness(witness, me.member_id))?,
+            None => None,
+        };
+        let bumps = self.given.unsigned("bump-revision") > 0;
+        report::plan(config, &first, witness.as_ref(), bumps);
         if !first.facts.is_running && !place.is_service_active() {
             place.as_user(|| check_start(config))?;
         }
@@ -189,7 +196,7 @@ impl Recovery<'_> {
         }
         self.confirm()?;
         place.systemctl(&["stop"])?;
-        let replaced = place.as_user(|| self.replace(first.choice));
+        let replaced = place.as_user(|| self.replace(first.choice, witness.as_ref()));
         if replaced.is_err() && first.facts.is_running && !is_prepared(config) {
             // A recovery on another member needs this one's log position.
             let _ = place.systemctl(&["start", "--no-block"]);
@@ -262,6 +269,27 @@ impl Recovery<'_> {
         })
     }
 
+    /// Refuses if another member than `me` serves alone. `None` with `--skip-witness`.
+    fn check_witness(&self, witness: &Witness, me: u64) -> Result<Option<WitnessCheck>, String> {
+        if self.given.is_on("skip-witness") {
+            say!(
+                "{}",
+                harmless(&WitnessCheck::not_retired(witness, "--skip-witness"))
+            );
+            return Ok(None);
+        }
+        say!("  witness: {}", harmless(&witness.url));
+        let check = WitnessCheck::take(&self.place.config, witness, me);
+        let checked = transport::runtime()?.block_on(check);
+        checked.map(Some).map_err(|why| why.to_string())
+    }
+
+    fn retire_witness(&self, check: &WitnessCheck) -> Result<(), String> {
+        let outcome = transport::runtime()?.block_on(check.retire(&self.place.config));
+        say!("{}", harmless(&outcome.map_err(|why| why.to_string())?));
+        Ok(())
+    }
+
     fn confirm(&self) -> Result<(), String> {
         if self.given.is_on("yes") {
             return Ok(());
@@ -279,7 +307,11 @@ impl Recovery<'_> {
     }
 
     /// Replaces the stopped member. Returns the other members of the old cluster.
-    fn replace(&self, confirmed: Choice) -> Result<Vec<Member>, String> {
+    fn replace(
+        &self,
+        confirmed: Choice,
+        witness: Option<&WitnessCheck>,
+    ) -> Result<Vec<Member>, String> {
         let config = &self.place.config;
         check_start(config)?;
         if confirmed == Choice::Local {
@@ -292,7 +324,12 @@ impl Recovery<'_> {
             return Err("the newest data is somewhere else now; run this command again".into());
         }
         say!("Building the new member.");
-        let others = Swap::new(config).prepare(|old, new| build::member(self, &now, old, new))?;
+        let others = Swap::new(config).prepare(|old, new| {
+            let others = build::member(self, &now, old, new)?;
+            // Last, so that a failed build leaves the old cluster its witness.
+            witness.map_or(Ok(()), |check| self.retire_witness(check))?;
+            Ok(others)
+        })?;
         finish(config, &lock)?;
         Ok(others)
     }

@@ -40,7 +40,8 @@ const SPREAD_TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(20);
 
 const WITHOUT_QUORUM: &str = "Start the members that are down, and run this again. If a majority \
-    is permanently lost, as with one of two members, run `quorate recover` on a surviving member";
+    is permanently lost, as with one of two members and no witness, run `quorate recover` on a \
+    surviving member";
 
 pub(crate) const ROW: Row = Row {
     name: "rejoin",
@@ -67,7 +68,7 @@ read from FILE or from the configuration file of `etcd.service`.",
         ),
     ],
     exit_statuses: &[
-        (0, "The member is a voter again"),
+        (0, "The member is a voter or a read replica again"),
         (1, "The rejoin failed or was refused"),
         (2, "Invalid command line"),
         (
@@ -100,13 +101,20 @@ fn rejoin(arguments: &Arguments, place: &Place) -> Result<u8, String> {
     let (cluster, listing) = connect(arguments, config, &peers)?;
     let own_urls = texts(&config.urls.advertise_peer);
     let answers = peers.ask(&own_urls).iter().any(Result::is_ok);
-    let step = plan::choose(config, &found, answers, &listing, arguments.sets_aside)?;
+    let mut relaxed = config.clone();
+    let exempt = exempt_learners(&peers, &listing, &own_urls);
+    relaxed.raft.learners_max = config.raft.learners_max.saturating_add_unsigned(exempt);
+    let step = plan::choose(&relaxed, &found, answers, &listing, arguments.sets_aside)?;
     let mut work = Work {
         place,
         peers,
         cluster,
     };
     let (id, listing) = match step {
+        Step::Promote(id) if config.raft.read_replica => {
+            say!("Member {id:x} is running as a read replica; there is nothing to do.");
+            return Ok(0);
+        }
         Step::Promote(id) => {
             say!("Member {id:x} is running as a learner.");
             work.cluster.promote(id, None, &|_| true)?;
@@ -124,6 +132,18 @@ fn rejoin(arguments: &Arguments, place: &Place) -> Result<u8, String> {
         Step::Replace(old) => work.replace(old, &found, &listing)?,
     };
     work.catch_up(id, &listing)
+}
+
+/// The number of read replicas that no responding voter counts toward `--max-learners`.
+fn exempt_learners(peers: &Peers, listing: &Listing, own_urls: &[String]) -> u64 {
+    let others = listing.members.iter().filter(|m| m.peer_ur_ls != own_urls);
+    if !others.clone().any(|member| member.is_learner) {
+        return 0;
+    }
+    let lists = peers.ask(&peer_urls(others.filter(|member| !member.is_learner)));
+    let reports = lists.into_iter().flatten().map(|list| list.log);
+    let counts = reports.map(|log| log.map_or(0, |log| log.exempt_learners));
+    counts.min().unwrap_or(0)
 }
 
 /// Finds the other members, and checks that they have a quorum.
@@ -301,6 +321,12 @@ impl Work<'_> {
                 why.join("; ")
             ));
         }
+        let voters = (listing.members.iter()).filter(|m| !m.is_learner && Some(m.id) != old);
+        let mut reports = answers.iter().flatten().filter_map(|list| list.log);
+        let is_third = voters.count() > 1 && !self.place.config.raft.read_replica;
+        if is_third && reports.any(|log| log.witness.is_some()) {
+            return Err(state::membership::WITNESS_FORBIDS_THIRD.text.to_owned());
+        }
         if let Some((url, version)) = self.peers.old_etcd(&urls) {
             return Err(format!(
                 "the member at {url} is etcd {version}, and its cluster does not support learners; replace \
@@ -347,7 +373,8 @@ impl Work<'_> {
         let place = self.place;
         let learner = place.start(joining(&place.config, Some(id), listing)?, id)?;
         say!("Started it; waiting until it has caught up.");
-        let may_promote = |listing: &Listing| can_do_without(&self.peers, id, listing);
+        let votes = !place.config.raft.read_replica;
+        let may_promote = |listing: &Listing| votes && can_do_without(&self.peers, id, listing);
         let probe = || learner.progress();
         let promoted = self.cluster.promote(id, Some(&probe), &may_promote);
         if let Ok(listing) = &promoted {
@@ -361,6 +388,10 @@ impl Work<'_> {
         let stopped = learner.stop();
         let listing = stopped.and(promoted)?;
         let start = place.how_to_start();
+        if !votes {
+            say!("Read replica {id:x} has caught up, and is stopped.\n{start}");
+            return Ok(0);
+        }
         if listing.member(id).is_some_and(|member| member.is_learner) {
             let promote = match place.config.managed_dir {
                 Some(_) => "That also promotes it.",
@@ -384,7 +415,19 @@ fn can_do_without(peers: &Peers, id: u64, listing: &Listing) -> bool {
     let urls = peer_urls(voters.iter().copied());
     // The caller runs an event loop on this thread.
     let answers = std::thread::scope(|scope| scope.spawn(|| peers.ask(&urls)).join());
-    let answers = answers.unwrap_or_default().into_iter().zip(&urls);
+    let answers = answers.unwrap_or_default();
+    let reports = answers
+        .iter()
+        .flatten()
+        .filter(|list| list.id == listing.cluster_id);
+    // The other voter continues with the witness.
+    if reports
+        .filter_map(|list| list.log)
+        .any(|log| log.witness == Some(true))
+    {
+        return true;
+    }
+    let answers = answers.into_iter().zip(&urls);
     let up: Vec<_> = answers
         .filter(|(answer, _)| {
             answer

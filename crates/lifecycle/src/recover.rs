@@ -7,12 +7,14 @@ mod local;
 pub mod plan;
 mod survey;
 mod swap;
+mod witness_check;
 
 pub use local::{Local, Stored, migrate_from_etcd};
 pub use member::peer::client::position::{LogReport, Position};
 pub use survey::{Reply, Survey};
 pub(crate) use swap::refuse_unfinished;
 pub use swap::{Swap, is_prepared};
+pub use witness_check::{PartnerActive, WitnessCheck};
 
 use config::Config;
 use storage::datadir::Layout;

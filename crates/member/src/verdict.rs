@@ -104,9 +104,9 @@ impl Member {
         let view = self.view.load_full();
         let voters = view.members().members.values().filter(|m| !m.is_learner);
         let voters: Vec<u64> = voters.map(|voter| voter.id).collect();
-        let is_witness = |id: &&u64| ![self.member_id, receiver].contains(id);
-        let witnesses = || voters.iter().filter(is_witness);
-        let connected = witnesses().filter(|id| self.connected_for(**id).is_some());
+        let is_third = |id: &&u64| ![self.member_id, receiver].contains(id);
+        let others = || voters.iter().filter(is_third);
+        let connected = others().filter(|id| self.connected_for(**id).is_some());
         let connected = connected.count();
         // A comparison needs a quorum.
         let is_possible = connected > 0 && 2 * (1 + connected) > voters.len();
@@ -120,7 +120,7 @@ impl Member {
             Verdict::Differs => Err(NoCopy::Differs),
             Verdict::Disputed => Err(NoCopy::Disputed),
             Verdict::Agrees { .. } if is_possible => Ok(true),
-            _ => Ok(witnesses().count() == 0),
+            _ => Ok(others().count() == 0),
         }
     }
 }

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message as _;
 use proto::etcdserverpb::InternalRaftRequest;
-use proto::raftpb::{Entry, EntryType, HardState, Snapshot, SnapshotMetadata};
+use proto::raftpb::{ConfChange, Entry, EntryType, HardState, Snapshot, SnapshotMetadata};
 use proto::walpb;
-use state::membership::{self, id_to_hex};
+use state::membership::{self, Witness, id_to_hex};
 use state::version::Version;
 use state::{BUCKETS, ReadView, RowWalk, alarm, v2};
 use storage::bolt::{Planner, Row};
@@ -134,6 +134,13 @@ fn obstacles(member: &Member, target: Version) -> Vec<String> {
     if members.removed.contains(&me) {
         found.push("the member was removed from its cluster; add a new one".to_owned());
     }
+    if members.witness().is_some() || member.uncommitted.iter().any(adds_witness) {
+        found.push(
+            "the cluster has a witness, which etcd does not support; start this member, run \
+             `quorate witness remove`, and stop it again"
+                .to_owned(),
+        );
+    }
     if view.alarms().is_quarantined(me) {
         found.push("its data differs from the other members'; replace the member".to_owned());
     }
@@ -177,6 +184,11 @@ fn obstacles(member: &Member, target: Version) -> Vec<String> {
         ));
     }
     found
+}
+
+fn adds_witness(entry: &Entry) -> bool {
+    entry.r#type() == EntryType::EntryConfChange
+        && ConfChange::decode(entry.data()).is_ok_and(|change| Witness::added_by(&change).is_some())
 }
 
 /// Whether `target` applies the entry as we do. From 3.4 on, such members can be in our clusters.

@@ -214,6 +214,9 @@ fn fill(
     let restored = source.restore(plan, Arc::new(OsDisk), &store, *own as u32)?;
     let (at, bump) = (restored.at, bump.at(restored.at.revision));
     founding.refuse_late(&source.inventory, plan.line, &restored)?;
+    if restored.view().members().witness().is_some() {
+        eprintln!("warning: {}", ctl::restore::WITNESS_DROPPED);
+    }
     let identity = Identity {
         cluster_id: founding.cluster_id(plan.line, at, bump),
         member_id: *own,

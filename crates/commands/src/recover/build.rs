@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use backup::{Inventory, Line};
 use cli::flags::Given as _;
+use cli::{harmless, say};
 use ctl::restore::{FOUNDING_TERM, fill_log};
 use lifecycle::recover::plan::{self, Choice, Facts};
 use state::membership::Member;
@@ -54,6 +55,7 @@ pub(super) fn member(
 
     let store = new.begin_restore().map_err(explain)?;
     let mut former;
+    let mut witness = None;
     if let (Choice::Backup, Some(backups)) = (choice, backups) {
         let restored = (backups.source).restore(&backups.plan()?, disk, &store, id as u32)?;
         // The backup may list members that neither the options nor the directory know.
@@ -65,6 +67,16 @@ pub(super) fn member(
         };
         let chosen = plan::choose(&facts, backups.position());
         chosen.map_err(|why| report::refusal(recovery.place, &facts, &why))?;
+        // The caller handles the witness that the local data names.
+        let known = facts.local.stored().and_then(|own| own.witness.as_ref());
+        if let Some(found) = restored.view().members().witness()
+            && Some(found) != known
+        {
+            witness = recovery.check_witness(found, id)?;
+        }
+        if let Some(check) = &witness {
+            say!("{}", harmless(&check.losses(restored.at.index)));
+        }
         let bump = bump(restored.at.revision);
         restored.found(&own, FOUNDING_TERM, bump).map_err(explain)?;
     } else {
@@ -80,6 +92,7 @@ pub(super) fn member(
         fill_log(wal, &own)
     });
     created.map_err(explain)?;
+    witness.map_or(Ok(()), |check| recovery.retire_witness(&check))?;
     former.retain(|member| member.id != id);
     Ok(former)
 }

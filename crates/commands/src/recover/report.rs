@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use cli::{harmless, say};
 use config::Config;
 use lifecycle::recover::plan::{Choice, Facts, Refusal};
-use lifecycle::recover::{Local, Reply};
+use lifecycle::recover::{Local, Reply, WitnessCheck};
 use state::membership::Member;
 
 use super::Assessment;
@@ -70,7 +70,12 @@ pub(super) fn backups(config: &Config, backups: Option<&Backups>) {
 }
 
 /// Prints what will be done, and what may be lost.
-pub(super) fn plan(config: &Config, assessment: &Assessment, bumps: bool) {
+pub(super) fn plan(
+    config: &Config,
+    assessment: &Assessment,
+    witness: Option<&WitnessCheck>,
+    bumps: bool,
+) {
     let Assessment {
         facts,
         backups,
@@ -97,6 +102,9 @@ pub(super) fn plan(config: &Config, assessment: &Assessment, bumps: bool) {
     if bumps {
         say!("  Raise the revision and compact the history, so that clients refresh their caches.");
     }
+    if witness.is_some() {
+        say!("  Retire the witness, so that the other member cannot continue alone.");
+    }
     if facts.local != Local::Empty {
         say!(
             "  Keep the old data in {}.",
@@ -110,6 +118,9 @@ pub(super) fn plan(config: &Config, assessment: &Assessment, bumps: bool) {
     match used {
         Some(_) => say!("  Writes after index {end} that reached only the other members."),
         None => say!("  All writes after {}.", point.text(&show)),
+    }
+    if let Some(witness) = witness {
+        say!("  {}", harmless(&witness.losses(end)));
     }
     if let Some(stored) = stored.filter(|stored| stored.last.index > end) {
         say!("  This member's log, which continues to {}.", stored.last);
@@ -127,6 +138,12 @@ pub(super) fn plan(config: &Config, assessment: &Assessment, bumps: bool) {
         say!(
             "  {} may have newer data. Compare with `quorate recover --dry-run` there.",
             label(facts, url)
+        );
+    }
+    if used.is_some() && witness.is_some_and(|witness| witness.is_in_sync(end)) {
+        say!(
+            "This member is in sync, so starting it with --witness-cold-start may make a recovery \
+             unnecessary."
         );
     }
     say!(
@@ -149,7 +166,7 @@ pub(super) fn refusal(place: &Place, facts: &Facts, why: &Refusal) -> String {
         ),
         Refusal::HasLeader(url) => format!(
             "a quorum is alive: {} has a leader. Check the network between this machine and the \
-             other members",
+             other members. If only this member is broken, run `quorate rejoin`",
             label(facts, url)
         ),
         Refusal::StartSuffices if facts.is_running => format!(

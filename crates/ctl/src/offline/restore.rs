@@ -88,6 +88,11 @@ pub(crate) fn run(flags: &Restore) -> Result<(), CommandError> {
     Ok(())
 }
 
+/// The warning for restoring the data of a cluster that had a witness.
+pub const WITNESS_DROPPED: &str = "the witness is not restored. If you are replacing the old \
+    cluster, stop both its members and delete its witness record, so that neither can continue \
+    alone. Then run `quorate witness add` for the new cluster";
+
 /// Says what became of the keys of the v2 API. `is_own`: the file would have them if there were any.
 fn say_v2(keys: V2Keys, is_own: bool) {
     let why = match keys {
@@ -168,6 +173,12 @@ fn fill_store(store: &Path, founding: &Founding, reader: &Reader) -> Result<V2Ke
     feed(reader, |bucket, key, value| {
         if bucket == backup::BUCKET {
             return importer.backup_row(key, &value).map_err(Stop);
+        }
+        if (bucket, key) == ("meta", b"confState")
+            && serde_json::from_slice(&value)
+                .is_ok_and(|row: serde_json::Value| row.get("witness").is_some())
+        {
+            eprintln!("warn\t{WITNESS_DROPPED}");
         }
         if let ("key", Some(main)) = (bucket, key.first_chunk()) {
             newest = i64::from_be_bytes(*main);

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use config::Config;
 use migrate::Source;
-use replica::boot::members_with;
-use state::membership::Member;
+use replica::boot::{members_with, witnesses_with};
+use state::membership::{Member, Witness};
 use storage::catalog::Catalog;
 use storage::datadir::notes::Note;
 use storage::datadir::switch::{self, Owner, Switch};
@@ -33,6 +33,8 @@ pub enum Local {
 pub struct Stored {
     pub identity: Identity,
     pub members: Vec<Member>,
+    /// The witness that the other member may use, whatever became of uncommitted changes.
+    pub witness: Option<Witness>,
     pub last: Position,
     /// The last index known to be committed.
     pub committed: u64,
@@ -88,6 +90,7 @@ fn read(layout: &Layout) -> Result<Option<Stored>, Fault> {
             },
             committed: source.committed.applied().0,
             is_disputed: false,
+            witness: None,
         }));
     }
     need_log(&OsDisk, layout)?;
@@ -106,11 +109,17 @@ fn read(layout: &Layout) -> Result<Option<Stored>, Fault> {
         // A sole voter commits its whole log when it starts.
         members = members_with(&membership, applied.0, &log.entries);
     }
+    let witness = |entries| {
+        witnesses_with(&membership, applied.0, entries)
+            .into_iter()
+            .next()
+    };
     let logged = log.entries.last().map(|last| (last.term(), last.index()));
     let (term, index) = logged.unwrap_or_default().max((applied.1, applied.0));
     Ok(Some(Stored {
         identity: log.identity,
         members: members.into_values().collect(),
+        witness: witness(&log.entries[..]).or_else(|| witness(&log.entries[..count])),
         last: Position { term, index },
         committed,
         is_disputed: Note::Disputed.path(&layout.member_dir()).exists(),

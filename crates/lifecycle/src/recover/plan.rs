@@ -96,7 +96,8 @@ impl Facts {
     /// The reason.
     pub fn check_quorum_is_lost(&self) -> Result<(), Refusal> {
         let has_quorum = |is_up: &dyn Fn(&Member) -> bool| {
-            self.lists().any(|list| presence(list, is_up).is_quorum(0))
+            self.lists()
+                .any(|list| self.is_quorum(presence(list, is_up), 0))
         };
         if has_quorum(&|member| self.responds(member)) {
             return Err(Refusal::QuorumAlive);
@@ -137,7 +138,15 @@ impl Facts {
             self.responds(member) || member.id == own && has_own_url
         };
         let has_moved = |m: &Member| !is_in_place(m) && (m.id == own || self.runs(m));
-        presence(list, &is_in_place).is_quorum(presence(list, &has_moved).present.min(1))
+        let moved = presence(list, &has_moved).present.min(1);
+        self.is_quorum(presence(list, &is_in_place), moved)
+    }
+
+    /// Counts a witness as an absent voter. A member that has its vote reports a leader.
+    fn is_quorum(&self, mut presence: Presence, more: usize) -> bool {
+        let has_witness = self.local.stored().is_some_and(|own| own.witness.is_some());
+        presence.voters += usize::from(has_witness && presence.voters <= 2);
+        presence.is_quorum(more)
     }
 }
 
@@ -193,6 +202,7 @@ pub fn choose(facts: &Facts, backup: Option<Position>) -> Result<Choice, Refusal
 
 #[cfg(test)]
 mod tests {
+    use state::membership::Witness;
     use storage::wal::Identity;
 
     use super::Refusal::*;
@@ -230,6 +240,8 @@ mod tests {
             last,
             has_leader: has("led"),
             is_corrupt: has("corrupt"),
+            exempt_learners: 0,
+            witness: None,
         });
         let reply = match has("rejects") {
             true => Reply::Rejected(String::new()),
@@ -258,6 +270,10 @@ mod tests {
                 last,
                 committed: 0,
                 is_disputed: false,
+                witness: own.contains("witness").then(|| Witness {
+                    id: 8,
+                    url: String::new(),
+                }),
             }),
             None if own.contains("broken") => Local::Unusable(String::new()),
             None => Local::Empty,
@@ -328,6 +344,17 @@ mod tests {
             (3, "broken ignored", "", "2/9", backup()),
             (1, "2/20 ignored", "", "2/9", backup()),
             (3, "2/9 ignored", "", "", Err(NoData)),
+            (
+                2,
+                "2/9 witness",
+                "2 3/20 led",
+                "",
+                Err(HasLeader("u2".into())),
+            ),
+            (2, "2/9 witness", "2 3/20", "", Err(StartSuffices)),
+            (2, "2/9 witness", "", "3/20", backup()),
+            (1, "2/9 witness", "", "", local()),
+            (1, "2/9 witness runs", "1 2/9", "", local()),
         ];
         for (voters, own, peers, backup, expected) in rows {
             let chosen = choose(&facts(voters, own, peers), position(backup));

@@ -47,7 +47,9 @@ pub(crate) enum Directory {
 pub(crate) struct Stored {
     /// An earlier process has found that the data is not of the cluster's history.
     pub is_fenced: bool,
+    /// A witness counts as another voter.
     pub is_sole_voter: bool,
+    pub has_witness: bool,
     /// Whether it has committed an entry of a leader. Otherwise `replica::lost_log` guards it.
     pub has_history: bool,
     /// Whether it has never had a key or another member, now or within the last [`YOUNG`].
@@ -86,6 +88,8 @@ pub(crate) struct Replies {
     pub former: Option<Presence>,
     /// Their cluster id is not this member's.
     pub former_has_other_id: bool,
+    /// Whether the other member keeps updating the witness record, as it does while serving alone.
+    pub is_partner_active: Option<bool>,
     /// No member has given a copy of its store, or the copy did not help.
     pub repair_failed: bool,
     /// Time since the first question of the current wait.
@@ -137,6 +141,7 @@ pub(crate) enum Question {
     Presence,
     History,
     Former,
+    Witness,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -212,10 +217,18 @@ fn force(stored: Stored, force: Force, replies: &Replies) -> Option<Decision> {
             ..
         }
     );
-    let may_have_quorum = presence.is_quorum(presence.unreachable);
+    let may_have_quorum =
+        presence.is_quorum(presence.unreachable + usize::from(stored.has_witness));
     match leftover {
         _ if presence.is_copy && !is_in_place => Some(Decision::Force),
         _ if presence.is_quorum(0) => None,
+        // A forced start drops the witness, so it was added since. Its record decides who may run.
+        Some(_) if stored.has_witness => None,
+        None if stored.has_witness && replies.is_partner_active != Some(false) => {
+            let is_unknown = presence.present == 0 && replies.is_partner_active.is_none();
+            is_unknown.then_some(Decision::Wait(Question::Witness))
+        }
+        None if stored.has_witness && presence.present > 0 => None,
         None if !may_have_quorum => Some(Decision::Force),
         // After a power cut, the other machines may boot much later.
         Some(is_after_reboot) if is_after_reboot || presence.is_quorum(1) => None,
@@ -283,6 +296,7 @@ mod tests {
         let member = Directory::Member(Stored {
             is_fenced,
             is_sole_voter: has("alone"),
+            has_witness: has("witness"),
             has_history: !has("fresh"),
             is_empty: has("keyless"),
         });
@@ -324,6 +338,7 @@ mod tests {
                 history: pick(has, &histories),
                 former: presence.filter(|_| has("former")),
                 former_has_other_id: has("other-id"),
+                is_partner_active: pick(has, &[("active", true), ("inactive", false)]),
                 repair_failed: has("uncopied"),
                 waited: if has("late") {
                     FORCE_GRACE
@@ -407,6 +422,20 @@ mod tests {
             ("leftover 2of3 copy", Force),
             ("leftover in-place 2of3 copy shared", Run),
             ("leftover fenced 0of3 late", Refuse(Refusal::Fenced)),
+            // The same with a witness.
+            ("force witness 0of2", Wait(Question::Witness)),
+            ("force witness 0of2 inactive", Force),
+            ("force witness 0of2 active late shared", Run),
+            ("force witness 1of2 shared", Run),
+            ("force witness 1of2 inactive late shared", Run),
+            ("force witness 1of2 copy", Force),
+            (
+                "force witness partitioned 0of2 inactive",
+                Wait(Question::Presence),
+            ),
+            ("force witness partitioned 0of2 inactive late", Force),
+            ("leftover witness 0of2 late", Wait(Question::History)),
+            ("leftover witness partitioned 0of2 late shared", Run),
         ] {
             assert_eq!(decide(&facts(words)), expected, "{words}");
         }

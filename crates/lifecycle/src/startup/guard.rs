@@ -149,7 +149,18 @@ impl Guard {
 
     async fn ask_history(&self, member: &Member) -> Result<History, Vec<String>> {
         let (client, me) = (&member.peer_client, member.identity());
-        let ask = || survey::history(client, me, &self.members, self.committed);
+        // The witness votes only for a member that has every committed entry.
+        let elected = async || {
+            while !member.raft.get().witness.is_some_and(|it| it.is_alone) {
+                sleep(PAUSE).await;
+            }
+        };
+        let ask = async || {
+            tokio::select! {
+                history = survey::history(client, me, &self.members, self.committed) => history,
+                () = elected() => Ok(History::Shared),
+            }
+        };
         let reasons = match ask().await {
             Ok(history) => return Ok(history),
             Err(reasons) => reasons,

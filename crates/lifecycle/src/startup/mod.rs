@@ -36,6 +36,7 @@ use storage::wal::Identity;
 use tokio::runtime::Runtime;
 use transport::url::Url;
 
+use super::recover::{Local, WitnessCheck};
 use super::repair::Opener;
 use super::settings::boot_params;
 use super::{Control, StartError};
@@ -91,7 +92,8 @@ fn stored(booted: &Booted, me: Identity, is_fenced: bool) -> Directory {
     let voters = booted.members.iter().filter(|member| !member.is_learner);
     Directory::Member(Stored {
         is_fenced,
-        is_sole_voter: voters.map(|voter| voter.id).eq([me.member_id]),
+        is_sole_voter: voters.map(|voter| voter.id).eq([me.member_id]) && booted.witness.is_none(),
+        has_witness: booted.witness.is_some(),
         has_history: booted.committed.1 > lost_log::FOUNDING_TERM,
         is_empty: booted.members.len() == 1 && is_empty(&booted.apply.published().view),
     })
@@ -230,7 +232,7 @@ impl Starter<'_> {
         let mut repaired = Vec::new();
         let mut opened = opener.open(&mut repaired)?;
         let fence = Fence::read(config).filter(|fence| fence.holds_for(me.member_id));
-        let begun = Instant::now();
+        let (begun, mut witness) = (Instant::now(), None);
         loop {
             facts.directory = match &opened {
                 Ok(booted) => stored(booted, me, fence.is_some()),
@@ -262,13 +264,28 @@ impl Starter<'_> {
                         );
                     }
                 }
+                (Decision::Wait(Question::Witness), Ok(booted)) => {
+                    let stored = booted.witness.as_ref().expect("the facts have a witness");
+                    let check = WitnessCheck::take(config, stored, me.member_id);
+                    witness = self.control.unless_stopped(self.runtime, check)?.ok();
+                    facts.replies.is_partner_active = Some(witness.is_none());
+                }
                 (Decision::Force, _) => {
+                    if let Ok(booted) = &opened {
+                        self.drop_witness(booted, me, witness.as_ref())?;
+                    }
                     drop(opened);
                     tracing::warn!(
                         "--force-new-cluster removes all other members; remove the flag from the options now"
                     );
                     opener.params.force_new_cluster = true;
-                    return Ok((opener.open(&mut repaired)??, repaired));
+                    let booted = opener.open(&mut repaired)??;
+                    if let Directory::Backup = facts.directory
+                        && let Some(old) = booted.apply.published().view.members().witness()
+                    {
+                        tracing::warn!("{}", WitnessCheck::not_retired(old, "this is a backup"));
+                    }
+                    return Ok((booted, repaired));
                 }
                 (Decision::Refuse(Refusal::Fenced), _) => {
                     return Err(StartError::Data(
@@ -285,6 +302,37 @@ impl Starter<'_> {
         let booted = opened?;
         log_ignored(config, facts);
         Ok((booted, repaired))
+    }
+
+    /// Retires the witness before a forced start. A copy of the member must leave it alone, because
+    /// the original cluster may still use it.
+    fn drop_witness(
+        &self,
+        booted: &Booted,
+        me: Identity,
+        check: Option<&WitnessCheck>,
+    ) -> Result<(), StartError> {
+        let Some(witness) = &booted.witness else {
+            return Ok(());
+        };
+        if let Some(check) = check {
+            let last = Local::read(self.config, true)
+                .stored()
+                .map(|own| own.last.index);
+            tracing::warn!("{}", check.losses(last.unwrap_or(booted.committed.0)));
+        }
+        let own = booted.members.iter().find(|own| own.id == me.member_id);
+        let is_in_place = own.is_some_and(|own| {
+            !self.config.names_peer_urls() || addresses::is_advertised(self.config, own)
+        });
+        let outcome = match check.filter(|_| is_in_place) {
+            Some(check) => (self.control)
+                .unless_stopped(self.runtime, check.retire(self.config))?
+                .map_err(|why| StartError::Cluster(format!("--force-new-cluster: {why}")))?,
+            None => WitnessCheck::not_retired(witness, "this member may be a copy"),
+        };
+        tracing::warn!("{outcome}");
+        Ok(())
     }
 
     /// Asks who else runs. The other members may be asking the same.
@@ -342,9 +390,15 @@ impl Starter<'_> {
 }
 
 fn log_ignored(config: &Config, facts: &Facts) {
+    let has_witness = matches!(facts.directory, Directory::Member(stored) if stored.has_witness);
     let why = match (facts.options.force, facts.replies.presence) {
         (Force::Off, _) => return,
         (_, None) => "this member is the only voter".to_owned(),
+        _ if has_witness => format!(
+            "the other member may be serving alone with the witness. To replace the cluster \
+             anyway, stop that member, delete {}, and restart this one with the flag",
+            Note::Forced.path(&crate::member_dir(config)).display()
+        ),
         (_, Some(presence)) if presence.is_quorum(1) => {
             "the cluster has a quorum. To replace it anyway, stop the other members first. \
              If this is a snapshot of a volume, delete its file member/forced"

@@ -50,7 +50,8 @@ pub async fn before_serving(member: &Member) {
             sleep(Duration::from_millis(2)).await;
         }
     };
-    if matches!(member.verdict(), Verdict::Unknown | Verdict::Disputed) {
+    let is_alone = member.raft.get().witness.is_some_and(|it| it.is_alone);
+    if !is_alone && matches!(member.verdict(), Verdict::Unknown | Verdict::Disputed) {
         let _ = timeout(POLL, connected).await;
     }
     let _ = timeout(FIRST_TIMEOUT, member.verify()).await;

@@ -154,6 +154,7 @@ mod tests {
             peer_urls: vec![url.to_owned()],
             founders: vec![vec!["a".to_owned()], vec!["b".to_owned()]],
             is_pristine: true,
+            is_read_replica: false,
         }
     }
 

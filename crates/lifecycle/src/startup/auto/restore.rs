@@ -86,6 +86,12 @@ pub(super) fn restore(
             progress: &mut |_| starter.control.check().map_err(stopped),
         };
         let restored = backup::restore(&reader, &plan, &mut site)?;
+        if let Some(witness) = restored.view().members().witness() {
+            tracing::warn!(
+                url = witness.url,
+                "the witness is not restored; delete its record, and run `quorate witness add`"
+            );
+        }
         let point = restored.at.text(&show_time);
         let bump = inventory.revision_max().abs_diff(restored.at.revision) + REVISION_BUMP;
         dir.create(identity, wal::Options::default(), |wal, _| {

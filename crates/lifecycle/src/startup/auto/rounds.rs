@@ -63,6 +63,7 @@ impl<'a> Rounds<'a> {
         let me = Applicant {
             id: draw().max(1),
             peer_urls: auto.roster.own_urls.clone(),
+            is_read_replica: starter.config.raft.read_replica,
             ..Applicant::default()
         };
         Rounds {

@@ -7,11 +7,11 @@ use std::time::Instant;
 
 use proto::error::RpcError;
 use replica::Request;
-use state::membership::{Member as ClusterMember, id_to_hex};
+use state::membership::{Member as ClusterMember, WITNESS_FORBIDS_THIRD, id_to_hex};
 use transport::url::Url;
 
 use crate::Member;
-use crate::cluster::changes;
+use crate::cluster::{changes, read_replicas};
 use crate::peer::client::auto::{Applicant, Probe};
 use crate::roster::Roster;
 
@@ -34,8 +34,8 @@ pub(crate) enum Refusal {
     #[error("the leader cannot confirm this request at the advertised peer URLs: {0}")]
     Unconfirmed(&'static str),
     #[error(
-        "member {0:x} is still a learner. If that lasts, raise --max-learners or run \
-         `etcdctl member remove {0:x}`"
+        "member {0:x} is still a learner, or a read replica that is down. If that lasts, raise \
+         --max-learners or run `etcdctl member remove {0:x}`"
     )]
     OtherLearner(u64),
     #[error("another membership change is in progress")]
@@ -74,11 +74,17 @@ pub(crate) async fn admit(
         .await
         .map_err(Refusal::Rejected)?;
     let members = member.view.load().members().list();
-    let mut learners = members
-        .iter()
-        .filter(|other| other.is_learner && Some(other.id) != former);
+    let voters = (members.iter()).filter(|other| !other.is_learner && Some(other.id) != former);
+    let is_third = voters.count() > 1 && !applicant.is_read_replica;
+    if is_third && member.view.load().members().witness().is_some() {
+        return Err(Refusal::Rejected(&WITNESS_FORBIDS_THIRD));
+    }
+    let exempt = read_replicas::exempt(member);
+    let mut learners = members.iter().filter(|other| {
+        other.is_learner && Some(other.id) != former && !exempt.contains(&other.id)
+    });
     if let Some(other) = learners.nth(member.settings().learners_max.saturating_sub(1)) {
-        if is_abandoned(member, roster, other).await {
+        if !read_replicas::contains(member, other.id) && is_abandoned(member, roster, other).await {
             tracing::warn!(
                 "member-id" = id_to_hex(other.id),
                 "removing an unreachable learner"

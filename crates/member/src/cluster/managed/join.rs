@@ -13,7 +13,7 @@ use transport::{dial, dns, go_errors};
 
 use super::{Failure, records};
 use crate::Member;
-use crate::cluster::changes;
+use crate::cluster::{changes, read_replicas};
 use crate::managed::Managed;
 
 const CALLBACK_TIMEOUT: Duration = Duration::from_secs(4);
@@ -43,6 +43,7 @@ pub(crate) async fn admit(
         members,
         member_id,
         lifetime: managed.lifetime,
+        has_witness: member.view.load().members().witness().is_some(),
         has_backups: member.backups.is_some(),
         authority: request.commit.then(|| (*managed.authority()).clone()),
     })
@@ -122,11 +123,13 @@ async fn add_learner(member: &Arc<Member>, id: u64, request: &JoinRequest) -> Re
         );
         return Ok(());
     };
-    let other = listed(member).into_iter().find(|other| other.is_learner);
+    let learners = listed(member).into_iter().filter(|other| other.is_learner);
+    let other = learners.min_by_key(|other| read_replicas::contains(member, other.id));
     Err(match (*why, other) {
         (error::TOO_MANY_LEARNERS, Some(Listed { id, .. })) => Failure::Unavailable(format!(
             "member {id:x} is still joining. If it has been abandoned, run \
-             `etcdctl member remove {id:x}` on a member"
+             `etcdctl member remove {id:x}` on a member. {}",
+            read_replicas::LIMIT_ADVICE
         )),
         _ => why.into(),
     })

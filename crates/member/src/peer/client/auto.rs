@@ -30,6 +30,9 @@ pub struct Applicant {
     pub founders: Vec<Vec<String>>,
     /// Whether it has no evidence of an existing cluster.
     pub is_pristine: bool,
+    /// Whether it will stay a learner.
+    #[serde(default)]
+    pub is_read_replica: bool,
 }
 
 /// The process at a peer URL.

@@ -29,6 +29,10 @@ pub struct LogReport {
     pub has_leader: bool,
     /// The member's data differs from that of a majority.
     pub is_corrupt: bool,
+    /// Number of read replicas that it does not count toward `--max-learners`.
+    pub exempt_learners: u64,
+    /// Whether the member can use the witness. `None` if the cluster has none.
+    pub witness: Option<bool>,
 }
 
 impl LogReport {
@@ -36,7 +40,12 @@ impl LogReport {
         let Position { term, index } = self.last;
         let [leader, corrupt] = [self.has_leader, self.is_corrupt].map(u8::from);
         let id = self.member_id;
-        let text = format!("id={id} term={term} index={index} leader={leader} corrupt={corrupt}");
+        let mut text =
+            format!("id={id} term={term} index={index} leader={leader} corrupt={corrupt}");
+        if let Some(is_usable) = self.witness {
+            text += &format!(" witness={}", u8::from(is_usable));
+        }
+        let text = format!("{text} exempt={}", self.exempt_learners);
         HeaderValue::from_str(&text).expect("ASCII")
     }
 
@@ -55,6 +64,8 @@ impl LogReport {
             },
             has_leader: field("leader=")? != 0,
             is_corrupt: field("corrupt=")? != 0,
+            exempt_learners: field("exempt=").unwrap_or(0),
+            witness: field("witness=").map(|value| value != 0),
         })
     }
 }
