@@ -222,6 +222,9 @@ impl RaftCore {
     /// of its log is not durable then. This concerns a follower that becomes the only voter because
     /// the others were removed. With more voters the requests for votes wait for the disk.
     fn may_stand(&self) -> bool {
+        if self.is_fenced() {
+            return false;
+        }
         let (raft, log) = (&self.node.raft, &self.node.raft.raft_log);
         raft.state == StateRole::Leader
             || !self.raft_state().is_sole_voter
@@ -292,7 +295,7 @@ impl RaftCore {
         if message.term.saturating_sub(self.node.raft.term) > TERM_AHEAD_MAX {
             return Ok(());
         }
-        if self.witness_id() == Some(message.from) {
+        if self.witness_id() == Some(message.from) || self.is_fenced() {
             return Ok(());
         }
         self.note_for_witness(&message);
@@ -545,6 +548,16 @@ impl RaftCore {
     /// Whether this leader hands over its leadership. Raft takes no proposals meanwhile.
     pub fn is_transferring(&self) -> bool {
         self.node.raft.lead_transferee.is_some()
+    }
+
+    /// ID and match index of the other voters, without the witness. Empty unless this member leads.
+    pub fn other_voters(&self) -> impl Iterator<Item = (u64, u64)> {
+        let raft = &self.node.raft;
+        let progress = (raft.state == StateRole::Leader).then(|| raft.prs().iter());
+        (progress.into_iter().flatten())
+            .map(|(id, progress)| (*id, progress.matched))
+            .filter(|(id, _)| *id != raft.id && Some(*id) != self.witness_id())
+            .filter(|(id, _)| raft.prs().conf().voters().contains(*id))
     }
 
     /// Best next leader: of the other voters that answered recently, the one with the longest known

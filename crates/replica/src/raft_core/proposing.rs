@@ -49,6 +49,9 @@ impl RaftCore {
     }
 
     pub(super) fn add_proposal(&mut self, entry: eraftpb::Entry) {
+        let Some(entry) = self.hold_unsafe_removal(entry) else {
+            return;
+        };
         let bytes = entry.data.len() as u64 + 64;
         if self.proposed_bytes + bytes > PROPOSED_BYTES_MAX {
             self.propose_all();

@@ -1,7 +1,7 @@
 //! Plays the witness's part in Raft, as [`Protocol`] decides. Messages to it never leave the member.
 
 use raft::StateRole;
-use raft::eraftpb::{Message, MessageType};
+use raft::eraftpb::{Entry, Message, MessageType};
 use state::membership::Witness;
 
 use super::RaftCore;
@@ -9,6 +9,8 @@ use crate::witness::timers::Timers;
 use crate::witness::{
     Call, Config, Context, Partner, Protocol, Request, Response, Role, Startup, Status,
 };
+
+mod removals;
 
 /// Settings for any witness that this process may get.
 #[derive(Clone, Copy, Debug, Default)]
@@ -29,6 +31,8 @@ pub(super) struct Witnessing {
     barrier_prefix: Vec<u8>,
     barrier_ticks: u64,
     barrier: Option<u64>,
+    /// A proposed removal that is not safe yet, and the ticks for which it may still wait.
+    held_removal: Option<(Entry, usize)>,
 }
 
 impl Witnessing {
@@ -46,6 +50,8 @@ impl RaftCore {
             return;
         }
         self.drop_messages_to_witness();
+        // Forces a snapshot for any new member: etcd could not replay the witness's entries.
+        self.node.mut_store().cut(1);
         let (me, setup) = (self.node.raft.id, self.witness_setup);
         let startup = Startup {
             term: self.started_with.0,
@@ -62,6 +68,7 @@ impl RaftCore {
                 barrier_prefix: [witness.id, me, setup.nonce].map(u64::to_be_bytes).concat(),
                 barrier_ticks: 0,
                 barrier: None,
+                held_removal: None,
             })
         });
     }
@@ -75,6 +82,15 @@ impl RaftCore {
         let state = self.witnessing.as_ref()?;
         let is_voter = self.node.raft.promotable();
         is_voter.then(|| state.protocol.status(&self.witness_context(state)))
+    }
+
+    /// See [`Protocol::is_fenced`]. A member that has a leader got its witness while running, and a
+    /// learner does not read the record.
+    pub(super) fn is_fenced(&self) -> bool {
+        let state = self.witnessing.as_ref();
+        state.is_some_and(|state| state.protocol.is_fenced())
+            && self.node.raft.promotable()
+            && !self.has_leader()
     }
 
     /// The request to send to the store now.
@@ -128,6 +144,7 @@ impl RaftCore {
                 message.get_msg_type(),
                 MsgAppendResponse | MsgHeartbeatResponse
             )
+            && message.term == self.node.raft.term
             && self.node.raft.prs().conf().voters().contains(message.from)
         {
             state.timers.heard_partner();
@@ -136,6 +153,7 @@ impl RaftCore {
 
     /// Advances the timers. Call it before Raft's own tick.
     pub(super) fn tick_witness(&mut self) {
+        self.retry_held_removal();
         self.with_witness(|core, state, context| {
             state.timers.tick(context);
             let is_holder = state.protocol.observe(context);
@@ -264,7 +282,7 @@ impl RaftCore {
             durable: (log.persisted, self.durable_term()),
             committed: log.committed,
             partner,
-            is_partner_late: state.timers.is_partner_late(),
+            is_partner_late: state.timers.is_partner_late() && !self.is_own_removal_pending(),
         }
     }
 }

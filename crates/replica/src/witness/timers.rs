@@ -79,7 +79,8 @@ impl Timers {
             (self.awaited, self.lag) = (context.durable.0, 0);
         }
         let short = (self.election_ticks * 3).div_ceil(10);
-        self.steady = if self.lag <= short {
+        let has_term = context.partner.is_some_and(|other| other.has_current_term);
+        self.steady = if has_term && self.lag <= short {
             self.steady + 1
         } else {
             0
