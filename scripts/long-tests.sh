@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # The long forms of the suites that .ci/run keeps short, for an idle machine and several hours:
 #
-#   scripts/long-tests.sh [v2] [v3] [lost] [overload] [accounting] [operator] [secure] [large] [bench] [soak] [chart] [integrations] [decoders] [simulator] [macos] [arm64] [packages] [release]      (default: all)
+#   scripts/long-tests.sh [v2] [v3] [lost] [overload] [accounting] [operator] [placement] [witness] [secure] [large] [bench] [soak] [chart] [integrations] [decoders] [simulator] [macos] [arm64] [packages] [release]      (default: all)
 #
 # They test the release binary, with new seeds; `packages` builds the packages and runs all suites on their binary.
 # Each failure prints the seed that repeats it.
@@ -20,7 +20,7 @@ suite() {
     cargo test --locked --workspace --test "$1" "$2" -- --nocapture ${3:+"$3"}
 }
 
-[ $# -gt 0 ] || set -- v2 v3 lost overload accounting operator secure large bench soak chart integrations decoders simulator macos arm64 packages release
+[ $# -gt 0 ] || set -- v2 v3 lost overload accounting operator placement witness secure large bench soak chart integrations decoders simulator macos arm64 packages release
 for part in "$@"; do
     case $part in
         v2)
@@ -49,10 +49,12 @@ for part in "$@"; do
             for seed in 441928{470,478,498,505,518,523,539} 4624417{14,22,41}; do QUORATE_SEED=$seed suite workloads operator::any --ignored; done
             QUORATE_SEEDS=100 suite workloads operator::any --ignored
             ;;
+        witness) suite suites witness:: --ignored ;;
         secure)
             QUORATE_SEEDS=10 suite suites secure:: --ignored
             scripts/bench-init.sh
             ;;
+        placement) suite suites placement:: --ignored ;;
         large) suite serial large_store:: --ignored ;;
         chart)
             scripts/install-peers.sh "$QUORATE_PEERS" helm-3
@@ -72,6 +74,7 @@ for part in "$@"; do
             ;;
         simulator)
             target/release/quorate-sim --ci --fresh
+            target/release/quorate-sim --ci --fresh --witness --days 30
             QUORATE_SEEDS=2000 cargo test --locked -p sim --lib backups -- --include-ignored
             scripts/planted-defects.sh --search
             ;;

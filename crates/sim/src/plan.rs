@@ -14,7 +14,7 @@ pub struct Options {
     pub seed: u64,
     /// Simulated length of the safety phase in seconds.
     pub seconds: u64,
-    /// Number of members; `None` lets the seed draw 1, 3 (mostly), 5 or 7.
+    /// Number of members; `None` lets the seed draw 1, 2 with a witness, 3 (mostly), 5 or 7.
     pub members: Option<usize>,
     /// Whether faults happen.
     pub faults: bool,
@@ -41,6 +41,21 @@ pub enum Theme {
     Etcd,
     /// Bits that flip, and members that start again.
     Rot,
+    /// Two members and a witness. A tenth of the seeds without a theme have this one.
+    Witness,
+}
+
+/// The witness of a two-member cluster.
+#[derive(Clone, Copy, Debug)]
+pub struct Witness {
+    /// Longest round trip to a healthy store, in microseconds.
+    pub round_trip_us: u64,
+    /// Requests that fail outside the store's longer faults, per thousand.
+    pub failures: u64,
+    /// Turns in which the operator changes the membership without need, per thousand.
+    pub changes: u64,
+    /// Whether the members run with `--witness-cold-start`.
+    pub allows_cold_start: bool,
 }
 
 /// The network between members.
@@ -87,6 +102,8 @@ pub struct Faults {
     pub false_report: bool,
     /// Clocks run between 0.7 and 1.4 times as fast as they should.
     pub drift: bool,
+    /// For some seconds, the witness's store is slow or absent, or misreports writes.
+    pub witness_store: bool,
 }
 
 /// One world.
@@ -177,6 +194,8 @@ pub struct Plan {
     pub v2: u64,
     /// Time until which etcd 3.7 belongs to the cluster, in microseconds; 0 if it never does.
     pub etcd_us: u64,
+    /// `None` if the cluster never has a witness.
+    pub witness: Option<Witness>,
 }
 
 /// Length of a tick by a true clock, in microseconds.
@@ -234,6 +253,7 @@ impl Plan {
             wipe: false,
             clock_jump: false,
             false_report: false,
+            witness_store: false,
         };
         let mut plan = Plan {
             seed: options.seed,
@@ -291,6 +311,7 @@ impl Plan {
             defragment_us: 0,
             v2: 0,
             etcd_us: 0,
+            witness: None,
         };
         plan.faults.bit_rot = on(dice, 200);
         // Drawn last, so that the draws above stay the same for known seeds.
@@ -314,12 +335,39 @@ impl Plan {
         plan.defragment_us = *dice.pick(&[0, 2_000_000, 15_000_000]);
         plan.v2 = *dice.pick(&[0, 0, 100, 400]);
         plan.lean_to(options.theme);
+        let is_open = options.theme == Theme::Any && options.members.is_none();
+        if options.theme == Theme::Witness || (is_open && options.seed % 10 == 9) {
+            plan.add_witness(dice, options.faults);
+        }
         plan
+    }
+
+    fn add_witness(&mut self, dice: &mut Dice, has_faults: bool) {
+        self.members = 2;
+        self.change_us = 1_500_000;
+        self.faults.partition |= dice.chance(600) && has_faults;
+        self.faults.witness_store = dice.chance(800) && has_faults;
+        self.witness = Some(Witness {
+            round_trip_us: *dice.pick(&[1_000, 50_000, 50_000, 400_000]),
+            failures: *dice.pick(&[0, 50, 300]) * u64::from(has_faults),
+            changes: *dice.pick(&[0, 50, 300]),
+            allows_cold_start: dice.chance(500),
+        });
+        // Most of these worlds spend their CPU time on failovers rather than on data.
+        if dice.chance(850) {
+            self.clients = self.clients.min(3);
+            self.listeners = self.listeners.min(1);
+            self.watchers = 1;
+            self.value_bytes = 30;
+            self.keys = self.keys.min(8);
+            self.defragment_us = 0;
+            self.wal_segment_bytes = 8 << 10;
+        }
     }
 
     fn lean_to(&mut self, theme: Theme) {
         let theme_members = match theme {
-            Theme::Any => return,
+            Theme::Any | Theme::Witness => return,
             Theme::Snapshots => {
                 self.log_keep_entries = self.log_keep_entries.min(5);
                 self.log_keep_bytes = self.log_keep_bytes.min(2_000);

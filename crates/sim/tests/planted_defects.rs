@@ -134,6 +134,11 @@ mod hunt {
             Defect::DamagedLogIsCut | Defect::RepairWithoutBarrier => {
                 &["something committed was lost", "has acknowledged the log"]
             }
+            Defect::WitnessVoteIgnoresHolder
+            | Defect::WitnessReadTrusted
+            | Defect::WitnessAcksUnsynced
+            | Defect::WitnessReleasedEarly
+            | Defect::WitnessAcksDuringRelease => &["lacks a committed entry"],
             // The crash tests of `storage` notice these, in every build.
             Defect::AckBeforeSync
             | Defect::NoTailWipe
@@ -166,6 +171,11 @@ mod hunt {
             | Defect::AnyCopyIsTaken
             | Defect::DamagedLogIsCut
             | Defect::RepairWithoutBarrier => Theme::Rot,
+            Defect::WitnessVoteIgnoresHolder
+            | Defect::WitnessReadTrusted
+            | Defect::WitnessAcksUnsynced
+            | Defect::WitnessReleasedEarly
+            | Defect::WitnessAcksDuringRelease => Theme::Witness,
             _ => Theme::Any,
         }
     }

@@ -36,6 +36,9 @@ struct Args {
     /// Main subject of the worlds.
     #[arg(long, value_enum, default_value_t)]
     theme: Theme,
+    /// Only clusters of two members and a witness, also with --ci.
+    #[arg(long, conflicts_with_all = ["theme", "members"])]
+    witness: bool,
     /// Without faults.
     #[arg(long)]
     calm: bool,
@@ -97,7 +100,10 @@ const CI_TWICE: u64 = 20;
 const CI_OTHER_PROCESS: u64 = 3;
 
 fn main() -> ExitCode {
-    let args = Args::parse();
+    let mut args = Args::parse();
+    if args.witness {
+        args.theme = Theme::Witness;
+    }
     let result = if args.ci { ci(&args) } else { some(&args) };
     match result {
         Ok(()) => ExitCode::SUCCESS,
@@ -112,8 +118,8 @@ fn main() -> ExitCode {
 #[derive(Default)]
 struct Totals {
     simulated_us: u64,
-    /// Worlds with three members: simulated microseconds, and real time.
-    of_three: (u64, Duration),
+    /// Simulated microseconds and real time, by the number of members.
+    by_size: BTreeMap<usize, (u64, Duration)>,
     /// Count of each fault.
     faults: BTreeMap<&'static str, u64>,
     /// Snapshots installed by members.
@@ -127,10 +133,9 @@ impl Totals {
         for (kind, count) in &run.faults {
             *self.faults.entry(kind).or_default() += count;
         }
-        if run.members == 3 {
-            self.of_three.0 += run.simulated_us;
-            self.of_three.1 += took;
-        }
+        let (simulated_us, real) = self.by_size.entry(run.members).or_default();
+        *simulated_us += run.simulated_us;
+        *real += took;
     }
 }
 
@@ -147,6 +152,13 @@ fn ci(args: &Args) -> Result<(), String> {
     for (theme, count) in CI_SEEDS {
         let count = count * args.days / CI_DAYS;
         worlds.extend((first..first + count).map(|seed| (theme, seed)));
+    }
+    if args.witness {
+        // Counts only the time with faults.
+        let count = (args.days * 24 * 3600).div_ceil(args.seconds.max(1));
+        worlds = (first..first + count)
+            .map(|seed| (Theme::Witness, seed))
+            .collect();
     }
     let began = Instant::now();
     let totals = all(args, &worlds)?;
@@ -182,13 +194,15 @@ fn ci(args: &Args) -> Result<(), String> {
         .iter()
         .map(|(kind, count)| format!("{count} {kind}"))
         .collect();
+    let size = if args.witness { 2 } else { 3 };
+    let (simulated_us, real) = totals.by_size.get(&size).copied().unwrap_or_default();
     println!(
-        "{} worlds, {:.1} simulated days in {:.0} s; three members with faults: {:.0} simulated seconds per second and core; {CI_TWICE} \
+        "{} worlds, {:.1} simulated days in {:.0} s; {size} members with faults: {:.0} simulated seconds per second and core; {CI_TWICE} \
          seeds twice with the same trace, {CI_OTHER_PROCESS} in another process\n{} snapshots installed; {}",
         worlds.len(),
         seconds as f64 / 86_400.0,
         took.as_secs_f64(),
-        totals.of_three.0 as f64 / 1e6 / totals.of_three.1.as_secs_f64(),
+        simulated_us as f64 / 1e6 / real.as_secs_f64(),
         totals.installed,
         faults.join(", ")
     );
@@ -233,6 +247,7 @@ fn elsewhere(args: &Args, seed: u64) -> Result<String, String> {
             "--seconds",
             &args.seconds.to_string(),
         ])
+        .args(args.witness.then_some("--witness"))
         .output()
         .map_err(|why| format!("cannot run another process: {why}"))?;
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
@@ -254,7 +269,8 @@ fn some(args: &Args) -> Result<(), String> {
 
 /// Runs one seed and checks its history.
 fn one(args: &Args, theme: Theme, seed: u64) -> Result<Run, String> {
-    let run = run_about(args, theme, seed);
+    let run = std::panic::catch_unwind(|| run_about(args, theme, seed))
+        .map_err(|_| format!("seed {seed} FAILED with a panic, in theme {theme:?}"))?;
     let violations = sim::checker::check(&run.history);
     if args.history {
         for (number, op) in run.history.ops.iter().enumerate() {

@@ -32,6 +32,10 @@ impl World {
     pub(super) fn liveness_phase(&mut self) {
         self.note(0, "all faults end", 0, 0);
         self.mend_all();
+        self.check_witness_liveness();
+        if self.failure.is_some() || self.is_over {
+            return;
+        }
         for member in 0..self.machines.len() {
             if self.machines[member].life.is_some() {
                 self.defragment_twice(member);
@@ -146,7 +150,7 @@ impl World {
     }
 
     /// Runs while the condition holds, for at most `most_us`. False if it still holds then.
-    fn run_while(&mut self, most_us: u64, condition: impl Fn(&World) -> bool) -> bool {
+    pub(super) fn run_while(&mut self, most_us: u64, condition: impl Fn(&World) -> bool) -> bool {
         let end_us = self.now_us + most_us;
         while condition(self) {
             if self.now_us >= end_us || self.failure.is_some() || self.is_over {
@@ -206,7 +210,7 @@ impl World {
             .filter(move |machine| known.members.contains_key(&machine.id))
     }
 
-    fn standings(&self) -> String {
+    pub(super) fn standings(&self) -> String {
         let mut text = format!("log ends at {}, ", self.ledger.index_last());
         for machine in self.members() {
             text += &match &machine.life {

@@ -74,6 +74,7 @@ enum Fault {
     Wipe,
     ClockJump,
     FalseReport,
+    WitnessStore,
 }
 
 impl World {
@@ -113,6 +114,7 @@ impl World {
             (on.wipe, Fault::Wipe),
             (on.clock_jump, Fault::ClockJump),
             (on.false_report, Fault::FalseReport),
+            (on.witness_store, Fault::WitnessStore),
         ];
         let kinds: Vec<Fault> = kinds
             .into_iter()
@@ -142,6 +144,7 @@ impl World {
             Fault::Wipe => self.wipe(member),
             Fault::ClockJump => self.jump_clock(member),
             Fault::FalseReport => self.report_falsely(member),
+            Fault::WitnessStore => self.disturb_store(member),
         }
     }
 
@@ -336,6 +339,7 @@ impl World {
         let machine = &mut self.machines[member];
         machine.disk = MemDisk::new();
         machine.is_wiped = true;
+        machine.witness.config.last_release = None;
         machine.is_full = false;
         let down = self.dice.faults.delay(50_000, 2_000_000);
         self.schedule(down, Event::Mend(Mend::Restart(member)));
@@ -444,7 +448,7 @@ impl World {
 
     /// Starts a member. Sometimes the power fails again during its recovery, or soon after.
     fn restart(&mut self, member: usize) {
-        if self.machines[member].is_lost {
+        if self.machines[member].is_lost || self.witnesses.held_down == Some(member) {
             return;
         }
         self.machines[member]

@@ -25,7 +25,7 @@ use storage::fault::{Fault, FaultKind};
 use storage::segments::{Revision, SegmentsOptions};
 use storage::wal::{self, Identity, SpareJob};
 
-use super::{Event, Mend, Moment, World, v2};
+use super::{Event, Mend, Moment, World, v2, witness};
 use crate::plan::{ELECTION_TICKS, TICK_US};
 
 /// A computer: everything that outlives a member's process.
@@ -60,6 +60,7 @@ pub(super) struct Machine {
     pub is_spare: bool,
     /// Its member was removed from the cluster, for good.
     pub is_removed: bool,
+    pub witness: witness::Local,
 }
 
 /// A worker that writes.
@@ -164,6 +165,7 @@ impl Machine {
             began_us: None,
             is_spare: false,
             is_removed: false,
+            witness: witness::Local::default(),
         }
     }
 }
@@ -297,6 +299,7 @@ impl World {
             scrubbed: Revision::default(),
         });
         self.ledger.started(member, applied);
+        self.read_durable_log(member);
         let first_tick = self.dice.clock.below(TICK_US);
         self.schedule(first_tick, Event::Life(member, life, Moment::Tick));
         let wanted = Input::LeaseCheckpoints(LeaseCheckpoints::Write);
@@ -329,6 +332,8 @@ impl World {
             cluster_id: 77,
             member_id: id,
         };
+        let mut witness = machine.witness.config;
+        witness.allows_cold_start |= plan.witness.is_some_and(|plan| plan.allows_cold_start);
         Params {
             past,
             initial_members,
@@ -336,6 +341,7 @@ impl World {
                 election_ticks: ELECTION_TICKS,
                 tick_us: TICK_US,
                 pre_vote: plan.pre_vote,
+                witness,
                 log_keep_entries: plan.log_keep_entries,
                 log_limits: replica::LogLimits {
                     spare: plan.log_keep_bytes / 2,
@@ -536,8 +542,10 @@ impl World {
                     status.term,
                     status.committed,
                 );
+                self.witness_observes(member, &status);
                 self.life(member).status = status;
             }
+            Effect::Followers(_) => {}
             Effect::HandsOver(successor) => {
                 self.links.count("leader gave way");
                 self.note(member, "gives way", successor.0, 0);
@@ -549,6 +557,7 @@ impl World {
                 self.note(member, "snapshot dropped", 0, 0);
                 self.owner_input(member, housekeeping::Input::DropReceived);
             }
+            Effect::Witness(call) => self.call_store(member, call),
             Effect::AskPast => self.ask_past(member),
             // The simulated network already reaches every member.
             Effect::MembersChanged => {}
@@ -613,7 +622,8 @@ impl World {
     fn logged(&mut self, member: usize) {
         let life = self.life(member);
         let jobs = life.log_running.take().expect("jobs are running");
-        let outcome = life.log.run(jobs);
+        self.machines[member].witness.log_submitted(&jobs);
+        let outcome = self.life(member).log.run(jobs);
         self.log_outcome(member, outcome);
     }
 
@@ -629,6 +639,7 @@ impl World {
     fn log_outcome(&mut self, member: usize, outcome: Result<Option<LogDone>, Fault>) {
         match outcome {
             Ok(Some(done)) => {
+                self.machines[member].witness.log_synced();
                 self.note(member, "logged", done.number, done.messages.len() as u64);
                 self.input(
                     member,

@@ -16,8 +16,8 @@ use storage::disk::MemDisk;
 use super::machine::{Life, Machine};
 use super::{Event, Mend, Moment, World};
 
-/// Most machines in one world.
-const MACHINES_MAX: usize = 14;
+/// Most machines in one world, except for replacements that a witness needs.
+pub(super) const MACHINES_MAX: usize = 14;
 /// Time after which a started member has published its name and the others have that in a
 /// checkpoint.
 const STARTED_US: u64 = 20_000_000;
@@ -27,7 +27,7 @@ const VOTERS_MIN: usize = 3;
 impl World {
     pub(super) fn schedule_change(&mut self) {
         let mean = self.plan.change_us;
-        if mean > 0 && self.plan.members >= VOTERS_MIN {
+        if mean > 0 && (self.plan.members >= VOTERS_MIN || self.plan.witness.is_some()) {
             let wait = self.dice.members.between(mean / 4, mean * 2);
             self.schedule(wait, Event::Change);
         }
@@ -35,7 +35,9 @@ impl World {
 
     /// An operator asks the leader for a change.
     pub(super) fn change_members(&mut self) {
-        if !self.is_safety_phase {
+        if self.plan.witness.is_some() {
+            self.tend_pair();
+        } else if !self.is_safety_phase {
             return;
         }
         self.schedule_change();
@@ -49,8 +51,9 @@ impl World {
             let other = id as usize - 1;
             let is_up =
                 |machine: &Machine| machine.life.is_some() && machine.paused_until_us <= now_us;
+            let machine = self.machines.get(other)?;
             let is_open = self.links.is_open(leader, other) && self.links.is_open(other, leader);
-            (is_open && is_up(&self.machines[other])).then_some(HEALTHY_US)
+            (is_open && is_up(machine)).then_some(HEALTHY_US)
         };
         let me = MemberId(leader as u64 + 1);
         if members::may_change(&known, &change, me, reached).is_err() {
@@ -62,7 +65,8 @@ impl World {
         let ticket = Ticket(life.ticket_last);
         life.asides.insert(ticket);
         let committed = life.status.committed;
-        let is_promotion = change.r#type() == ConfChangeType::ConfChangeAddNode;
+        let is_promotion = change.r#type() == ConfChangeType::ConfChangeAddNode
+            && known.get(change.node_id()).is_some();
         if is_promotion {
             let key = (leader, self.machines[leader].lives, ticket);
             self.promotions.insert(key, (change.node_id(), committed));
@@ -86,6 +90,9 @@ impl World {
     /// too: everything that its clients saw until then must be right.
     pub(super) fn can_do_without(&self, member: usize) -> bool {
         self.newest_members().is_some_and(|known| {
+            if self.plan.witness.is_some() {
+                return self.pair_survives(&known, member as u64 + 1);
+            }
             known.members.len() == 1 || self.goes_on(&known, member as u64 + 1)
         })
     }
@@ -180,6 +187,9 @@ impl World {
     }
 
     fn draw_change(&mut self, known: &Membership) -> Option<ConfChange> {
+        if self.plan.witness.is_some() {
+            return self.draw_pair_change(known);
+        }
         let ids = |is_learner: bool| -> Vec<u64> {
             let those = known
                 .members
@@ -228,6 +238,10 @@ impl World {
             ),
             _ => return None,
         };
+        Some(self.change_of(kind, id, is_promote))
+    }
+
+    pub(super) fn change_of(&self, kind: ConfChangeType, id: u64, is_promote: bool) -> ConfChange {
         let round = self.now_us / 1_000;
         let peer_urls = match kind {
             ConfChangeType::ConfChangeUpdateNode => format!("http://10.0.{round}.{id}:2380"),
@@ -244,16 +258,16 @@ impl World {
         } else {
             ChangeContext { member, is_promote }.to_json()
         };
-        Some(ConfChange {
+        ConfChange {
             r#type: Some(kind as i32),
             node_id: Some(id),
             context: Some(context.into()),
             ..Default::default()
-        })
+        }
     }
 
     /// A machine that belongs to no member yet: an unused one if there is any, else a new one.
-    fn buy_machine(&mut self) -> u64 {
+    pub(super) fn buy_machine(&mut self) -> u64 {
         if let Some(spare) = self.machines.iter().find(|m| m.is_spare) {
             return spare.id;
         }

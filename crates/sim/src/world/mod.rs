@@ -19,6 +19,7 @@
 //! | `snapshots` | snapshots for members that fell behind |
 //! | `etcd` | a time in which etcd 3.7 belongs to the cluster |
 //! | `members` | members that are added, promoted, removed |
+//! | `witness` | two members and a witness: its store, the operator, and the checks |
 //! | `faults`, `rot` | faults, and when they happen |
 //! | `repair` | the scrub, and copies for damaged members |
 //! | `reports` | reports to members that others are gone, true or false |
@@ -40,6 +41,7 @@ mod rot;
 mod snapshots;
 mod v2;
 mod watchers;
+mod witness;
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -96,6 +98,8 @@ enum Event {
     Change,
     /// An operator asks a member to defragment its store.
     Defragment,
+    /// Traffic between a process and the witness's store: member, number of its life, event.
+    Witness(usize, u64, witness::StoreEvent),
     /// A fault ends.
     Mend(Mend),
 }
@@ -182,6 +186,7 @@ struct DiceBox {
     listeners: Dice,
     housekeeping: Dice,
     v2: Dice,
+    witness: Dice,
 }
 
 /// The simulated world.
@@ -198,6 +203,7 @@ pub struct World {
     watching: Watching,
     snapshots: Streams,
     repairs: repair::Repairs,
+    witnesses: witness::Witnesses,
     /// Members whose removal (true) or promotion (false) was requested and may still happen.
     changes_asked: BTreeMap<u64, bool>,
     /// Ids whose removal a member has applied. After a power cut, no other member may have done so
@@ -213,7 +219,7 @@ pub struct World {
     trace: Trace,
     /// Whether faults may still happen.
     is_safety_phase: bool,
-    /// Set when no member is left. The run then ends early.
+    /// Set when no current copy of the data is left. The run then ends early.
     is_over: bool,
     failure: Option<String>,
 }
@@ -303,6 +309,7 @@ impl World {
                 listeners: Dice::new(seed, 12),
                 housekeeping: Dice::new(seed, 13),
                 v2: Dice::new(seed, 14),
+                witness: Dice::new(seed, 15),
             },
             machines: (1..=plan.members as u64)
                 .map(|id| Machine::new(id, MemDisk::new()))
@@ -315,6 +322,7 @@ impl World {
             watching: Watching::new(plan.watchers),
             snapshots: Streams::default(),
             repairs: repair::Repairs::default(),
+            witnesses: witness::Witnesses::default(),
             changes_asked: BTreeMap::new(),
             ids_removed: BTreeSet::new(),
             promotions: BTreeMap::new(),
@@ -387,6 +395,7 @@ impl World {
             Event::Transfer => self.transfer(),
             Event::Change => self.change_members(),
             Event::Defragment => self.ask_for_defragmentation(),
+            Event::Witness(member, life, event) => self.store_event(member, life, event),
             Event::Mend(mend) => self.mend(mend),
         }
     }
@@ -425,7 +434,9 @@ impl World {
             return;
         };
         if to >= self.machines.len() {
-            return;
+            return self.fail(format!(
+                "a message to an ID that is no member's: {message:?}"
+            ));
         }
         let network = &self.plan.network;
         let (least, typical) = (network.least_us, network.typical_us);

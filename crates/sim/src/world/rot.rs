@@ -19,7 +19,7 @@ use storage::wal;
 use super::World;
 
 pub(super) const STORE: &str = "data/member/store";
-const WAL: &str = "data/member/wal";
+pub(super) const WAL: &str = "data/member/wal";
 
 impl World {
     /// Flips a bit in a random file of the member.
