@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use member::Member;
+use member::cluster::placement;
 use replica::{Input, MemberId, Request};
 use state::membership::id_to_hex;
 
@@ -16,8 +17,8 @@ pub(super) const HANDED_OVER: Duration = Duration::from_millis(100);
 /// Source: upstream `rafthttp.ConnReadTimeout`.
 pub(super) const PEERS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Transfers the leadership to the voter that has been connected for the longest time, if
-/// this member is the leader. Gives up when that voter ends, too: otherwise a cluster whose members
+/// Transfers the leadership to [`placement::successor`], if this member is the leader.
+/// Gives up when that voter ends, too: otherwise a cluster whose members
 /// are all stopped at once would need seconds.
 ///
 /// Source: upstream `server/etcdserver/server.go`, `TryTransferLeadershipOnShutdown`.
@@ -44,18 +45,26 @@ pub(super) async fn hand_over(member: &Arc<Member>) {
         );
         return;
     }
-    let reached = voters
-        .iter()
-        .filter_map(|id| Some((member.connected_for(*id)?, *id)));
-    let Some((_, target)) = reached.max() else {
+    let Some(target) = placement::successor(member).await else {
         let error = proto::error::UNHEALTHY.text;
         tracing::warn!("local-member-id" = me, error, "leadership transfer failed");
         return;
     };
+    // In a rolling restart, the other member may be about to get back in sync.
+    let deadline = Instant::now() + 2 * member.settings().election_timeout;
+    while !placement::is_witness_ready(member) {
+        if Instant::now() >= deadline {
+            let error = "the witness is not ready";
+            tracing::warn!("local-member-id" = me, error, "leadership transfer failed");
+            return;
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
     let to = id_to_hex(target);
     tracing::info!(
         "local-member-id" = me,
         "transferee-member-id" = to,
+        reason = "shutdown",
         "leadership transfer starting"
     );
     let begun = Instant::now();

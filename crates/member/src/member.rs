@@ -506,6 +506,10 @@ impl Member {
         if *why != error::TIMEOUT && *why != error::TIMEOUT_DUE_TO_LEADER_FAIL {
             return why;
         }
+        // The proposal was lost with a former leader, however long the election took.
+        if *why == error::TIMEOUT_DUE_TO_LEADER_FAIL && self.raft.get().leader != 0 {
+            return why;
+        }
         let election = self.settings().election_timeout;
         if let Some(led_since) = self.raft.led_since()
             && begun < led_since

@@ -63,6 +63,12 @@ impl Roster {
             .map(|(name, urls)| (name.as_str(), sorted(urls)))
             .collect();
         check_list(&listed, &config.name, &own_urls).map_err(|why| ("initial-cluster", why))?;
+        let is_declared = listed.contains_key(&*config.name) || !auto.statefulset.is_empty();
+        if config.raft.read_replica && is_declared {
+            let why = "with --initial-cluster-state=auto, list only the voters in \
+                --initial-cluster, and omit --kubernetes-statefulset";
+            return Err(("read-replica", why.to_owned()));
+        }
         let statefulset = (!auto.statefulset.is_empty()).then(|| StatefulSet::new(config));
         Ok(Some(Roster {
             own_urls,

@@ -23,6 +23,7 @@ pub mod ids;
 pub mod lost_log;
 pub mod members;
 mod pending;
+pub mod placement;
 pub mod ports;
 mod raft_core;
 mod raft_log;

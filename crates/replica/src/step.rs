@@ -18,6 +18,7 @@ use crate::group_commit::GroupCommit;
 use crate::ids::RequestIds;
 use crate::lost_log::{self, PriorMembership, WITHOUT_QUORUM};
 use crate::pending::Pending;
+use crate::placement::Tracker;
 use crate::raft_core::{HELD_BYTES_MAX, LogLimits, LogLost, RaftCore, RaftState, Ready};
 use crate::reads::{Reads, Wanted};
 use crate::workers::LogJob;
@@ -49,6 +50,8 @@ pub struct Config {
     /// Length of a tick.
     pub tick_us: u64,
     pub pre_vote: bool,
+    /// Whether this member serves clients while it is a learner.
+    pub read_replica: bool,
     /// Longest time that a call may wait. etcd: 5 s plus two election timeouts.
     pub request_timeout_us: u64,
     /// Longest time for which a busy leader gathers proposals into one round of replication.
@@ -80,6 +83,7 @@ impl Config {
             election_ticks: 10,
             tick_us: 100_000,
             pre_vote: true,
+            read_replica: false,
             request_timeout_us: 7_000_000,
             group_commit_us: 3_000,
             log_keep_entries: 5_000,
@@ -152,6 +156,7 @@ pub struct Replica {
     /// The transfer that a caller waits for: its ticket, the target, and the deadline.
     transfer: Option<(Ticket, MemberId, u64)>,
     disk_lag: DiskLag,
+    followers: Tracker,
     apply_backlog: VecDeque<raftpb::Entry>,
     apply_jobs: usize,
     persist_jobs: VecDeque<u64>,
@@ -205,6 +210,7 @@ impl Replica {
             forwarded: VecDeque::new(),
             transfer: None,
             disk_lag: DiskLag::default(),
+            followers: Tracker::default(),
             apply_backlog: VecDeque::new(),
             apply_jobs: 0,
             persist_jobs: VecDeque::new(),
@@ -296,6 +302,7 @@ impl Replica {
                 self.stop(fault, effects);
             }
             Input::Peer(message) => {
+                self.followers.receive(&message);
                 if let Err(lost) = self.core.receive(&message) {
                     self.log_is_lost(lost, effects);
                 }
@@ -351,6 +358,7 @@ impl Replica {
         self.core.tick();
         self.follow_leadership(now, effects);
         self.watch_disk(effects);
+        self.watch_followers(effects);
         self.leave_if_quarantined();
         self.expire(now, effects);
         self.expire_orphans(now, effects);
@@ -624,9 +632,12 @@ impl Replica {
 
     fn report_status(&mut self, effects: &mut Vec<Effect>) {
         let raft_state = self.core.raft_state();
+        // A learner never campaigns, so Raft keeps a lost leader. Clients need to fail over.
+        let is_cut_off =
+            self.config.read_replica && raft_state.is_learner && !self.core.accepts_proposals();
         let status = Status {
             term: raft_state.term,
-            leader: raft_state.leader,
+            leader: if is_cut_off { 0 } else { raft_state.leader },
             is_leader: raft_state.is_leader,
             is_candidate: raft_state.is_candidate,
             is_learner: raft_state.is_learner,

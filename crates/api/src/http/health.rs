@@ -149,7 +149,7 @@ async fn run(client: &Anonymous, name: &str) -> Result<(), String> {
         }
         "serializable_read" => read(client, true, timeout).await,
         "linearizable_read" => read(client, false, timeout).await,
-        "non_learner" if member.raft.get().is_learner => {
+        "non_learner" if member.is_restricted_learner() => {
             Err("not supported for learner".to_owned())
         }
         _ => Ok(()),

@@ -174,6 +174,8 @@ pub(crate) async fn move_leader(
     if !is_voter {
         return Err(Error::from(&error::BAD_LEADER_TRANSFEREE));
     }
+    let term = call.member().raft.get().term;
+    call.member().placement.set_manual_transfer(term, target);
     let target = MemberId(target);
     match call.shard.ask(call, Request::MoveLeader { target }).await? {
         Reply::LeaderMoved => Ok(pb::MoveLeaderResponse {

@@ -36,6 +36,8 @@ pub(super) fn choose(
     let stored = stored.filter(|stored| stored.cluster_id == listing.cluster_id);
     let stored = stored.and_then(|stored| listing.member(stored.member_id));
     match (own, stored) {
+        // A replica is always a learner, so its data is not that of an interrupted run.
+        _ if config.raft.read_replica && sets_aside && own == stored => {}
         (Some(own), Some(stored)) if own.id == stored.id && own.is_learner => {
             match (found.is_in_use, answers) {
                 (true, true) => return Ok(Step::Promote(own.id)),
@@ -123,12 +125,14 @@ pub(crate) fn own_member<'a>(
 fn may_be_added(config: &Config, old: Option<u64>, listing: &Listing) -> Result<(), String> {
     let others = || listing.members.iter().filter(|m| Some(m.id) != old);
     let learners: Vec<_> = others().filter(|member| member.is_learner).collect();
-    if let Some(learner) = learners.first()
+    if !learners.is_empty()
         && i64::try_from(learners.len()).is_ok_and(|count| count >= config.raft.learners_max)
     {
+        let ids: Vec<_> = learners.iter().map(|it| format!("{:x}", it.id)).collect();
         return Err(format!(
-            "the cluster has reached its maximum number of learners; promote or remove {:x} first",
-            learner.id
+            "the cluster has reached its maximum number of learners; promote or remove {} first. {}",
+            ids.join(" or "),
+            member::cluster::read_replicas::LIMIT_ADVICE
         ));
     }
     if old.is_some() {

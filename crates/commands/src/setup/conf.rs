@@ -49,6 +49,10 @@ impl Draft {
         })
     }
 
+    pub(crate) fn set_read_replica(&mut self) {
+        self.extra.insert("ETCD_READ_REPLICA".into(), "true".into());
+    }
+
     /// The configuration that the member would read.
     pub(crate) fn config(&self, site: &Site) -> Result<Config, String> {
         let mut generated = self

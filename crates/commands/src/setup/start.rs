@@ -97,7 +97,7 @@ async fn complete(site: &Site, config: &Config, mut state: State) -> Result<(), 
     {
         eprintln!("Copying the data as a learner.");
         Promotion::new(&mut quorum, own.id, None)
-            .run(&|_| true)
+            .run(&|_| !config.raft.read_replica)
             .await?;
     }
     let listing = until_listed(&mut Quorum::new(local.clone()), Vec::new).await;
@@ -163,6 +163,9 @@ fn summary(site: &Site, config: &Config, listing: &Listing, token: Option<String
         texts(&config.urls.advertise_client).join(", "),
     );
     let mut text = format!("Member {name} is ready at {urls}.\nThe cluster has {tolerance}.\n\n");
+    if config.raft.read_replica {
+        text += "This member is a read replica: it serves clients, but does not vote.\n";
+    }
     if let Some(token) = token {
         let flags = match config
             .urls

@@ -257,3 +257,21 @@ fn contradictory_options_stop_the_start_with_their_remedy() {
         assert!(!hosts.data_dir(0).exists());
     }
 }
+
+#[test]
+fn a_read_replica_joins_stays_a_learner_and_blocks_no_voter() {
+    let mut hosts = Hosts::new(need!(SUITE, programs::quorate()), 0..1);
+    hosts.flags = vec!["--read-replica".into()];
+    let refusal = hosts.launch(0, &[]).run_to_end().output;
+    assert!(refusal.contains("list only the voters"), "{refusal}");
+    hosts.start(1..2);
+    hosts.flags.clear();
+    hosts.start(0..1);
+    let replica = hosts.verify(2)[1];
+    hosts.start(2..3);
+    hosts.verify(3);
+    let members = admin::persist(LIMIT, || admin::member_list(hosts.at[1].client));
+    for member in members.expect("the members") {
+        assert_eq!(member.is_learner, member.id == replica, "{member:?}");
+    }
+}

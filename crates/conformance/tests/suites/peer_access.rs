@@ -16,11 +16,13 @@ const SUITE: &str = "peer_access";
 const SHARED: &str = "the peer port accepts client certificates";
 
 /// The routes that only Quorate has. `SELF` is the id of the member that is asked.
-const OURS: [&str; 7] = [
+const OURS: [&str; 9] = [
     "POST /members/copy/1",
     "POST /members/copy/barrier",
     "POST /members/records/1.0/9.0",
     "GET /members/report/SELF",
+    "GET /members/candidacy/SELF",
+    "GET /members/reach/SELF",
     "GET /members/digest/1",
     "GET /members/history/1/1",
     "GET /members/later/route",

@@ -69,10 +69,10 @@ export function membersCard(overview) {
   const time = (/** @type {number | null | undefined} */ seconds) => (seconds ? duration(seconds) : '–');
   const rows = members.map((member) => {
     const { report, isLearner } = member;
-    const role = !report ? badge(t('unreachable'), 'bad') : member === leader ? badge(t('leader'), 'good') : badge(isLearner ? t('learner') : t('follower'));
+    const role = !report ? badge(t('unreachable'), 'bad') : member === leader ? badge(t('leader'), 'good') : badge(report.isReadReplica ? t('read replica') : isLearner ? t('learner') : t('follower'));
     role.title = member.error ?? '';
     const actions = session.isRoot && leader && [
-      report && isLearner && button(t('Promote'), () => promote(member), 'quiet'),
+      report && isLearner && !report.isReadReplica && button(t('Promote'), () => promote(member), 'quiet'),
       report && !isLearner && member !== leader && button(t('Make leader'), () => lead(member, leader, overview), 'quiet'),
       members.length > 1 && button(t('Remove'), () => remove(member, members), 'quiet'),
     ];

@@ -179,6 +179,11 @@ fn log_difference(config: &Config, stored: Identity) {
 
 /// The beginning of a member of a new cluster.
 async fn founding(config: &Config, peer_client: &PeerClient) -> Result<Bootstrapped, String> {
+    if config.raft.read_replica {
+        let why = "--read-replica cannot bootstrap a cluster. Run `etcdctl member add NAME \
+            --learner --peer-urls=URL`, and start the replica with the printed variables";
+        return Err(why.to_owned());
+    }
     let founders = founders(config)?;
     let identity = identity_of(config, &founders)?;
     let past = past_of(peer_client, identity, &founders, TIMEOUT_NEW).await;
@@ -228,7 +233,9 @@ async fn joining(config: &Config, peer_client: &PeerClient) -> Result<Bootstrapp
         return Err("incompatible with current running cluster".to_owned());
     }
     let learners = cluster.members.iter().filter(|m| m.is_learner).count();
-    if i64::try_from(learners).unwrap_or(i64::MAX) > config.raft.learners_max {
+    // A Quorate member has checked the limit in the log entry, which allows for read replicas.
+    let is_checked = cluster.log.is_some();
+    if !is_checked && i64::try_from(learners).unwrap_or(i64::MAX) > config.raft.learners_max {
         return Err("membership: too many learner members in cluster".to_owned());
     }
     let identity = Identity {

@@ -50,6 +50,13 @@ impl Replica {
         }
     }
 
+    /// Reports followers that have fallen silent, fallen behind or recovered.
+    pub(super) fn watch_followers(&mut self, effects: &mut Vec<Effect>) {
+        let (voters, committed) = (self.core.other_voters(), self.raft_state.committed);
+        let changed = (self.followers).tick(voters, committed, self.config.election_ticks);
+        effects.extend(changed.map(Effect::Followers));
+    }
+
     /// Whether this follower's disk hangs while the others commit. Its clients should use another
     /// member; for reads, etcd's clients do so by themselves after `Unavailable`.
     pub(super) fn is_disk_hanging(&self) -> bool {

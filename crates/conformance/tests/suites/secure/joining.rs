@@ -220,3 +220,51 @@ fn an_unverified_server_or_one_with_a_wrong_clock_never_receives_the_secret() {
         "POST /join",
     );
 }
+
+#[test]
+fn read_replicas_join_and_rejoin_without_a_promotion_and_block_no_voter() {
+    let [mut first, mut one, mut two, mut voter] = [1, 2, 3, 4].map(Node::new);
+    first.start("init");
+    first.ctl("put a b");
+    for replica in [&mut one, &mut two] {
+        let said = replica.start(&format!("join --read-replica {}", first.token()));
+        assert_has(&said, "is a read replica");
+        assert_has(&said, "has 1 voter");
+    }
+    let old = two.id();
+    two.kill();
+    assert_has(&two.ok("rejoin --set-aside --dir m"), "Read replica");
+    assert_has(&two.start("join"), "has 1 voter");
+    assert_ne!(two.id(), old);
+    assert_eq!(two.ctl("get a"), "a\nb\n");
+    assert_has(&voter.join(&first), "has 2 voters");
+    one.ok("leave --dir m");
+    assert_eq!(first.member_count(), 3);
+    voter.refuses("join --read-replica", "already describes a voter");
+}
+
+#[test]
+#[ignore = "a long form; see scripts/long-tests.sh"]
+fn with_a_witness_a_third_member_is_refused_and_a_lost_one_is_replaced() {
+    let store = conformance::witness::Store::quorate();
+    let ([first, second], mut third) = (cluster(""), Node::new(3));
+    first.ok(&format!("witness add {} --dir m", store.url()));
+    third.spawn(&format!("join {}", first.token()));
+    let refusal = third
+        .process
+        .as_mut()
+        .expect("it runs")
+        .until("witness remove");
+    refusal.expect("the next step");
+    assert_eq!(first.member_count(), 2);
+
+    let lost = second.id();
+    drop(second);
+    first.ctl(&format!("member remove {lost}"));
+    third.join(&first);
+    conformance::wait::until(LIMIT, "either member may fail", || {
+        run(&mut third.quorate("status --dir m"))
+            .out
+            .contains("Tolerates 1")
+    });
+}

@@ -55,6 +55,9 @@ pub async fn run(member: Arc<Member>) {
 }
 
 async fn become_voter(member: &Member) {
+    if member.settings().preferences.read_replica {
+        return;
+    }
     let mut log = WaitLog::default();
     let listed = |id| member.view.load().members().get(id).cloned();
     let mut pause = RETRY;
@@ -94,7 +97,7 @@ pub async fn until_established(member: &Member) {
         voters.contains(&member.member_id) && (voters.len() > 1 || is_single)
     };
     let mut log = WaitLog::default();
-    while !is_established() {
+    while !is_established() && !member.is_read_replica() {
         log.report(
             "not serving clients yet",
             "a new member has not been promoted",

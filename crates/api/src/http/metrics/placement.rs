@@ -1,0 +1,16 @@
+//! The metrics of leader placement and read replicas.
+
+use replica::placement::Reason;
+
+use super::{Row, gauge, row};
+
+#[rustfmt::skip]
+pub(super) const TABLE: &[Row] = &[
+    row("quorate_leader_transfers_total", "counter",
+        "Total number of leadership transfers from this member to a better placed one.",
+        |lines, now| for reason in Reason::ALL {
+            lines.put(&[("reason", reason.label())], now.member.placement.transfers(reason).get());
+        }),
+    gauge("quorate_read_replica", "Whether this member is a read replica (1) or not (0).",
+        |now| now.member.is_read_replica().into()),
+];

@@ -1,0 +1,260 @@
+//! Surveys the voters for [`replica::placement`], and performs its transfers.
+//!
+//! The task sleeps without a timer unless a voter is silent or advertises a higher priority.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use http::StatusCode;
+use replica::placement::{Contact, Policy, Rank, Survey, Transfer};
+use replica::{MemberId, Request};
+use state::membership::{Member as ClusterMember, id_to_hex};
+use tokio::time::{Instant, sleep_until, timeout};
+
+use crate::Member;
+use crate::peer::client::placement::{Candidacy, Query};
+use crate::placement::Facts;
+
+/// Election timeouts for which a candidate must have served clients, and had each of its links.
+const SETTLED_TIMEOUTS: u32 = 3;
+/// Committed entries that a candidate may still have to apply.
+const APPLY_LAG_MAX: u64 = 1_000;
+/// Time for which a manual transfer overrides priorities.
+const PINNED: Duration = Duration::from_secs(600);
+/// Surveys without a better candidate after which they slow down, as beside a dead member.
+const FAST_SURVEYS: u32 = 10;
+
+/// Places the leader for as long as the member runs.
+pub async fn run(member: Arc<Member>) {
+    let (interval, started) = (member.settings().election_timeout, Instant::now());
+    let now = || started.elapsed().div_duration_f64(interval) as u64;
+    let mut changes = member.placement.facts.subscribe();
+    let (mut policy, mut term, mut fruitless) = (Policy::default(), 0, 0_u32);
+    loop {
+        let facts = changes.borrow_and_update().clone();
+        if !needs_survey(&member, &facts) {
+            policy.interrupt();
+            fruitless = 0;
+            // Fails only if the sender is dropped, and the member holds it.
+            let _ = changes.changed().await;
+            continue;
+        }
+        let (begun, current) = (Instant::now(), member.raft.get().term);
+        if std::mem::replace(&mut term, current) != current {
+            policy.interrupt();
+        }
+        match survey(&member, &facts).await {
+            Some(survey) => {
+                if let Some(due) = policy.observe(now(), &survey)
+                    && !transfer(&member, survey.leader, due).await
+                {
+                    policy.transfer_failed(now());
+                }
+            }
+            None => policy.interrupt(),
+        }
+        fruitless = if policy.is_confirming() {
+            0
+        } else {
+            fruitless.saturating_add(1)
+        };
+        sleep_until(begun + interval).await;
+        if fruitless > FAST_SURVEYS {
+            let _ = timeout(2 * interval, changes.changed()).await;
+        }
+    }
+}
+
+fn needs_survey(member: &Member, facts: &Facts) -> bool {
+    let own = member.settings().preferences.leader_priority;
+    let is_any_silent = facts.followers.values().any(|it| *it == Contact::Silent);
+    facts.peers.iter().any(|(id, peer)| {
+        facts.followers.get(id) == Some(&Contact::CaughtUp)
+            && (is_any_silent || peer.leader_priority > own)
+    })
+}
+
+/// Returns `None` if this member may not transfer the leadership now.
+async fn survey(member: &Member, before: &Facts) -> Option<Survey> {
+    let (status, voters) = (member.raft.get(), other_voters(member));
+    let (silent, mut responsive): (Vec<_>, Vec<_>) = (voters.iter().cloned())
+        .partition(|voter| before.followers.get(&voter.id) == Some(&Contact::Silent));
+    responsive.retain(|voter| before.peers.contains_key(&voter.id));
+    let limit = 3 * member.settings().election_timeout;
+    let (reached, reports) = tokio::join!(
+        probe(member, &silent),
+        reports(member, &responsive, Query::WithReach, limit)
+    );
+
+    let (facts, after) = (member.placement.facts.borrow().clone(), member.raft.get());
+    if !after.is_leader
+        || after.term != status.term
+        || facts.is_stopping
+        || !is_witness_ready(member)
+    {
+        return None;
+    }
+    let is = |id, contact| facts.followers.get(&id) == Some(&contact);
+    let lost = silent
+        .iter()
+        .filter(|it| is(it.id, Contact::Silent) && !reached.contains(&it.id));
+    let eligible = (reports.iter())
+        .filter(|(id, report)| is(**id, Contact::CaughtUp) && can_lead(report, status.committed));
+    let candidates = eligible.map(|(id, report)| {
+        let others = voters
+            .iter()
+            .filter(|it| it.id != *id && report.reached.contains(&it.id));
+        // It also reaches itself and this leader.
+        let (reach, priority) = (2 + others.count(), report.priority);
+        (*id, Rank { reach, priority })
+    });
+    Some(Survey {
+        leader: Rank {
+            reach: 1 + voters.len() - lost.count(),
+            priority: member.settings().preferences.leader_priority,
+        },
+        candidates: candidates.collect(),
+        is_pinned: reports.values().any(|report| report.pins_leader),
+    })
+}
+
+/// Returns whether the target has taken over.
+async fn transfer(member: &Member, own: Rank, transfer: Transfer) -> bool {
+    let (to, reason) = (id_to_hex(transfer.target), transfer.reason.label());
+    tracing::info!(
+        reason,
+        "local-member-id" = id_to_hex(member.member_id),
+        "local-reachable-voters" = own.reach,
+        "local-priority" = own.priority,
+        "transferee-member-id" = to,
+        "transferee-reachable-voters" = transfer.rank.reach,
+        "transferee-priority" = transfer.rank.priority,
+        "transferring leadership to a better placed member"
+    );
+    let target = MemberId(transfer.target);
+    let outcome = member.ask(Request::MoveLeader { target }).await;
+    match &outcome {
+        Ok(_) => member.placement.transfers(transfer.reason).inc(),
+        Err(why) => tracing::warn!(
+            reason,
+            "transferee-member-id" = to,
+            error = why.text,
+            "leadership transfer failed"
+        ),
+    }
+    outcome.is_ok()
+}
+
+/// Whether the witness, if there is one, permits a transfer.
+pub fn is_witness_ready(member: &Member) -> bool {
+    member
+        .raft
+        .get()
+        .witness
+        .is_none_or(|witness| witness.is_ready)
+}
+
+/// Chooses the successor of a leader that shuts down: by health, then by priority, then by the age
+/// of its connection. Any connected voter is better than an election.
+pub async fn successor(member: &Member) -> Option<u64> {
+    let facts = member.placement.facts.borrow().clone();
+    let priority = |id| facts.peers.get(&id).map_or(0, |peer| peer.leader_priority);
+    let mut voters = other_voters(member);
+    voters.retain(|voter| member.connected_for(voter.id).is_some());
+    let first = priority(voters.first()?.id);
+    let mut unfit = Vec::new();
+    if voters.iter().any(|voter| priority(voter.id) != first) {
+        let (committed, limit) = (
+            member.raft.get().committed,
+            member.settings().election_timeout,
+        );
+        let reports = reports(member, &voters, Query::Local, limit).await;
+        let is_fit = |id| {
+            reports
+                .get(&id)
+                .is_some_and(|report| can_lead(report, committed))
+        };
+        unfit.extend(facts.peers.keys().copied().filter(|id| !is_fit(*id)));
+    }
+    let view = member.view.load();
+    voters.iter().map(|voter| voter.id).max_by_key(|&id| {
+        let (is_sound, is_fit) = (!view.alarms().is_quarantined(id), !unfit.contains(&id));
+        let contact = facts.followers.get(&id);
+        (
+            is_sound,
+            contact,
+            is_fit.then(|| priority(id)),
+            member.connected_for(id),
+        )
+    })
+}
+
+/// This member's report for `caller`.
+pub(crate) async fn candidacy(member: &Member, caller: u64, query: Query) -> Candidacy {
+    let settings = member.settings();
+    let is_settled = |age: Duration| age >= SETTLED_TIMEOUTS * settings.election_timeout;
+    let mut voters = match query {
+        Query::Local => Vec::new(),
+        Query::WithReach => other_voters(member),
+    };
+    voters.retain(|it| it.id != caller && member.connected_for(it.id).is_some_and(is_settled));
+    let reached = probe(member, &voters).await;
+    let (facts, status) = (member.placement.facts.borrow().clone(), member.raft.get());
+    Candidacy {
+        priority: settings.preferences.leader_priority,
+        is_healthy: facts
+            .serving_since
+            .is_some_and(|since| is_settled(since.elapsed()))
+            && !facts.is_stopping
+            && !status.is_learner
+            && !member.verdict().is_suspect()
+            && !settings.memory.is_short()
+            && member.metrics.is_disk_full.get() == 0,
+        applied: status.applied,
+        pins_leader: facts.manual_transfer.is_some_and(|(result, time)| {
+            result == (status.term, status.leader) && time.elapsed() < PINNED
+        }),
+        reached,
+    }
+}
+
+fn can_lead(report: &Candidacy, committed: u64) -> bool {
+    report.is_healthy && committed.saturating_sub(report.applied) <= APPLY_LAG_MAX
+}
+
+fn other_voters(member: &Member) -> Vec<ClusterMember> {
+    let mut voters = member.view.load().members().list();
+    voters.retain(|voter| !voter.is_learner && voter.id != member.member_id);
+    voters
+}
+
+/// The IDs of the voters that respond within an election timeout, even if they lack the route.
+async fn probe(member: &Member, voters: &[ClusterMember]) -> Vec<u64> {
+    let (client, limit) = (&member.peer_client, member.settings().election_timeout);
+    let ask = |voter| client.candidacy(voter, member.identity(), Query::Local, limit);
+    let responses = join_all(voters.iter().map(ask)).await;
+    let reached = voters
+        .iter()
+        .zip(responses)
+        .filter(|(_, response)| match response {
+            Ok(_) => true,
+            Err(why) => why.refused_with(StatusCode::NOT_FOUND).is_some(),
+        });
+    reached.map(|(voter, _)| voter.id).collect()
+}
+
+async fn reports(
+    member: &Member,
+    voters: &[ClusterMember],
+    query: Query,
+    limit: Duration,
+) -> BTreeMap<u64, Candidacy> {
+    let ask = |voter| (member.peer_client).candidacy(voter, member.identity(), query, limit);
+    let responses = join_all(voters.iter().map(ask)).await;
+    let reports = voters.iter().zip(responses);
+    reports
+        .filter_map(|(voter, report)| Some((voter.id, report.ok()?)))
+        .collect()
+}
