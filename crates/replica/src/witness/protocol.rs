@@ -85,6 +85,9 @@ pub struct Protocol {
     acknowledged: u64,
     /// Whether this process's log is known to be current, rather than an old copy.
     is_confirmed: bool,
+    /// Whether it was a follower in a later term than at startup while unconfirmed.
+    has_followed: bool,
+    has_response: bool,
     has_written: bool,
     has_pre_vote: bool,
     /// The outcome of the last request, if it was of no use.
@@ -105,6 +108,8 @@ impl Protocol {
             released_in: None,
             acknowledged: 0,
             is_confirmed: false,
+            has_followed: false,
+            has_response: false,
             has_written: false,
             has_pre_vote: false,
             problem: None,
@@ -121,10 +126,20 @@ impl Protocol {
         self.is_confirmed
     }
 
+    /// Whether a restarted member must neither receive Raft messages nor campaign. A holder with a
+    /// rolled-back disk and its stale partner would form a quorum that lacks committed entries.
+    /// A failed request also ends the wait, because two members must work without the store.
+    #[must_use]
+    pub fn is_fenced(&self) -> bool {
+        !self.has_response || self.problem == Some(Problem::DiskRolledBack)
+    }
+
     /// Follows a change of the context. Returns whether this member is the holder: the witness then
     /// votes for it, and confirms its leadership for reads.
     pub fn observe(&mut self, context: &Context) -> bool {
         self.is_confirmed |= context.role == Role::Leader;
+        let follows = context.role == Role::Follower && context.term > self.startup.term;
+        self.has_followed = !self.is_confirmed && (self.has_followed || follows);
         // A release begins here, before the record changes.
         let keeps = matches!(goal(context), Some(Goal::Vote | Goal::Claim));
         planted!(WitnessAcksDuringRelease: keeps = keeps || context.role == Role::Leader);
@@ -185,6 +200,7 @@ impl Protocol {
         self.observe(context);
         let phase = std::mem::replace(&mut self.phase, Phase::Idle);
         assert_ne!(phase, Phase::Idle, "a response without a request");
+        self.has_response = true;
         if self.problem == Some(Problem::DiskRolledBack) {
             return None;
         }
@@ -278,11 +294,17 @@ impl Protocol {
         if is_holder && !is_disk_current && !self.has_written {
             return Err(Problem::DiskRolledBack);
         }
-        let is_later = |own: Position| own.witness == self.witness && own > record.position();
-        let is_record_current = !startup.config.last_release.is_some_and(is_later);
-        let is_trusted =
-            startup.config.allows_cold_start || (is_holder && record.term >= context.last.1);
-        self.is_confirmed |= is_disk_current && is_record_current && is_trusted;
+        // Witness 0 stands for a stored attempt that is unreadable.
+        let is_later = |own: Position| {
+            own.witness == 0 || (own.witness == self.witness && own > record.position())
+        };
+        // A holder is replaced only after its own release, or its vote in a later term. Without
+        // either, it is still the holder even if this record is an old copy.
+        let may_be_replaced = startup.config.last_release.is_some_and(is_later)
+            || startup.term.max(context.last.1) > record.term
+            || self.has_followed;
+        let is_trusted = startup.config.allows_cold_start || (is_holder && !may_be_replaced);
+        self.is_confirmed |= is_disk_current && is_trusted;
         Ok(())
     }
 
@@ -310,7 +332,8 @@ impl Protocol {
             return None;
         }
         let is_own = old.term == context.term && old.in_sync == [self.me];
-        let mut index = context.committed.min(context.durable.0);
+        // A restart can lower the commit index.
+        let mut index = context.committed.max(old.index).min(context.durable.0);
         let in_sync = match goal(context)? {
             Goal::PreVote => {
                 self.has_pre_vote = self.check_candidate(context, old).is_ok();
@@ -327,8 +350,8 @@ impl Protocol {
                     self.held_in = Some(context.term);
                     return None;
                 });
-                let is_current = self.held_in.is_some() && is_own && old.index >= index;
-                (is_repair || !is_current).then(|| vec![self.me])?
+                // An idle holder writes too, which shows `recover` that it is alive.
+                vec![self.me]
             }
             Goal::Release { partner, matched } => {
                 index = index.min(matched);
