@@ -11,6 +11,7 @@
 //! - [`dns`]: a DNS server, for programs that find each other by it
 //! - [`snapshots`]: runs the tools for snapshot files
 //! - [`cluster`]: clusters of real processes, and the faults they meet
+//! - [`witness`], [`seaweedfs`]: two members with a witness, and an S3 server
 //! - [`history`]: clients whose histories are checked
 //! - [`certs`], [`tls`]: certificates and a TLS client
 //! - [`suite`]: settings of a run; makes a suite print why it did not run
@@ -45,12 +46,15 @@ pub mod grpc;
 pub mod history;
 pub mod programs;
 pub mod proxies;
+pub mod seaweedfs;
 pub mod server;
 pub mod snapshots;
 pub mod suite;
 pub mod tls;
 pub mod values;
 pub mod wait;
+#[cfg(target_os = "linux")]
+pub mod witness;
 
 /// Reports the test programs `serial`, `suites` and `workloads`, which are empty on this platform.
 #[test]

@@ -32,6 +32,9 @@ pub struct Network {
 }
 
 impl Network {
+    /// The host of [`Network::add_service`]. It can be the destination of a cut.
+    pub const SERVICE: usize = 252;
+
     /// Creates the bridge. The error says what is missing on this machine.
     pub fn create() -> Result<Network, String> {
         static MADE: AtomicU32 = AtomicU32::new(0);
@@ -74,6 +77,13 @@ impl Network {
         inside(&["link", "set", "e0", "up"])?;
         inside(&["link", "set", "lo", "up"])?;
         Ok(host)
+    }
+
+    /// Adds an address for a server that runs outside the namespaces.
+    pub fn add_service(&self) -> Result<Ipv4Addr, String> {
+        let address = self.address(Network::SERVICE);
+        let own = format!("{address}/24");
+        tool("ip", &["addr", "add", &own, "dev", &self.name]).map(|_| address)
     }
 
     /// The address of a host.
@@ -131,6 +141,7 @@ impl Network {
     pub fn heal(&self) -> Result<(), String> {
         for from in 0..self.hosts {
             self.fast(from);
+            self.join(from, Network::SERVICE)?;
             for to in (0..self.hosts).filter(|to| *to != from) {
                 self.join(from, to)?;
             }

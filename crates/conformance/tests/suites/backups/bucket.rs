@@ -3,38 +3,24 @@
 mod append_only;
 
 use std::io::{self, BufRead as _, BufReader, Write as _};
-use std::net::{TcpListener, TcpStream};
-use std::process::{Child, Stdio};
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::thread;
 
 use conformance::certs::{Ask, Authority};
 use conformance::need;
+use conformance::seaweedfs::Weed;
 use conformance::server::{free_ports, http};
 use rustix::process::Signal;
 
 use super::*;
 
-const PARTS: [&str; 4] = ["s3", "filer", "master", "volume"];
 const SECRET: &str = "s3cr3t/of+the+test";
 
-/// The server and its ports.
-struct Weed(Child, [u16; 8]);
-
-impl Drop for Weed {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-        // It has a socket in /tmp for most ports.
-        for (part, port) in PARTS.iter().flat_map(|part| [part; 2]).zip(self.1) {
-            for kind in ["", "-grpc"] {
-                let _ = std::fs::remove_file(format!("/tmp/seaweedfs-{part}{kind}-{port}.sock"));
-            }
-        }
-    }
+pub(super) fn bucket_at(scheme: &str, address: SocketAddr) -> Place {
+    with_bucket(Place::folder(), scheme, address)
 }
 
-pub(super) fn bucket_at(scheme: &str, address: SocketAddr) -> Place {
-    let mut place = Place::folder();
+fn with_bucket(mut place: Place, scheme: &str, address: SocketAddr) -> Place {
     place.url = "s3://backups/a folder/prod".to_owned();
     place.variables.extend([
         ("AWS_ENDPOINT_URL", format!("{scheme}://{address}")),
@@ -49,12 +35,7 @@ pub(super) fn bucket_at(scheme: &str, address: SocketAddr) -> Place {
 }
 
 fn start(weed: &Program) -> (Weed, Place) {
-    let ports: [u16; 8] = free_ports();
-    let at = |port| SocketAddr::from(([127, 0, 0, 1], port));
-    let mut place = bucket_at("https", at(ports[0]));
-    place
-        .variables
-        .push(("AWS_CA_BUNDLE", place.path("ca.pem")));
+    let files = Place::folder();
     let authority = Authority::new("bucket");
     let issued = authority.issue(&Ask {
         hosts: &["127.0.0.1", "far.invalid", "backups.virtual.invalid"],
@@ -75,39 +56,21 @@ fn start(weed: &Program) -> (Weed, Place) {
         ("s3.pem", issued.certificate),
         ("s3.key", issued.key),
     ] {
-        std::fs::write(place.path(name), content).expect("a file");
+        std::fs::write(files.path(name), content).expect("a file");
     }
-    let names = PARTS.iter();
-    let names = names.flat_map(|name| [format!("-{name}.port"), format!("-{name}.port.grpc")]);
-    let child = Command::new(&weed.path)
-        .args([
-            "server",
-            "-ip=127.0.0.1",
-            "-ip.bind=127.0.0.1",
-            "-dir=.",
-            "-master.telemetry=false",
-        ])
-        .args([
-            "-master.volumeSizeLimitMB=16",
-            "-volume.max=40",
-            "-volume.minFreeSpace=0",
-        ])
-        .args(["-s3", "-s3.config=users.json", "-s3.port.iceberg=0"])
-        .arg("-s3.domainName=virtual.invalid")
-        .args(["-s3.cert.file=s3.pem", "-s3.key.file=s3.key"])
-        .args(
-            names
-                .zip(ports)
-                .map(|(name, port)| format!("{name}={port}")),
-        )
-        .current_dir(place.dir.path())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn();
-    let weed = Weed(child.expect("it starts"), ports);
+    let flags = [
+        "-s3.domainName=virtual.invalid",
+        "-s3.cert.file=s3.pem",
+        "-s3.key.file=s3.key",
+    ];
+    let weed = Weed::spawn(weed, files.dir.path(), Ipv4Addr::LOCALHOST, &flags);
+    let mut place = with_bucket(files, "https", weed.s3());
+    place
+        .variables
+        .push(("AWS_CA_BUNDLE", place.path("ca.pem")));
     wait::until(LIMIT, "SeaweedFS", || {
-        let _ = http(at(ports[2]), "PUT", "/buckets/backups/other.txt", "");
-        TcpStream::connect(at(ports[0])).is_ok()
+        let _ = http(weed.filer(), "PUT", "/buckets/backups/other.txt", "");
+        TcpStream::connect(weed.s3()).is_ok()
             && place.run(&["list"]).err.contains("no complete backup")
     });
     (weed, place)
@@ -182,7 +145,7 @@ fn a_bucket_brings_back_everything_and_a_wrong_secret_can_be_replaced() {
     // A running member takes renewed credentials. From here on, only a proxy knows the server's name.
     place.variables.extend([
         ("AWS_ENDPOINT_URL", "https://far.invalid".to_owned()),
-        ("HTTPS_PROXY", proxy_to(weed.1[0]).to_string()),
+        ("HTTPS_PROXY", proxy_to(weed.s3().port()).to_string()),
         ("NO_PROXY", "near.invalid".to_owned()),
     ]);
     let renewed = place.path("renewed");

@@ -25,7 +25,7 @@ fn admin(place: &Place, weed: &Weed, method: &str, path: &str, body: &str) -> St
             "-Hx-amz-bucket-object-lock-enabled: true",
         ])
         .args(["-HContent-Type: application/xml", "-X", method, "-d", body])
-        .arg(format!("https://127.0.0.1:{}/locked{path}", weed.1[0]))
+        .arg(format!("https://{}/locked{path}", weed.s3()))
         .output();
     ok(output.expect("curl starts").into())
 }
