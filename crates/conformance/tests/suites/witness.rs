@@ -1,0 +1,6 @@
+//! Two members and a witness, with real processes. The simulator has the rare orders of events.
+
+mod bad_input;
+mod commands;
+mod histories;
+mod operations;
