@@ -3,7 +3,8 @@
 
 use crate::engine::{Client, Target};
 use crate::load::messages;
-use crate::servers::{Place, Server, Spec};
+use crate::relay::Relay;
+use crate::servers::{Place, Server, Spec, free_ports};
 use crate::transport::http2::Method;
 use anyhow::{Context, Result, bail, ensure};
 use std::path::Path;
@@ -20,6 +21,8 @@ const SETTLE: Duration = Duration::from_secs(1);
 pub struct Cluster {
     spec: Spec,
     servers: Vec<Server>,
+    /// Empty, or one in front of each member's peer port.
+    relays: Vec<Relay>,
 }
 
 impl Cluster {
@@ -31,12 +34,29 @@ impl Cluster {
             let place = if has_tls { place.with_tls() } else { place };
             servers.push(Server::launch(spec, parent, place)?);
         }
+        Cluster::when_ready(spec, servers, Vec::new())
+    }
+
+    /// Like [`Cluster::start`], with links that can be cut.
+    pub fn start_relayed(spec: &Spec, parent: &Path, size: usize) -> Result<Cluster> {
+        let (mut servers, mut relays) = (Vec::new(), Vec::new());
+        for place in Place::founders(size)? {
+            let hidden = format!("127.0.0.1:{}", free_ports(1)?[0].0);
+            let spec = spec.with(&format!("--listen-peer-urls=http://{hidden}"));
+            relays.push(Relay::start(place.peer, hidden, Duration::ZERO)?);
+            servers.push(Server::launch(&spec, parent, place)?);
+        }
+        Cluster::when_ready(spec, servers, relays)
+    }
+
+    fn when_ready(spec: &Spec, mut servers: Vec<Server>, relays: Vec<Relay>) -> Result<Cluster> {
         for server in &mut servers {
             server.wait_ready()?;
         }
         let cluster = Cluster {
             spec: spec.clone(),
             servers,
+            relays,
         };
         cluster.agreed_leader()?;
         Ok(cluster)
@@ -105,12 +125,9 @@ impl Cluster {
         let endpoints = self.target_without(absent).endpoints;
         let deadline = Instant::now() + AGREEMENT;
         for endpoint in endpoints.iter().cycle() {
-            // A write sent to a leader that has ended stays unanswered for seconds. So use a short
-            // timeout and ask again.
-            let wrote = Client::connect(endpoint, None, SHORT).and_then(|mut client| {
-                client.call(Method::Put, |o| messages::put(o, b"again", b"1"))
-            });
-            let Err(error) = wrote else { return Ok(()) };
+            let Err(error) = put(endpoint) else {
+                return Ok(());
+            };
             if Instant::now() > deadline {
                 bail!(
                     "{}: no write within {} s: {error:#}",
@@ -120,6 +137,17 @@ impl Cluster {
             }
         }
         bail!("{}: nobody is left to write to", self.spec.name)
+    }
+
+    /// Whether a write through each member succeeds at once.
+    pub fn all_take_writes(&self) -> bool {
+        (self.servers.iter()).all(|server| put(&server.endpoint()).is_ok())
+    }
+
+    /// Silently stops all traffic between two members of a relayed cluster.
+    pub fn cut(&self, a: usize, b: usize) {
+        self.relays[a].block(self.servers[b].pid());
+        self.relays[b].block(self.servers[a].pid());
     }
 
     /// Ends a member with SIGKILL.
@@ -165,6 +193,11 @@ impl Cluster {
         self.servers[member].wait_ready()?;
         Ok(begin.elapsed())
     }
+}
+
+/// One put with a short timeout, because a write to a failed leader stays unanswered for seconds.
+fn put(endpoint: &str) -> Result<Vec<u8>> {
+    Client::connect(endpoint, None, SHORT)?.call(Method::Put, |o| messages::put(o, b"again", b"1"))
 }
 
 /// Changes the membership. Members reject changes until they have been connected for a while, so it

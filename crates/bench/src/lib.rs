@@ -17,6 +17,7 @@ mod memory_group;
 mod page;
 pub mod polls;
 pub mod procfs;
+mod relay;
 mod report;
 mod results;
 mod row;

@@ -1,6 +1,6 @@
 //! The saved results of the suite, with the machine and the binaries that produced them.
 
-use crate::row::{self, Row};
+use crate::row::{self, QUORATE, Row};
 use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -25,6 +25,9 @@ pub struct Measured {
     pub rows: Vec<Row>,
     pub error: Option<String>,
     pub seconds: u64,
+    /// The Quorate that was measured, if it is not the one in [`Setup::programs`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub other_build: Option<String>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -40,9 +43,13 @@ pub fn digest(bytes: &[u8]) -> String {
 
 impl Measured {
     pub fn table(&self) -> String {
-        match self.error {
-            Some(_) => "The measurement failed.\n".into(),
-            None => row::table(&self.rows),
+        let table = row::table(&self.rows);
+        match (&self.error, &self.other_build) {
+            (Some(_), _) => "The measurement failed.\n".into(),
+            (None, Some(id)) => {
+                format!("{table}\nMeasured with another build of Quorate: `{id}`.\n")
+            }
+            (None, None) => table,
         }
     }
 }
@@ -54,7 +61,12 @@ impl Results {
     }
 
     /// Continues the results in `path` if it exists, provided that they have the same setup.
-    pub fn resume(path: Option<&Path>, setup: Setup) -> Result<Results> {
+    /// `allows_other_build` exempts Quorate's binary from that.
+    pub fn resume(
+        path: Option<&Path>,
+        mut setup: Setup,
+        allows_other_build: bool,
+    ) -> Result<Results> {
         let Some(path) = path.filter(|path| path.exists()) else {
             return Ok(Results {
                 setup,
@@ -62,6 +74,9 @@ impl Results {
             });
         };
         let saved = Results::read(path)?;
+        if allows_other_build && let Some(build) = saved.setup.programs.get(QUORATE) {
+            setup.programs.insert(QUORATE.into(), build.clone());
+        }
         ensure!(
             saved.setup == setup,
             "{} has results of other binaries, settings or machines. Delete it, or choose another \
@@ -97,7 +112,7 @@ mod tests {
         let resume = |change: fn(&mut Setup)| {
             let mut setup = Setup::default();
             change(&mut setup);
-            Results::resume(Some(&path), setup)
+            Results::resume(Some(&path), setup, false)
         };
         let mut results = resume(|_| {}).unwrap();
         results.sections.insert("rates".into(), Measured::default());
@@ -105,5 +120,24 @@ mod tests {
         assert_eq!(resume(|_| {}).unwrap().sections.len(), 1);
         assert!(resume(|setup| setup.host.push('x')).is_err());
         assert!(resume(|setup| setup.programs.extend([("etcd".into(), digest(b""))])).is_err());
+    }
+
+    #[test]
+    fn a_section_of_another_build_is_merged_only_on_request_and_names_that_build() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("results.json");
+        let resume = |build: &str, allows_other_build| {
+            let mut setup = Setup::default();
+            setup.programs.insert(QUORATE.into(), build.into());
+            Results::resume(Some(&path), setup, allows_other_build)
+        };
+        resume("old", false).unwrap().save(&path).unwrap();
+        assert!(resume("new", false).is_err());
+        assert_eq!(resume("new", true).unwrap().setup.programs[QUORATE], "old");
+        let measured = Measured {
+            other_build: Some("new".into()),
+            ..Measured::default()
+        };
+        assert!(measured.table().contains("another build of Quorate: `new`"));
     }
 }

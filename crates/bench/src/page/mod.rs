@@ -124,7 +124,7 @@ fn setup(results: &Results) -> String {
         .map(|(name, id)| format!("{name} `{id}`"))
         .collect();
     format!(
-        "{}- Machine: {}\n- Programs, by SHA-256: {}\n- Rounds: {}\n",
+        "{}- Machine: {}\n- Programs, by SHA-256, unless a table names another build: {}\n- Rounds: {}\n",
         warning(results),
         setup.machine,
         programs.join(", "),

@@ -7,6 +7,7 @@
 mod api;
 mod backups;
 mod console;
+mod faults;
 mod memory;
 pub mod nodes;
 mod proxies;
@@ -15,12 +16,13 @@ pub mod recovery;
 mod services;
 mod store;
 pub mod trial;
+mod witness;
 
 use crate::results::{Measured, Results, Setup, digest};
 use crate::row::{QUORATE, Row};
 use crate::servers::{self, Spec};
 use crate::{args, page, procfs};
-use Servers::{All, Alone, Fastest, Once};
+use Servers::{All, AllOnce, Alone, Fastest, Once};
 use anyhow::{Context, Result, ensure};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -35,6 +37,8 @@ enum Servers {
     All,
     /// The same, but only the etcd that wins the first row continues after the first round.
     Fastest,
+    /// Quorate and every etcd, in a single round.
+    AllOnce,
     /// Quorate, in each round. The function measures its own baselines.
     Alone,
     /// Quorate, in a single round.
@@ -44,13 +48,15 @@ enum Servers {
 type Section = (&'static str, Servers, fn(&mut Trial) -> Result<()>);
 
 /// The sections in order of importance. The first [`PUBLISHED`] run by default.
-const SECTIONS: [Section; 22] = [
+const SECTIONS: [Section; 24] = [
     ("rates", All, rates::rates),
     ("txn-put", All, rates::txn_put),
     ("largest", Once, nodes::largest),
     ("nodes-3", Fastest, |trial| nodes::capacity(trial, 3)),
     ("nodes-1", Fastest, |trial| nodes::capacity(trial, 1)),
     ("single", All, recovery::single),
+    ("faults", AllOnce, faults::run),
+    ("witness", Once, witness::run),
     ("api", All, api::requests),
     ("listing", All, api::listing),
     ("auth", All, api::auth),
@@ -68,7 +74,7 @@ const SECTIONS: [Section; 22] = [
     ("console", Alone, console::run),
     ("services", Alone, services::run),
 ];
-const PUBLISHED: usize = 6;
+const PUBLISHED: usize = 8;
 
 /// The names of the sections of `docs/performance.md`.
 pub fn published() -> impl Iterator<Item = &'static str> {
@@ -169,7 +175,9 @@ fn run(settings: &Settings) -> Result<ExitCode> {
         "txn-put needs --benchmark: build it in etcd's source with `go build ./tools/benchmark`"
     );
     let (specs, setup) = identify(settings)?;
-    let mut results = Results::resume(settings.out.as_deref(), setup)?;
+    let build = setup.programs[QUORATE].clone();
+    let mut results = Results::resume(settings.out.as_deref(), setup, !settings.only.is_empty())?;
+    let other_build = (build != results.setup.programs[QUORATE]).then_some(build);
     let save = |results: &Results| {
         settings
             .out
@@ -191,9 +199,11 @@ fn run(settings: &Settings) -> Result<ExitCode> {
             .get(name)
             .is_some_and(|saved| saved.error.is_none());
         if !is_saved || !settings.only.is_empty() {
-            results
-                .sections
-                .insert(name.into(), measure(settings, section, &specs)?);
+            let measured = Measured {
+                other_build: other_build.clone(),
+                ..measure(settings, section, &specs)?
+            };
+            results.sections.insert(name.into(), measured);
             save(&results)?;
         }
         let measured = &results.sections[name];
@@ -290,8 +300,11 @@ fn measure(settings: &Settings, section: &Section, specs: &[Spec]) -> Result<Mea
 fn rounds(settings: &Settings, section: &Section, specs: &[Spec], dir: &Path) -> Result<Vec<Row>> {
     let ((name, servers, function), mut rows) = (*section, Vec::new());
     let mut order = specs.to_vec();
-    order.retain(|spec| spec.name == QUORATE || matches!(servers, All | Fastest));
-    let rounds = if servers == Once { 1 } else { settings.pairs };
+    order.retain(|spec| spec.name == QUORATE || matches!(servers, All | AllOnce | Fastest));
+    let rounds = match servers {
+        Once | AllOnce => 1,
+        _ => settings.pairs,
+    };
     for round in 1..=rounds {
         for spec in &order {
             eprintln!("{name}, round {round} of {rounds}: {}", spec.name);

@@ -289,6 +289,19 @@ pub fn until(what: &str, mut is_met: impl FnMut() -> Result<bool>) -> Result<()>
     Ok(())
 }
 
+/// Runs `work` for all items at once.
+pub fn concurrently<T: Send, R: Send>(
+    items: impl IntoIterator<Item = T>,
+    work: fn(T) -> Result<R>,
+) -> Result<Vec<R>> {
+    std::thread::scope(|scope| {
+        let spawn = |item| scope.spawn(move || work(item));
+        let threads: Vec<_> = items.into_iter().map(spawn).collect();
+        let results = threads.into_iter().map(|thread| thread.join());
+        results.map(|result| result.expect("no panic")).collect()
+    })
+}
+
 /// Runs a program that must succeed, and returns its standard output.
 pub fn output(command: &mut Command) -> Result<String> {
     let output = command
