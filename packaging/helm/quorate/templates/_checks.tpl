@@ -1,9 +1,9 @@
 {{/* Rejects combinations of values that the schema accepts. */}}
 {{- define "quorate.checkValues" -}}
 {{- $auth := .Values.auth }}
-{{- if not (kindIs "string" $auth.rootPassword) }}
+{{- if not (has (kindOf $auth.rootPassword) (list "string" "invalid")) }}
   {{- fail "auth.rootPassword was not read as text; quote it, or use --set-string" }}
-{{- else if gt (len $auth.rootPassword) 72 }}
+{{- else if gt (len (default "" $auth.rootPassword)) 72 }}
   {{- fail "auth.rootPassword must have at most 72 bytes" }}
 {{- else if and $auth.rootPassword $auth.existingSecret }}
   {{- fail "set only one of auth.rootPassword and auth.existingSecret" }}
@@ -28,10 +28,20 @@
 {{- with .Values.backup }}
   {{- if and (or .restore .recipients .credentialsSecret) (not (or .url .existingClaim)) }}
     {{- fail "the backup settings need backup.url or backup.existingClaim" }}
-  {{- else if and (hasPrefix "file:" .url) (not (or .existingClaim $.Values.extraVolumeMounts)) }}
+  {{- else if and (hasPrefix "file:" (default "" .url)) (not (or .existingClaim $.Values.extraVolumeMounts)) }}
     {{- fail "a backup directory needs a shared volume; set backup.existingClaim" }}
   {{- else if and .restore .recipients (not .identitySecret) }}
     {{- fail "restoring encrypted backups needs backup.identitySecret" }}
+  {{- end }}
+{{- end }}
+{{- $config := .Values.config | default dict }}
+{{- if and (eq (get $config "auto-compaction-mode" | toString) "revision")
+  (get $config "auto-compaction-retention" | toString | regexMatch "[hms]$") }}
+  {{- fail "compaction by revision needs a number in config.auto-compaction-retention" }}
+{{- end }}
+{{- range .Values.extraEnv }}
+  {{- if eq (toString .name) "ETCD_DATA_DIR" }}
+    {{- fail "ETCD_DATA_DIR would hide the data on the volume; remove it from extraEnv" }}
   {{- end }}
 {{- end }}
 {{- if ne (empty .Values.rollbackToEtcd.image) (empty .Values.rollbackToEtcd.version) }}

@@ -96,7 +96,7 @@ labels: {{- toYaml $labels | nindent 2 }}
 {{- if eq (last .) "client" -}}
   {{- $service := include "quorate.fullname" $root -}}
   {{- $qualified := printf "%s.%s" $service $root.Release.Namespace -}}
-  {{- $names = concat $names $root.Values.tls.client.extraDnsNames (list
+  {{- $names = concat $names ($root.Values.tls.client.extraDnsNames | default list) (list
     $service $qualified (print $qualified ".svc") (include "quorate.serviceHost" $root)
     "localhost") -}}
 {{- end -}}

@@ -27,7 +27,7 @@ immutable: true
   {{- $live := lookup "v1" "Secret" $namespace $name }}
   {{- $stored := dig "data" $auth.passwordKey "" $live }}
   {{- /* --set-file includes the line ending. */}}
-  {{- $given := regexReplaceAll "[\r\n]+$" (toString $auth.rootPassword) "" | b64enc }}
+  {{- $given := regexReplaceAll "[\r\n]+$" (default "" $auth.rootPassword | toString) "" | b64enc }}
   {{- $known := or $given $stored }}
   {{- if and $given $stored (ne $given $stored) }}
     {{- fail (print "auth.rootPassword differs from the Secret " $name ". To change the password, "

@@ -18,7 +18,7 @@ spec:
     matchLabels: {{- toYaml $selector | nindent 6 }}
   template:
     metadata:
-      labels: {{- merge dict $selector .Values.podLabels | toYaml | nindent 8 }}
+      labels: {{- merge dict $selector (.Values.podLabels | default dict) | toYaml | nindent 8 }}
       {{- with .Values.podAnnotations }}
       annotations: {{- toYaml . | nindent 8 }}
       {{- end }}
@@ -29,7 +29,7 @@ spec:
       enableServiceLinks: false
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
       securityContext: {{- toYaml .Values.podSecurityContext | nindent 8 }}
-      {{- with concat .Values.imagePullSecrets ((.Values.global).imagePullSecrets | default list) }}
+      {{- with concat (.Values.imagePullSecrets | default list) ((.Values.global).imagePullSecrets | default list) }}
       imagePullSecrets:
         {{- range uniq . }}
         - {{ kindIs "string" . | ternary (dict "name" .) . | toJson }}
@@ -42,7 +42,7 @@ spec:
       {{- end }}
       affinity:
         {{- with .Values.affinity }}{{ toYaml . | nindent 8 }}{{ end }}
-        {{- if not (hasKey .Values.affinity "podAntiAffinity") }}
+        {{- if not (hasKey (.Values.affinity | default dict) "podAntiAffinity") }}
         podAntiAffinity:
           {{- if eq .Values.podAntiAffinity "hard" }}
           requiredDuringSchedulingIgnoredDuringExecution:
