@@ -41,7 +41,14 @@ pub(super) fn find(config: &Config, repository: &Archive) -> Result<Option<Inven
     let listing = repository.listing(Scope::All);
     let listing = listing.map_err(|why| format!("cannot check for existing backups: {why}"))?;
     match (listing.all.lines.is_empty(), config.bootstrap.auto.restores) {
-        (true, _) => Ok(None),
+        (true, false) => Ok(None),
+        (true, true) => {
+            tracing::warn!(
+                "--auto-restore found no backups in {}, so a new cluster starts empty",
+                repository.location()
+            );
+            Ok(None)
+        }
         (false, true) => Ok(Some(listing.all)),
         (false, false) => Err(format!(
             "all initial members are empty, but {} has backups. Set --auto-restore to restore \
