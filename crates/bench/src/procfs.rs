@@ -135,7 +135,7 @@ pub fn machine(dir: &Path) -> String {
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
     let dir = fs::canonicalize(dir).unwrap_or_else(|_| dir.to_owned());
     format!(
-        "{cores} x {model}, {gib} GiB, Linux {}, {}",
+        "{cores} logical CPUs of {model}, {gib} GiB, Linux {}, {}",
         kernel.trim(),
         file_system(&mounts, &dir).unwrap_or("unknown file system")
     )

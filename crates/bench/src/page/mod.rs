@@ -19,7 +19,7 @@ const MISSING: [&str; 2] = ["Not measured yet.\n", "尚未测量。\n"];
 const HEADINGS: [&str; 2] = ["Three members, unless noted", "三个成员（另有说明除外）"];
 
 /// The rows of the READMEs: the arguments of [`Results::row`], and the labels.
-const HEADLINES: [([&str; 3], [&str; 2]); 10] = [
+const HEADLINES: [([&str; 3], [&str; 2]); 11] = [
     (
         ["rates", "200 puts/s", Cpu.label()],
         [
@@ -39,6 +39,13 @@ const HEADLINES: [([&str; 3], [&str; 2]); 10] = [
         [
             "2,000 puts/s: p99 latency, ms",
             "每秒 2,000 次写入：p99 延迟（ms）",
+        ],
+    ),
+    (
+        ["rates", "2,000 puts/s", "sent to disk, KB/op"],
+        [
+            "2,000 puts/s: disk writes per put, KB",
+            "每秒 2,000 次写入：每次的磁盘写入量（KB）",
         ],
     ),
     (
