@@ -73,7 +73,7 @@ fn output(program: &Program, args: &str) -> String {
 }
 
 /// The data of the records, sorted, with commas between them.
-fn dig(program: &Program, port: u16, question: &str) -> String {
+pub(crate) fn dig(program: &Program, port: u16, question: &str) -> String {
     let text = output(program, &format!("@127.0.0.1 -p {port} +short {question}"));
     let mut lines: Vec<_> = text
         .lines()

@@ -1,0 +1,368 @@
+//! Status, restarts, `rejoin`, `recover` and restores in a cluster with a witness.
+
+use std::process::Command;
+
+use conformance::cluster::{TIMEOUT, admin};
+use conformance::ctl::{Answer, Ctl};
+use conformance::programs::{self, Program};
+use conformance::server::{Launch, Server, free_ports, http_get, http_with, metric};
+use conformance::snapshots::{self, Tool, text};
+use conformance::witness::{Pair, Store};
+use conformance::{need, wait};
+
+use crate::services::dig;
+
+const SUITE: &str = "witness operations";
+const FORCE: &[&str] = &["--force-new-cluster"];
+
+fn ours() -> Program {
+    programs::quorate().expect("the program")
+}
+
+/// Spaces separate the words of `line`.
+fn quorate(line: &str) -> Answer {
+    let mut command = Command::new(ours().path);
+    let output = command.env_clear().args(line.split_whitespace()).output();
+    output.expect("the command starts").into()
+}
+
+/// Runs a command that takes a member's options.
+fn offline(pair: &Pair, member: usize, line: &str) -> Answer {
+    let one = &pair.cluster.members[member];
+    let (client, peer) = (one.socket(), one.peer_url());
+    quorate(&format!(
+        "{line} --name={} --data-dir={} --initial-cluster={} {} \
+         --listen-client-urls=http://{client} --advertise-client-urls=http://{client} \
+         --listen-peer-urls={peer} --initial-advertise-peer-urls={peer}",
+        one.name,
+        one.data_dir().display(),
+        pair.cluster.initial_cluster(),
+        pair.store.flags().join(" ")
+    ))
+}
+
+#[track_caller]
+fn says(answer: &Answer, code: i32, part: &str) {
+    let has_part = answer.out.contains(part) || answer.err.contains(part);
+    assert!(answer.code == code && has_part, "{part}: {answer:?}");
+}
+
+/// Waits for an exit status of `quorate status`, and exactly these findings.
+fn status(pair: &Pair, member: usize, code: i32, kinds: &[&str]) -> serde_json::Value {
+    let endpoint = pair.cluster.address(member).to_string();
+    crate::status::expect(&ours(), &endpoint, code, kinds)
+}
+
+fn ctl(pair: &Pair, member: usize, line: &str) -> Answer {
+    quorate(&format!(
+        "etcdctl --endpoints={} {line}",
+        pair.cluster.address(member)
+    ))
+}
+
+/// Kills the follower, and writes the key `alone`. Returns the survivor and the stale member.
+fn lose_follower(pair: &mut Pair) -> (usize, usize) {
+    let (survivor, stale) = pair.wait_protected();
+    pair.cluster.kill(stale);
+    pair.put(survivor, "alone");
+    (survivor, stale)
+}
+
+fn is_retired(pair: &Pair) -> bool {
+    pair.store
+        .read()
+        .expect("a record")
+        .contains("retired true")
+}
+
+#[track_caller]
+fn assert_restored(server: &Server) {
+    let ctl = Ctl::ours(&ours(), server.address());
+    says(&ctl.run(&["get", "alone"]), 0, "alone");
+    says(&ctl.run(&["put", "restored", "1"]), 0, "OK");
+    assert_eq!(metric(server.socket(), "quorate_witness_enabled"), 0);
+}
+
+#[test]
+fn status_explains_each_stage_of_an_outage() {
+    let mut pair = Pair::without_witness(Store::quorate(), &[]);
+    let report = status(&pair, 0, 0, &["even-voters"]);
+    assert_eq!(report["findings"][0]["remedy"], "add-member-or-witness");
+    pair.add_witness();
+    assert_eq!(status(&pair, 0, 0, &[])["failuresTolerated"], 1);
+    assert_eq!(ctl(&pair, 0, "member list").out.lines().count(), 2);
+
+    let (survivor, stale) = lose_follower(&mut pair);
+    status(&pair, survivor, 1, &["only-one-copy", "member-unreachable"]);
+    pair.cluster.kill(survivor);
+    pair.cluster.start(stale).unwrap();
+    status(&pair, stale, 2, &["witness-out-of-sync", "no-leader"]);
+    for path in ["/health", "/readyz", "/console/", "/v2/keys/"] {
+        let reply = http_get(pair.cluster.address(stale), path).unwrap();
+        assert_eq!(reply.status, 503, "{path}");
+        assert!(reply.body.contains("missed writes"), "{}", reply.body);
+    }
+    let read = ctl(
+        &pair,
+        stale,
+        "get alone --consistency=s --command-timeout=1s",
+    );
+    assert_ne!(read.code, 0, "{read:?}");
+    pair.cluster.start(survivor).unwrap();
+    assert!(pair.has(stale, "alone"));
+
+    // The leader goes first, because it would claim the witness sooner.
+    let (leader, follower) = pair.wait_protected();
+    pair.cluster.pause(leader).unwrap();
+    pair.cluster.kill(follower);
+    pair.cluster.kill(leader);
+    pair.cluster.start(follower).unwrap();
+    status(&pair, follower, 2, &["witness-cold-start", "no-leader"]);
+    pair.cluster.kill(follower);
+    pair.cluster.start_with(follower, &["--witness-cold-start"]);
+    assert!(pair.has(follower, "alone"));
+}
+
+#[test]
+fn a_restarted_survivor_serves_dns_and_its_backups_restore_without_the_witness() {
+    let dns_client = need!(SUITE, programs::peer("dns-tools", "bin/dig"));
+    let etcdutl = Tool::real(&need!(SUITE, programs::peer("etcd-3.5.1", "etcdutl")));
+    let (dir, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let url = format!("file://{}", dir.path().display());
+    let mut pair = Pair::without_witness(Store::quorate(), &[&format!("--backup-url={url}")]);
+    let until_stored = |pair: &Pair, member| {
+        let read = |name| metric(pair.cluster.address(member), name);
+        wait::until(TIMEOUT, "the backups are current", || {
+            let stored = read("quorate_backup_restorable_revision");
+            stored == read("etcd_debugging_mvcc_current_revision")
+        });
+    };
+    // A restore replays the entries that follow this full backup.
+    pair.put(0, "before");
+    until_stored(&pair, pair.cluster.leader().unwrap());
+    pair.add_witness();
+    says(&pair.run(0, &["witness", "remove"]), 0, "");
+    pair.add_witness();
+
+    let ((survivor, _), [port]) = (lose_follower(&mut pair), free_ports());
+    pair.cluster.kill(survivor);
+    pair.cluster
+        .start_with(survivor, &[&format!("--listen-dns=127.0.0.1:{port}")]);
+    pair.cluster.wait_ready(survivor).unwrap();
+    assert_eq!(
+        http_get(pair.cluster.address(survivor), "/readyz")
+            .unwrap()
+            .status,
+        200
+    );
+    says(
+        &ctl(&pair, survivor, "put services/web/1 10.0.0.1:80"),
+        0,
+        "OK",
+    );
+    wait::until(TIMEOUT, "DNS has the service", || {
+        dig(&dns_client, port, "web.service.quorate") == "10.0.0.1"
+    });
+    until_stored(&pair, survivor);
+
+    let restore = |flags: &[&str], part, fill: &dyn Fn(&Server, &str) -> Answer| {
+        let mut server = Launch::new(&ours()).flags(flags.iter().copied()).prepare();
+        says(&fill(&server, text(server.data_dir())), 0, part);
+        server.start_again().unwrap();
+        assert_restored(&server);
+        server.log()
+    };
+    let (file, warning) = (scratch.path().join("db"), "witness is not restored");
+    snapshots::save(
+        &Ctl::ours(&ours(), pair.cluster.address(survivor).to_string()),
+        &file,
+    );
+    restore(&[], warning, &|server, _| {
+        Tool::ours(&ours()).restore(&file, server, &[])
+    });
+    restore(&[], "", &|server, _| etcdutl.restore(&file, server, &[]));
+    restore(&[], warning, &|_, to| {
+        quorate(&format!("backup restore --from={url} --data-dir={to}"))
+    });
+    let from = pair.cluster.data_dir(survivor);
+    let log = restore(FORCE, "", &|server, to| {
+        let v2 = Ctl::ours(&ours(), format!("http://{}", server.address())).api("2");
+        v2.run(&["backup", "--data-dir", text(&from), "--backup-dir", to])
+    });
+    assert!(log.contains("has no witness"), "{log}");
+    assert!(!is_retired(&pair), "a copy must not affect the original");
+}
+
+#[test]
+fn rejoin_keeps_the_witness_and_other_commands_name_the_first_step() {
+    let mut pair = Pair::start(Store::quorate(), &[]);
+    says(&offline(&pair, 0, "leave"), 1, "witness remove");
+    let (survivor, lost) = lose_follower(&mut pair);
+    let dir = pair.cluster.data_dir(lost);
+    let back = quorate(&format!(
+        "migrate back --to=3.7 --data-dir={}",
+        dir.display()
+    ));
+    says(&back, 1, "witness remove");
+
+    pair.cluster.wipe(lost).unwrap();
+    says(&offline(&pair, lost, "rejoin"), 0, "Promoted");
+    pair.cluster.start(lost).unwrap();
+    let third = pair.cluster.add_unstarted();
+    pair.wait_protected();
+    says(&offline(&pair, third, "rejoin"), 1, "witness remove");
+    assert_eq!(ctl(&pair, survivor, "member list").out.lines().count(), 2);
+    pair.wait_protected();
+    pair.cluster.kill(survivor);
+    assert!(pair.has(lost, "alone"));
+}
+
+#[test]
+fn recover_reports_missed_writes_and_fences_the_old_partner() {
+    let mut pair = Pair::start(Store::quorate(), &[]);
+    let (survivor, stale) = lose_follower(&mut pair);
+    pair.cluster.kill(survivor);
+    let dry_run = offline(&pair, survivor, "recover --dry-run");
+    says(&dry_run, 0, "no other member accepted writes alone");
+    assert!(!is_retired(&pair));
+
+    says(&offline(&pair, stale, "recover --yes"), 0, "missed writes");
+    pair.cluster.start(stale).unwrap();
+    pair.cluster.start(survivor).unwrap();
+    assert!(!pair.has(stale, "alone"));
+    status(&pair, survivor, 2, &["witness-retired", "no-leader"]);
+}
+
+#[test]
+#[ignore = "a long form; see scripts/long-tests.sh"]
+fn nothing_replaces_a_cluster_whose_other_member_serves_alone() {
+    let mut pair = Pair::start(Store::quorate(), &[]);
+    let (survivor, stale) = lose_follower(&mut pair);
+    says(&offline(&pair, stale, "recover --yes"), 1, "has a leader");
+
+    // At another peer port, the survivor is visible only through the witness.
+    pair.cluster.kill(survivor);
+    let listed = std::mem::replace(
+        &mut pair.cluster.members[survivor].peer,
+        free_ports::<1>()[0],
+    );
+    pair.cluster.start_again(survivor).unwrap();
+    pair.cluster.members[survivor].peer = listed;
+    says(&offline(&pair, stale, "recover --yes"), 1, "serving alone");
+    pair.cluster.start_with(stale, FORCE);
+    pair.cluster.wait_log(stale, "ignoring --force-new-cluster");
+    pair.put(survivor, "still");
+    assert!(!is_retired(&pair));
+}
+
+#[test]
+#[ignore = "a long form; see scripts/long-tests.sh"]
+fn a_forced_start_retires_the_witness_and_recover_says_when_it_cannot() {
+    let mut pair = Pair::start(Store::quorate(), &[]);
+    let (survivor, stale) = lose_follower(&mut pair);
+    pair.cluster.kill(survivor);
+    pair.cluster.start_with(stale, FORCE);
+    pair.cluster.wait_log(stale, "missed writes");
+    pair.put(stale, "forced");
+    assert!(is_retired(&pair));
+
+    pair.cluster.kill(stale);
+    pair.store.pause();
+    says(&offline(&pair, survivor, "recover --yes"), 0, "NOT retired");
+    pair.cluster.start(survivor).unwrap();
+    assert!(pair.has(survivor, "alone"));
+}
+
+#[test]
+#[ignore = "a long form; see scripts/long-tests.sh"]
+fn an_outage_is_explained_although_no_login_succeeds() {
+    let mut pair = Pair::start(Store::quorate(), &["--bcrypt-cost=4"]);
+    for line in ["user add root:secret", "auth enable"] {
+        says(&ctl(&pair, 0, line), 0, "");
+    }
+    let (leader, follower) = pair.wait_protected();
+    pair.store.pause();
+    pair.cluster.kill(leader);
+    let address = pair.cluster.address(follower);
+    let target = format!("{address} --user root:secret");
+    crate::status::expect(&ours(), &target, 2, &["witness-unreachable", "no-leader"]);
+    let (path, header) = (
+        "/console/api/v3/auth/authenticate",
+        "X-Quorate-Console: 1\r\n",
+    );
+    let login = http_with(address, "POST", path, header, "{}").unwrap();
+    assert!(
+        login.body.contains("witness is unreachable"),
+        "{}",
+        login.body
+    );
+}
+
+#[test]
+#[ignore = "a long form; see scripts/long-tests.sh"]
+fn auto_replaces_an_emptied_member_and_admits_a_third_only_without_the_witness() {
+    let mut pair = Pair::start(Store::quorate(), &["--initial-cluster-state=auto"]);
+    let (survivor, lost) = lose_follower(&mut pair);
+    pair.cluster.wipe(lost).unwrap();
+    pair.cluster.start(lost).unwrap();
+    assert!(pair.has(lost, "alone"));
+    pair.wait_protected();
+
+    let third = pair.cluster.add_unstarted();
+    let members = format!("--initial-cluster={}", pair.cluster.initial_cluster());
+    pair.cluster.start_with(third, &[&members]);
+    pair.cluster.wait_log(third, "witness remove");
+    assert_eq!(
+        admin::member_list(pair.cluster.address(survivor))
+            .unwrap()
+            .len(),
+        2
+    );
+    says(&pair.run(survivor, &["witness", "remove"]), 0, "");
+    assert!(pair.has(third, "alone"));
+}
+
+#[test]
+#[ignore = "a long form; see scripts/long-tests.sh"]
+fn a_member_that_lost_its_log_is_repaired_only_if_it_did_not_write_alone() {
+    let corrupt_log = |pair: &Pair, member| {
+        // A checkpoint could otherwise cover the damage.
+        let store = pair.cluster.data_dir(member).join("member/store");
+        for file in store.read_dir().unwrap() {
+            std::fs::write(file.unwrap().path(), "corrupt").unwrap();
+        }
+        for file in pair
+            .cluster
+            .data_dir(member)
+            .join("member/wal")
+            .read_dir()
+            .unwrap()
+        {
+            let path = file.unwrap().path();
+            let mut bytes = std::fs::read(&path).unwrap();
+            if let Some(at) = bytes.windows(6).rposition(|word| word == b"marked") {
+                bytes[at] ^= 1;
+                std::fs::write(path, bytes).unwrap();
+            }
+        }
+    };
+    let mut pair = Pair::start(Store::quorate(), &[]);
+    ["marked", "a", "b"].iter().for_each(|key| pair.put(0, key));
+    let (_, stale) = lose_follower(&mut pair);
+    corrupt_log(&pair, stale);
+    pair.cluster.start(stale).unwrap();
+    pair.cluster.wait_log(stale, "copied the store");
+    assert!(pair.has(stale, "alone"));
+
+    let (survivor, stale) = lose_follower(&mut pair);
+    ["marked", "c", "d"]
+        .iter()
+        .for_each(|key| pair.put(survivor, key));
+    pair.cluster.kill(survivor);
+    corrupt_log(&pair, survivor);
+    pair.cluster.start(stale).unwrap();
+    pair.cluster.start(survivor).unwrap();
+    pair.cluster.wait_log(survivor, "requesting a copy");
+    status(&pair, stale, 2, &["witness-out-of-sync", "no-leader"]);
+    assert!(!pair.cluster.is_healthy(survivor));
+}
