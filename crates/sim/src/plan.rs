@@ -354,8 +354,12 @@ impl Plan {
             allows_cold_start: dice.chance(500),
         });
         // Most of these worlds spend their CPU time on failovers rather than on data.
-        if dice.chance(850) {
-            self.clients = self.clients.min(3);
+        if dice.chance(920) {
+            self.clients = 2;
+            self.think_us = self.think_us.max(300_000);
+            self.bursts &= dice.chance(300);
+            self.checkpoint_every_us = self.checkpoint_every_us.max(1_000_000);
+            (self.hub_queue, self.hub_us, self.sweep) = (1_024, 200, 1_000);
             self.listeners = self.listeners.min(1);
             self.watchers = 1;
             self.value_bytes = 30;

@@ -24,7 +24,7 @@ impl World {
         if pair.iter().any(|at| self.machines[*at].is_impaired()) {
             return None;
         }
-        if self.dice.witness.chance(200) {
+        if self.dice.witness.chance(100) {
             self.check_request_budget(pair);
         }
         let first = self.dice.witness.below(2) as usize;

@@ -4,7 +4,7 @@ mod liveness;
 mod operator;
 mod store;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use replica::workers::LogJob;
@@ -21,6 +21,8 @@ pub(super) struct Witnesses {
     store: store::Store,
     /// Witnesses whose removal was requested.
     leaving: BTreeSet<u64>,
+    /// Removed witnesses, each with the end of the longest log after its removal.
+    removed: BTreeMap<u64, u64>,
     /// The highest commit index, and the last term in which a leader advanced it.
     committed: (u64, u64),
     /// Consecutive turns in which the operator found the only current copy of the log damaged.

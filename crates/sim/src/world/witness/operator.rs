@@ -20,12 +20,10 @@ impl World {
     /// Does the work that needs no leader.
     pub(in crate::world) fn tend_pair(&mut self) {
         self.start_members();
-        for id in &self.ids_removed {
-            self.witnesses.store.retire(*id);
-        }
         let Some(known) = self.newest_members() else {
             return;
         };
+        self.retire_removed(&known);
         let (broken, usable): (Vec<u64>, Vec<u64>) = voters(&known).into_iter().partition(|id| {
             let machine = &self.machines[*id as usize - 1];
             machine.is_wiped || (machine.is_impaired() && machine.life.is_none())
@@ -52,6 +50,19 @@ impl World {
         if *turns > STRANDED_TURNS_MAX {
             self.links.count("only copy damaged");
             self.is_over = true;
+        }
+    }
+
+    /// Retires a removed witness once all voters have synced a later entry, as the server does.
+    fn retire_removed(&mut self, known: &Membership) {
+        let ends = self.machines.iter().map(|one| one.witness.submitted.0);
+        let end = ends.max().unwrap_or(0);
+        for id in self.witnesses.leaving.intersection(&self.ids_removed) {
+            let end = *self.witnesses.removed.entry(*id).or_insert(end);
+            let knows = |voter: u64| self.machines[voter as usize - 1].witness.durable.0 > end;
+            if voters(known).into_iter().all(knows) {
+                self.witnesses.store.retire(*id);
+            }
         }
     }
 
