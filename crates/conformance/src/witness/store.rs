@@ -48,8 +48,9 @@ impl Store {
         write_users(&dir, "test", "test-secret");
         let weed = Weed::spawn(program, dir.path(), host, &[]);
         wait::until(TIMEOUT, "SeaweedFS serves", || {
-            let created = http(weed.filer(), "PUT", "/buckets/witnesses/other", "text");
-            created.is_ok_and(|reply| reply.status == 201) && http_get(weed.s3(), "/").is_ok()
+            // The filer creates the bucket. The first write through S3 can take many seconds.
+            let put = |at, path| http(at, "PUT", path, "text").is_ok_and(|it| it.status < 300);
+            put(weed.filer(), "/buckets/witnesses/other") && put(weed.s3(), "/witnesses/other")
         });
         let backend = Backend::S3(weed);
         let store = Store { backend, dir };
@@ -95,13 +96,12 @@ impl Store {
         std::fs::rename(partial, self.credentials_file()).expect("a rename");
     }
 
-    /// Adds an S3 access key, or replaces its secret, which takes effect a moment later. SeaweedFS
-    /// cannot change the key that it started with.
+    /// Adds an S3 access key, or gives it a new secret. SeaweedFS cannot change its initial key.
     pub fn set_secret(&self, key: &str, secret: &str) {
         write_users(&self.dir, key, secret);
         self.signal(Signal::HUP);
-        let header = format!("Authorization: AWS {key}:AAAA\r\n");
-        wait::until(TIMEOUT, "SeaweedFS knows the key", || {
+        let header = format!("Authorization: AWS marker-{secret}:AAAA\r\n");
+        wait::until(TIMEOUT, "SeaweedFS reloads its users", || {
             let reply = http_with(self.socket(), "GET", "/witnesses/other", &header, "");
             reply.is_ok_and(|reply| !reply.body.contains("InvalidAccessKeyId"))
         });
@@ -162,8 +162,12 @@ fn change_file(weed: &Weed, method: &str, body: &str) {
 fn write_users(dir: &TempDir, key: &str, secret: &str) {
     let users = serde_json::json!({ "identities": [{
         "name": key,
-        "credentials": [{ "accessKey": key, "secretKey": secret }],
+        "credentials": [
+            { "accessKey": key, "secretKey": secret },
+            // Shows an unsigned request which version of this file is in use.
+            { "accessKey": format!("marker-{secret}"), "secretKey": secret },
+        ],
         "actions": ["Read", "List", "Write"],
-    }] });
+    }, { "name": "anonymous", "actions": ["Write"] }] });
     std::fs::write(dir.path().join("users.json"), users.to_string()).expect("a file");
 }

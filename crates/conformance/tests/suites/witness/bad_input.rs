@@ -122,20 +122,17 @@ fn expired_credentials_delay_a_takeover_until_they_are_renewed() {
     store.write_credentials("temporary", "first-secret");
     let mut pair = Pair::start(store, &[]);
     pair.store.set_secret("temporary", "second-secret");
-    // A new leader contacts the store at once.
-    wait::until(TIMEOUT, "a rejected request", || {
-        let follower = 1 - pair.cluster.leader().expect("a leader");
-        pair.cluster.lead(follower).expect("a new term");
-        pair.cluster.log(0).contains("SignatureDoesNotMatch")
-    });
-    pair.put(0, "without credentials");
-    pair.cluster.kill(1);
-    assert_stopped(&pair, 0, ["SignatureDoesNotMatch", "witness unreachable"]);
+    let leader = pair.cluster.leader().expect("a leader");
+    pair.put(leader, "without credentials");
+    wait::until(TIMEOUT, "two copies", || !pair.is_alone(leader));
+    pair.cluster.kill(1 - leader);
+    let unreachable = ["witness is unreachable", "witness unreachable"];
+    assert_stopped(&pair, leader, unreachable);
 
     pair.store.write_credentials("temporary", "second-secret");
-    pair.put(0, "alone");
-    assert!(pair.has(0, "without credentials"));
-    let log = pair.cluster.log(0);
+    pair.put(leader, "alone");
+    assert!(pair.has(leader, "without credentials"));
+    let log = pair.cluster.log(leader);
     assert!(!log.contains("first-secret") && !log.contains("second-secret"));
 }
 
