@@ -83,6 +83,7 @@ fn report(call: &Invocation<'_>) -> Result<Health, CommandError> {
     let is_watching = call.given.is_on("watch");
     let prober = Prober::new(session.options.clone())?;
     loop {
+        let begun = std::time::Instant::now();
         let probes = prober.probe_all(timeout)?;
         let now = UNIX_EPOCH.elapsed().unwrap_or_default();
         let mut diagnosis = health::diagnose(&probes, now.as_secs() as i64);
@@ -90,7 +91,11 @@ fn report(call: &Invocation<'_>) -> Result<Health, CommandError> {
         for command in findings.flat_map(|finding| &mut finding.commands) {
             *command = for_this_cluster(command, call);
         }
-        let text = render::text(&diagnosis, has_color);
+        let mut text = render::text(&diagnosis, has_color);
+        if begun.elapsed() >= timeout && diagnosis.state.assessment.health == Health::Unavailable {
+            text += "\nSome checks timed out. Before you act, repeat them with a longer \
+                     --command-timeout.\n";
+        }
         match session.format() {
             Format::Json => say!("{}", serde_json::json!(diagnosis)),
             _ if is_watching => {

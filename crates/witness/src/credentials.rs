@@ -10,7 +10,9 @@ use client::{Credentials, Endpoint, Options, TlsOptions};
 
 use crate::location::host_port;
 
-const NAMES: [&str; 6] = [
+const NAMES: [&str; 7] = [
+    // Common in such files, and without effect.
+    "ETCDCTL_API",
     "ETCDCTL_ENDPOINTS",
     "ETCDCTL_USER",
     "ETCDCTL_PASSWORD",
@@ -23,7 +25,7 @@ pub(crate) fn options(hosts: &[String], file: Option<&Path>) -> Result<Options, 
     let Some(file) = file else {
         return Ok(with_scheme("http", hosts));
     };
-    let values = archive::read_variables(file, NAMES)?;
+    let [_, values @ ..] = archive::read_variables(file, NAMES)?;
     from_values(hosts, values).map_err(|why| format!("{}: {why}", file.display()))
 }
 

@@ -9,7 +9,10 @@ use crate::{Finding, Member};
 impl<'a> Rules<'a> {
     /// A lagging member may not know that the witness was added or removed.
     pub(super) fn has_witness(&self) -> bool {
-        let latest = self.voters.iter().max_by_key(|voter| voter.applied());
+        let latest = self
+            .voters
+            .iter()
+            .max_by_key(|voter| (voter.applied(), voter.witness().is_some()));
         latest.is_some_and(|voter| voter.witness().is_some())
     }
 

@@ -30,8 +30,11 @@ pub async fn add(member: &Member, location: &Location) -> Result<String, Error> 
     let _changing = begin(member).await?;
     let url = location.to_string();
     let existing = member.view.load().members().witness().cloned();
-    if existing.as_ref().is_some_and(|witness| witness.url != url) {
-        return Err((&WITNESS_EXISTS).into());
+    if let Some(other) = existing.as_ref().filter(|witness| witness.url != url) {
+        return Err(refused(format!(
+            "{} (it is {})",
+            WITNESS_EXISTS.text, other.url
+        )));
     }
     let [partner] = other_voters(member)
         .try_into()

@@ -87,19 +87,19 @@ impl Peer {
 
     /// Fails if the peer must get no messages, because it would not count the witness as a voter.
     pub(crate) fn check_witness_support(&self) -> Result<(), PeerError> {
-        let (member, view) = (&self.context.member, self.context.member.view.load());
-        let is_learner = view
-            .members()
-            .get(self.id)
-            .is_some_and(|peer| peer.is_learner);
-        match (
-            view.members().witness(),
-            member.witness.is_supported_by(self.id),
-        ) {
-            (Some(_), Some(false)) => Err(PeerError::Content(UNSUPPORTED.text.into())),
-            // A voter was checked when the witness was added, or at its promotion.
-            (Some(_), None) if is_learner => Err(PeerError::Late("the peer has not connected yet")),
-            _ => Ok(()),
+        let member = &self.context.member;
+        reject_unsupported(member, self.id)?;
+        let view = member.view.load();
+        // A voter was checked when the witness was added, or at its promotion.
+        let is_unchecked = view.members().witness().is_some()
+            && view
+                .members()
+                .get(self.id)
+                .is_some_and(|peer| peer.is_learner)
+            && member.witness.is_supported_by(self.id).is_none();
+        match is_unchecked {
+            true => Err(PeerError::Late("the peer has not connected yet")),
+            false => Ok(()),
         }
     }
 
@@ -121,7 +121,9 @@ impl Peer {
 
     /// Whether a connection is open, and its URL is still the one in use.
     pub(crate) fn can_reuse(&self, connection: &Connection) -> bool {
-        connection.http.is_open() && self.urls.borrow().pick().as_ref() == Some(&connection.url)
+        connection.http.is_open()
+            && self.check_witness_support().is_ok()
+            && self.urls.borrow().pick().as_ref() == Some(&connection.url)
     }
 
     /// Connects to the peer, for one request after the other.
@@ -149,6 +151,16 @@ impl Peer {
         self.came[usize::from(kind == Kind::Message)]
             .notified()
             .await;
+    }
+}
+
+/// Fails if the cluster has a witness, and the peer is known not to support it. Connections that
+/// were opened before the peer identified itself need this check too.
+pub(super) fn reject_unsupported(member: &crate::Member, peer: u64) -> Result<(), PeerError> {
+    let is_unsupported = member.witness.is_supported_by(peer) == Some(false);
+    match is_unsupported && member.view.load().members().witness().is_some() {
+        true => Err(PeerError::Content(UNSUPPORTED.text.into())),
+        false => Ok(()),
     }
 }
 

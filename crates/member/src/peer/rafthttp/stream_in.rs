@@ -20,7 +20,7 @@ use transport::url::Url;
 use super::error::{NO_ANSWER, PeerError, precondition};
 use super::headers::{CLUSTER_ID, PreconditionError, RAFT_TO, hex};
 use super::report;
-use super::running::Peer;
+use super::running::{Peer, reject_unsupported};
 use crate::Member;
 use crate::peer::codec::{Decoder, Frame, Kind};
 use crate::programs::OLD_ETCD;
@@ -99,6 +99,7 @@ pub(crate) async fn read_for_ever(peer: Rc<Peer>, kind: Kind) {
 }
 
 async fn dial(peer: &Peer, kind: Kind) -> Result<BodyReader, PeerError> {
+    reject_unsupported(&peer.context.member, peer.id)?;
     let url = peer.urls.borrow().pick().ok_or(PeerError::NoUrl)?;
     let dialed = dial_at(peer, kind, &url).await;
     if dialed.is_err() {
@@ -187,6 +188,9 @@ async fn read(
             Ok(piece) => piece?,
             Err(why) => return Some(why.into()),
         };
+        if let Err(why) = reject_unsupported(&member, peer) {
+            return Some(why);
+        }
         let bytes = piece.len();
         metrics.received_bytes.add(bytes as u64);
         decoder.feed(piece);
