@@ -48,9 +48,9 @@ fn says(answer: &Answer, code: i32, part: &str) {
 }
 
 /// Waits for an exit status of `quorate status`, and exactly these findings.
-fn status(pair: &Pair, member: usize, code: i32, kinds: &[&str]) -> serde_json::Value {
+fn status(pair: &Pair, member: usize, code: i32, kinds: &[&str]) {
     let endpoint = pair.cluster.address(member).to_string();
-    crate::status::expect(&ours(), &endpoint, code, kinds)
+    crate::status::expect(&ours(), &endpoint, code, kinds);
 }
 
 fn ctl(pair: &Pair, member: usize, line: &str) -> Answer {
@@ -86,10 +86,11 @@ fn assert_restored(server: &Server) {
 #[test]
 fn status_explains_each_stage_of_an_outage() {
     let mut pair = Pair::without_witness(Store::quorate(), &[]);
-    let report = status(&pair, 0, 0, &["even-voters"]);
-    assert_eq!(report["findings"][0]["remedy"], "add-member-or-witness");
+    status(&pair, 0, 0, &["even-voters"]);
+    pair.wait_status(0, "docs/witness.md");
     pair.add_witness();
-    assert_eq!(status(&pair, 0, 0, &[])["failuresTolerated"], 1);
+    status(&pair, 0, 0, &[]);
+    pair.wait_status(0, "Tolerates 1 member failure");
     assert_eq!(ctl(&pair, 0, "member list").out.lines().count(), 2);
 
     let (survivor, stale) = lose_follower(&mut pair);
