@@ -15,6 +15,10 @@ use witness::{Error, Explanation, Store};
 use crate::Member;
 use crate::witness_state::save_release;
 
+/// At most this many distinct errors of the store are logged in each [`ERROR_WINDOW`].
+const ERRORS_MAX: usize = 8;
+const ERROR_WINDOW: Duration = Duration::from_secs(300);
+
 #[derive(Default)]
 pub(super) struct WitnessDriver {
     /// Holds at most one request for each witness.
@@ -137,6 +141,7 @@ impl Drop for WitnessDriver {
 
 async fn serve(mut jobs: mpsc::UnboundedReceiver<Job>) {
     let (mut current, mut last) = (None, Duration::ZERO);
+    let mut logged: Vec<(String, Instant)> = Vec::new();
     while let Some(mut job) = jobs.recv().await {
         let (witness, begun) = (&job.call.witness, Instant::now());
         current.take_if(|(id, _)| *id != witness.id);
@@ -149,6 +154,14 @@ async fn serve(mut jobs: mpsc::UnboundedReceiver<Job>) {
             Err(why) => Err(why.clone()),
         };
         last = begun.elapsed();
+        logged.retain(|(_, at)| at.elapsed() < ERROR_WINDOW);
+        if let Err(Error::Unavailable(error)) = &job.outcome
+            && logged.len() < ERRORS_MAX
+            && logged.iter().all(|(known, _)| known != error)
+        {
+            tracing::warn!(error, "a request to the witness failed");
+            logged.push((error.clone(), begun));
+        }
     }
 }
 
