@@ -29,10 +29,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("migrate", &["proto", "storage", "state"]),
     ("backup", &["proto", "storage", "state"]),
     ("archive", &["backup", "contain", "machine", "transport"]),
-    (
-        "witness",
-        &["archive", "client", "contain", "proto", "replica"],
-    ),
+    ("witness", WITNESS),
     ("http2", &[]),
     ("logging", &["go"]),
     (
@@ -139,6 +136,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("model-check", &[]),
 ];
 
+const WITNESS: &[&str] = &["archive", "client", "contain", "proto", "replica"];
 const MEMBER: &[&str] = &[
     "witness",
     "ca",
