@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # The long forms of the suites that .ci/run keeps short, for an idle machine and several hours:
 #
-#   scripts/long-tests.sh [v2] [v3] [lost] [overload] [accounting] [operator] [placement] [witness] [secure] [large] [bench] [soak] [chart] [integrations] [decoders] [simulator] [macos] [arm64] [packages] [release]      (default: all)
+#   scripts/long-tests.sh [v2] [v3] [lost] [overload] [accounting] [operator] [placement] [witness] [secure] [large] [bench] [soak] [chart] [integrations] [decoders] [simulator] [model] [macos] [arm64] [packages] [release]      (default: all)
 #
 # They test the release binary, with new seeds; `packages` builds the packages and runs all suites on their binary.
 # Each failure prints the seed that repeats it.
@@ -20,7 +20,7 @@ suite() {
     cargo test --locked --workspace --test "$1" "$2" -- --nocapture ${3:+"$3"}
 }
 
-[ $# -gt 0 ] || set -- v2 v3 lost overload accounting operator placement witness secure large bench soak chart integrations decoders simulator macos arm64 packages release
+[ $# -gt 0 ] || set -- v2 v3 lost overload accounting operator placement witness secure large bench soak chart integrations decoders simulator model macos arm64 packages release
 for part in "$@"; do
     case $part in
         v2)
@@ -78,6 +78,7 @@ for part in "$@"; do
             QUORATE_SEEDS=2000 cargo test --locked -p sim --lib backups -- --include-ignored
             scripts/planted-defects.sh --search
             ;;
+        model) cargo test --locked -p model-check --features stateright -- --ignored --nocapture --test-threads 1 ;;
         release)
             scripts/install-cross.sh
             (
