@@ -131,7 +131,10 @@ impl Step<'_> {
         self.exclude(Exclusion::RecentHolderDisk, is_holder && is_recent)?;
         let knows_witness = self.node(id).started_with_witness;
         self.exclude(Exclusion::UnreadRecord, is_holder && !knows_witness)?;
-        let names_it = |write: &Request| matches!(write, Request::Write { record, .. } if record.in_sync.contains(&id.raw()));
+        let names_it = |write: &Request| match write {
+            Request::Write { record, .. } => record.in_sync.contains(&id.raw()),
+            Request::Read => false,
+        };
         let is_in_flight = store.late_writes.iter().any(names_it)
             || delayed
                 .iter()
@@ -151,7 +154,10 @@ impl Step<'_> {
         store.record = std::mem::take(&mut store.copies).swap_remove(index);
         (store.is_restored, store.damage) = (true, None);
         let version = version(&store.record);
-        let expects_it = |request: &Request| matches!(request, Request::Write { expected, .. } if *expected == version);
+        let expects_it = |request: &Request| match request {
+            Request::Write { expected, .. } => *expected == version,
+            Request::Read => false,
+        };
         let is_in_flight = store.late_writes.iter().any(expects_it)
             || self.state.nodes.iter().any(|node| match &node.io {
                 Io::Sent(request) => expects_it(request),

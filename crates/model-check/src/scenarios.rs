@@ -44,9 +44,9 @@ fn refute(scenario: Scenario, violation: &'static str) {
 
 /// Two members and a witness, with the given settings, highest term and budget.
 macro_rules! scenario {
-    ({$($setting:ident: $value:expr),*} [terms $terms:literal $(, $item:ident $count:literal)*]) => {
+    ({$($field:ident: $value:expr),*} [terms $terms:literal $(, $item:ident $count:literal)*]) => {
         Scenario {
-            $($setting: $value,)*
+            $($field: $value,)*
             ..Scenario {
                 configurations: &[&[A, B, W]],
                 max_term: $terms,
