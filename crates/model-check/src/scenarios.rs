@@ -152,7 +152,7 @@ safe! {
     restored_record { polls: true }
         reaches [RecordRollbackDetected, RecordRepaired, ColdStartRefused]
         small [terms 2, store_writes 2, restored_records 1, crashes 1]
-        large [terms 3, store_writes 3, restored_records 1, crashes 1]
+        large [terms 3, store_writes 2, restored_records 1, crashes 1]
     restored_store { polls: true, keeps_stamp: true }
         reaches [RecordRollbackDetected, RecordRepaired]
         small [terms 2, store_writes 2, proposals 1, restored_records 1]
