@@ -25,13 +25,7 @@ pub(super) const PEERS_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) async fn hand_over(member: &Arc<Member>) {
     let status = member.raft.get();
     let me = id_to_hex(member.member_id);
-    let view = member.view.load_full();
-    let others = view.members().members.values();
-    let voters: Vec<u64> = others
-        .filter(|other| !other.is_learner && other.id != member.member_id)
-        .map(|other| other.id)
-        .collect();
-    if !status.is_leader || voters.is_empty() {
+    if !status.is_leader || member.other_voters().is_empty() {
         let leader = id_to_hex(status.leader);
         let why = if status.is_leader {
             "skipped leadership transfer for single voting member cluster"

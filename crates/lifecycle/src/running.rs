@@ -85,7 +85,7 @@ impl Admission {
             tokio::time::sleep(member.settings().election_timeout / 2).await;
         }
         self.gate.close();
-        // The gate cannot tell a Unix socket's clients from the member's own DNS server.
+        // The gate cannot distinguish a Unix socket's clients from the member's own DNS server.
         let mut tcp = clients.to_vec();
         tcp.retain(|each| each.listener.port().is_some());
         accept_all(&tcp, transport).await;

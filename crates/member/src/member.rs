@@ -314,6 +314,13 @@ impl Member {
         is_connected_quorate.or_else(|| self.programs.is_quorate(id))
     }
 
+    /// The voting members other than this one. A witness is not a member.
+    pub fn other_voters(&self) -> Vec<state::membership::Member> {
+        let mut voters = self.view.load().members().list();
+        voters.retain(|voter| !voter.is_learner && voter.id != self.member_id);
+        voters
+    }
+
     /// Whether this member is a learner that serves all requests.
     pub fn is_read_replica(&self) -> bool {
         self.raft.is_learner() && self.settings.preferences.read_replica
@@ -531,8 +538,7 @@ impl Member {
             let all = &view.members().members;
             let others = all.keys().filter(|id| **id != self.member_id);
             let connected = 1 + others.filter(|id| is_connected(**id)).count();
-            let is_alone = self.raft.get().witness.is_some_and(|it| it.is_alone);
-            !is_alone && connected < all.len() / 2 + 1
+            !self.raft.leads_alone() && connected < all.len() / 2 + 1
         } else {
             !is_connected(leader)
         };
@@ -770,6 +776,11 @@ impl RaftStatus {
     /// Whether this member is a learner, which has no vote.
     pub fn is_learner(&self) -> bool {
         self.is_learner.load(Ordering::Acquire)
+    }
+
+    /// Whether this member leads with the witness, and commits without the other voter.
+    pub fn leads_alone(&self) -> bool {
+        self.witness.load().as_ref().is_some_and(|it| it.is_alone)
     }
 
     /// Whether there is a leader.

@@ -14,7 +14,11 @@ mod node;
 mod raft;
 mod scenarios;
 mod store;
-#[allow(dead_code, unused_imports)]
+#[allow(
+    dead_code,
+    unused_imports,
+    reason = "the model uses no timers and no `Call`"
+)]
 #[path = "../../replica/src/witness/mod.rs"]
 mod witness;
 

@@ -76,7 +76,7 @@ pub fn may_change(
 }
 
 /// Whether the change promotes a learner.
-pub(crate) fn is_promotion(change: &ConfChange) -> bool {
+pub fn is_promotion(change: &ConfChange) -> bool {
     let context = change.context.as_deref().unwrap_or_default();
     ChangeContext::from_json(context).is_ok_and(|context| context.is_promote)
 }

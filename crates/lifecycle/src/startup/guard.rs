@@ -151,7 +151,7 @@ impl Guard {
         let (client, me) = (&member.peer_client, member.identity());
         // The witness votes only for a member that has every committed entry.
         let elected = async || {
-            while !member.raft.get().witness.is_some_and(|it| it.is_alone) {
+            while !member.raft.leads_alone() {
                 sleep(PAUSE).await;
             }
         };

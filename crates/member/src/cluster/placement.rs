@@ -78,7 +78,7 @@ fn needs_survey(member: &Member, facts: &Facts) -> bool {
 
 /// Returns `None` if this member may not transfer the leadership now.
 async fn survey(member: &Member, before: &Facts) -> Option<Survey> {
-    let (status, voters) = (member.raft.get(), other_voters(member));
+    let (status, voters) = (member.raft.get(), member.other_voters());
     let (silent, mut responsive): (Vec<_>, Vec<_>) = (voters.iter().cloned())
         .partition(|voter| before.followers.get(&voter.id) == Some(&Contact::Silent));
     responsive.retain(|voter| before.peers.contains_key(&voter.id));
@@ -161,7 +161,7 @@ pub fn is_witness_ready(member: &Member) -> bool {
 pub async fn successor(member: &Member) -> Option<u64> {
     let facts = member.placement.facts.borrow().clone();
     let priority = |id| facts.peers.get(&id).map_or(0, |peer| peer.leader_priority);
-    let mut voters = other_voters(member);
+    let mut voters = member.other_voters();
     voters.retain(|voter| member.connected_for(voter.id).is_some());
     let first = priority(voters.first()?.id);
     let mut unfit = Vec::new();
@@ -197,7 +197,7 @@ pub(crate) async fn candidacy(member: &Member, caller: u64, query: Query) -> Can
     let is_settled = |age: Duration| age >= SETTLED_TIMEOUTS * settings.election_timeout;
     let mut voters = match query {
         Query::Local => Vec::new(),
-        Query::WithReach => other_voters(member),
+        Query::WithReach => member.other_voters(),
     };
     voters.retain(|it| it.id != caller && member.connected_for(it.id).is_some_and(is_settled));
     let reached = probe(member, &voters).await;
@@ -222,12 +222,6 @@ pub(crate) async fn candidacy(member: &Member, caller: u64, query: Query) -> Can
 
 fn can_lead(report: &Candidacy, committed: u64) -> bool {
     report.is_healthy && committed.saturating_sub(report.applied) <= APPLY_LAG_MAX
-}
-
-fn other_voters(member: &Member) -> Vec<ClusterMember> {
-    let mut voters = member.view.load().members().list();
-    voters.retain(|voter| !voter.is_learner && voter.id != member.member_id);
-    voters
 }
 
 /// The IDs of the voters that respond within an election timeout, even if they lack the route.

@@ -36,7 +36,8 @@ pub async fn add(member: &Member, location: &Location) -> Result<String, Error> 
             WITNESS_EXISTS.text, other.url
         )));
     }
-    let [partner] = other_voters(member)
+    let [partner] = member
+        .other_voters()
         .try_into()
         .map_err(|_| &WITNESS_NEEDS_TWO)?;
     let done = match existing {
@@ -192,8 +193,8 @@ async fn prepare(
 }
 
 async fn retire(member: &Member, witness: &Witness) -> Result<(), String> {
-    // The commit index becomes durable with the next entry, here one that the state rejects. Until
-    // then, a sole voter that restarts would need the witness's vote.
+    // A second entry, which the state rejects, waits until the removal's commit index is durable.
+    // Until then, a sole voter that restarts would need the witness's vote.
     let repeated = propose(member, witness.removal()).await;
     if repeated != Err(&proto::error::MEMBER_NOT_FOUND) || wait_for_voters(member).await.is_err() {
         return Err("a member has not confirmed the removal".into());
@@ -208,11 +209,12 @@ async fn retire(member: &Member, witness: &Witness) -> Result<(), String> {
 /// Waits until the other voters have applied as much as this one. Fails with one that has not.
 async fn wait_for_voters(member: &Member) -> Result<(), ClusterMember> {
     let (applied, client) = (member.view.load().applied(), &member.peer_client);
-    for other in other_voters(member) {
+    for other in member.other_voters() {
         let current = retry(PEER_TIMEOUT, async || {
             let asked =
                 client.coverage(other.peer_urls(), member.identity(), applied, PEER_TIMEOUT);
-            let is_current = matches!(asked.await, Ok(Coverage::Reached)) && !is_alone(member);
+            let is_current =
+                matches!(asked.await, Ok(Coverage::Reached)) && !member.raft.leads_alone();
             is_current.then_some(()).ok_or(())
         });
         current.await.map_err(|()| other.clone())?;
@@ -251,20 +253,6 @@ async fn retry<T, E>(limit: Duration, attempt: impl AsyncFn() -> Result<T, E>) -
             outcome => return outcome,
         }
     }
-}
-
-fn is_alone(member: &Member) -> bool {
-    member
-        .raft
-        .get()
-        .witness
-        .is_some_and(|status| status.is_alone)
-}
-
-fn other_voters(member: &Member) -> Vec<ClusterMember> {
-    let mut voters = member.view.load().members().list();
-    voters.retain(|one| !one.is_learner && one.id != member.member_id);
-    voters
 }
 
 fn label(member: &ClusterMember) -> String {

@@ -148,7 +148,5 @@ pub struct Status {
     pub is_alone: bool,
     /// Both members are in sync, and this one would continue if the other one failed.
     pub is_ready: bool,
-    /// The only in-sync member, or 0.
-    pub holder: u64,
     pub problem: Option<Problem>,
 }

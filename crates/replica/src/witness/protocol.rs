@@ -237,10 +237,6 @@ impl Protocol {
         Status {
             is_alone: context.role == Role::Leader && self.held_in == Some(context.term),
             is_ready: problem.is_none() && is_settled && self.record().is_some_and(is_shared),
-            holder: match self.record().map(|record| &record.in_sync[..]) {
-                Some([holder]) => *holder,
-                _ => 0,
-            },
             problem,
         }
     }

@@ -4,9 +4,9 @@ use std::time::Instant;
 
 use proto::error::{self, Code, RpcError};
 use proto::raftpb::{ConfChange, ConfChangeType};
-use state::membership::{ChangeContext, WITNESS_FORBIDS_THIRD};
+use state::membership::WITNESS_FORBIDS_THIRD;
 
-use super::{POLL, is_alone};
+use super::POLL;
 use crate::Member;
 
 const VOTER_NEEDED: RpcError = RpcError {
@@ -37,7 +37,7 @@ pub(crate) async fn check(member: &Member, change: &ConfChange) -> Result<(), &'
         .filter(|one| !one.is_learner)
         .count();
     let is_learner = members.get(id).map(|target| target.is_learner);
-    let is_promotion = ChangeContext::from_json(change.context()).is_ok_and(|c| c.is_promote);
+    let is_promotion = replica::members::is_promotion(change);
     match change.r#type() {
         _ if id == witness.id => Err(&error::MEMBER_NOT_FOUND),
         ConfChangeType::ConfChangeRemoveNode if is_learner == Some(false) => {
@@ -59,11 +59,11 @@ pub(crate) async fn check(member: &Member, change: &ConfChange) -> Result<(), &'
     }
 }
 
-/// Waits for a failover that may be under way. The remaining voter must hold the record, or it
+/// Waits for a failover that may be in progress. The remaining voter must hold the record, or it
 /// might never get the witness's vote.
 async fn continues_without(member: &Member, other: u64) -> bool {
     let (begun, election) = (Instant::now(), member.settings().election_timeout);
-    while !is_alone(member) {
+    while !member.raft.leads_alone() {
         let limit = member
             .connected_for(other)
             .map_or(4 * election, |_| election / 2);
