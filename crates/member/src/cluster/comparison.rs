@@ -50,8 +50,9 @@ pub async fn before_serving(member: &Member) {
             sleep(Duration::from_millis(2)).await;
         }
     };
-    let is_alone = member.raft.get().witness.is_some_and(|it| it.is_alone);
-    if !is_alone && matches!(member.verdict(), Verdict::Unknown | Verdict::Disputed) {
+    if !member.raft.leads_alone()
+        && matches!(member.verdict(), Verdict::Unknown | Verdict::Disputed)
+    {
         let _ = timeout(POLL, connected).await;
     }
     let _ = timeout(FIRST_TIMEOUT, member.verify()).await;
@@ -316,7 +317,11 @@ async fn ask(member: &Member, other: &state::membership::Member, mark: u64) -> O
         let peer = id_to_hex(other.id);
         tracing::warn!("remote-peer-id" = peer, error = %why, "failed digest request");
     });
-    digest.ok()
+    // Only Quorate has digests. The peer may not have connected to this member yet, and `blame`
+    // would then stop the whole cluster instead of quarantining it.
+    digest
+        .inspect(|_| member.links.set_is_quorate(other.id, true))
+        .ok()
 }
 
 /// Ends the alarms CORRUPT of members that were removed. The rest was just found equal.

@@ -1,12 +1,15 @@
 //! Data that differs is found without a compaction, also after a rolling migration, and is never
 //! copied to another member.
 
+use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::time::Duration;
+use std::{io, thread};
 
 use conformance::cluster::{Cluster, TIMEOUT, admin, joining};
 use conformance::need;
 use conformance::programs::{self, Program};
+use conformance::server::free_ports;
 use rustix::process::Signal;
 
 use super::{Kind, NO_CHECK_AT_START, SUITE, lead, restored, start_all, two_histories, wait_named};
@@ -42,6 +45,27 @@ fn flip(file: &Path, value: &[u8]) {
     std::fs::write(file, bytes).expect("written");
 }
 
+/// Forwards the connections to `url`, except those that ask for a Raft stream.
+fn relay_without_streams(url: &str, target: SocketAddr) {
+    let listener = TcpListener::bind(url.trim_start_matches("http://")).expect("a free port");
+    let relay = move |client: TcpStream| {
+        let mut start = [0; 16];
+        let length = client.peek(&mut start)?;
+        if start[..length].starts_with(b"GET /raft/stream") {
+            return Ok(0);
+        }
+        let server = TcpStream::connect(target)?;
+        let (mut from, mut to) = (client.try_clone()?, server.try_clone()?);
+        thread::spawn(move || io::copy(&mut from, &mut to).and(to.shutdown(Shutdown::Write)));
+        io::copy(&mut &server, &mut &client)
+    };
+    thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            thread::spawn(move || relay(client));
+        }
+    });
+}
+
 #[test]
 fn a_flipped_bit_in_a_member_of_etcd_is_found_when_the_last_one_has_migrated() {
     let ours = need!(SUITE, programs::quorate());
@@ -68,6 +92,21 @@ fn a_flipped_bit_in_a_member_of_etcd_is_found_when_the_last_one_has_migrated() {
         wait_named(&cluster, &ctl);
         cluster.insist(&ctl, 0, &["put", "a", "c"]);
     }
+}
+
+/// A member that has just started may finish a comparison before its peers have connected to it.
+#[test]
+fn a_peer_that_has_not_connected_yet_is_quarantined_without_stopping_the_cluster() {
+    let (mut cluster, ctl) = need!(SUITE, diverged());
+    for member in [0, 2] {
+        cluster.start_with(member, &BLIND);
+    }
+    cluster.insist(&ctl, 0, &["put", "a", "b"]);
+    let hidden = SocketAddr::from((Ipv4Addr::LOCALHOST, free_ports::<1>()[0]));
+    relay_without_streams(&cluster.members[1].peer_url(), hidden);
+    cluster.start_with(1, &[&format!("--listen-peer-urls=http://{hidden}")]);
+    wait_named(&cluster, &ctl);
+    cluster.insist(&ctl, 0, &["put", "a", "c"]);
 }
 
 #[test]
