@@ -258,7 +258,16 @@ fn a_member_notices_at_its_next_upload_that_its_folder_was_emptied() {
 fn a_member_finds_damage_and_stores_a_new_base() {
     let place = Place::folder();
     let server = place.launch().flags(["--backup-interval", "2s"]).start();
-    until_logged(&server, "latest backup passed");
+    // Only a full backup at the same index replaces a damaged one, and the first one may precede
+    // the entries of the startup.
+    until_logged(&server, "set initial cluster version");
+    wait::until(LIMIT, "a full backup of the last entry", || {
+        let applied = metric(server.socket(), "etcd_server_proposals_applied_total");
+        let uploaded = format!(r#""uploaded a full backup","index":{applied},"#);
+        let log = server.log();
+        let rest = log.split_once(&uploaded).unwrap_or_default().1;
+        rest.contains("latest backup passed")
+    });
     let part = place.files("part").pop().expect("a part");
     fs::write(&part, vec![0; fs::read(&part).expect("a file").len()]).expect("the damage");
     until_logged(&server, "checksum mismatch");
