@@ -53,6 +53,7 @@ templates! {
     Lagging => "{0} is {1} log entries behind.",
     Learner => "{0} is a learner and does not vote.",
     EvenVoters => "{0} voting members tolerate no more failures than {1}.",
+    NoWitness => "With a witness, either of the two members could fail.",
     OnlyOneCopy => "New writes have only one copy: {0} is running alone with the witness.",
     WitnessNotReady => "{0} is not ready to continue alone yet.",
     WitnessUnreachable => "{0} reports the witness unreachable: {1}",
@@ -118,8 +119,8 @@ templates! {
     RemoveWitnessThenPromote => "To make it a third voter, run \"quorate witness remove\", then \
         promote it.",
     AddMember => "Add a member to get an odd number: see docs/clusters.md.",
-    AddMemberOrWitness => "Add a third member (docs/clusters.md). With only two machines, run \
-        \"quorate witness add URL\" so that either may fail: see docs/witness.md.",
+    AddWitness => "If you have no third machine, run \"quorate witness add URL\": see \
+        docs/witness.md.",
     RestoreSecondCopy => "Bring the other member back, or replace it with \"quorate rejoin\". \
         Until it has caught up, losing the disk of {0} loses these writes.",
     AddSecondVoter => "Add a second member as a learner and promote it. To stay with one member, \

@@ -141,7 +141,7 @@ impl<'a> Rules<'a> {
             RestartOrRejoin => Restart,
             StartOrRemove => Start,
             Rejoin | ReplaceAndDisarm | ReclaimSpace | ReclaimMemory => RestoreQuorumFirst,
-            Promote | AddMember | AddMemberOrWitness => return,
+            Promote | AddMember | AddWitness => return,
             _ => remedy,
         };
         self.result.add(Finding {
@@ -386,16 +386,15 @@ impl<'a> Rules<'a> {
         let voters = self.voters.len();
         let is_complete = self.count_voters(|_| true) == self.overview.members.len();
         if voters > 0 && voters.is_multiple_of(2) && is_complete && !self.has_witness() {
-            let quorate = self.count_voters(|report| report.program.starts_with("Quorate"));
-            let remedy = match (voters, quorate) {
-                (2, 2) => AddMemberOrWitness,
-                _ => AddMember,
-            };
             self.add(
-                (Advice, EvenVoters, remedy),
+                (Advice, EvenVoters, AddMember),
                 None,
                 &[&voters, &(voters - 1)],
             );
+            let quorate = self.count_voters(|report| report.program.starts_with("Quorate"));
+            if (voters, quorate) == (2, 2) {
+                self.add((Advice, NoWitness, AddWitness), None, &[]);
+            }
         }
         let settings = || self.reports().filter_map(|report| report.backups.as_ref());
         let mut urls: Vec<_> = settings().flatten().map(|backups| &backups.url).collect();

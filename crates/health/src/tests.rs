@@ -333,7 +333,9 @@ fn a_witness_is_suggested_only_to_two_quorate_members() {
     for (second, expected) in [("Quorate", true), ("etcd 3.6.0", false)] {
         let members = format!(r#"{{"program":"Quorate 1"}},{{"program":"{second}"}}"#);
         let findings = assess(cluster(&members), NOW).assessment.findings;
-        assert_eq!(findings[0].advice.contains("witness add"), expected);
+        assert_eq!(findings[0].remedy, Remedy::AddMember);
+        let suggests = |finding: &Finding| finding.advice.contains("witness add");
+        assert_eq!(findings.iter().any(suggests), expected);
     }
 }
 

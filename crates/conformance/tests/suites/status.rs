@@ -167,7 +167,7 @@ fn suggested_commands_fix_the_membership_and_a_login_needs_no_permissions() {
         shell(ours, &format!("echo secret | {promote}")).code == 0
     });
     let guest = &format!("{first} --user guest:secret");
-    expect(ours, guest, 0, &["even-voters"]);
+    expect(ours, guest, 0, &["even-voters", "no-witness"]);
 
     cluster.kill(learner);
     let report = expect(ours, guest, 2, &["no-leader"]);

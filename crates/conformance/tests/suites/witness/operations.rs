@@ -86,7 +86,7 @@ fn assert_restored(server: &Server) {
 #[test]
 fn status_explains_each_stage_of_an_outage() {
     let mut pair = Pair::without_witness(Store::quorate(), &[]);
-    status(&pair, 0, 0, &["even-voters"]);
+    status(&pair, 0, 0, &["even-voters", "no-witness"]);
     pair.wait_status(0, "docs/witness.md");
     pair.add_witness();
     status(&pair, 0, 0, &[]);
