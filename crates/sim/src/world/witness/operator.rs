@@ -24,9 +24,12 @@ impl World {
             return;
         };
         self.retire_removed(&known);
+        // A survivor that restarted may not know that its partner's removal was committed.
         let (broken, usable): (Vec<u64>, Vec<u64>) = voters(&known).into_iter().partition(|id| {
             let machine = &self.machines[*id as usize - 1];
-            machine.is_wiped || (machine.is_impaired() && machine.life.is_none())
+            machine.is_wiped
+                || machine.is_removed
+                || (machine.is_impaired() && machine.life.is_none())
         });
         // The documented remedy for a survivor that restarts after its partner is gone.
         if let [survivor] = usable[..] {
