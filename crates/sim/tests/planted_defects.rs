@@ -43,7 +43,7 @@ mod hunt {
     use storage::planted::{Defect, choose};
 
     /// Seeds, from 1 on, within which a defect must be noticed.
-    const SEEDS_MAX: u64 = 3_000;
+    const SEEDS_MAX: u64 = 1_000;
     /// Seeds that must find nothing without a defect. This build has overflow checks, unlike a
     /// release build. Each seed that reveals a defect runs without it, too.
     const SEEDS_UNPLANTED: u64 = 100;
