@@ -148,7 +148,7 @@ class Sandbox:
         run("cp", "-al", images()[container["image"].split(":")[0]], root)
         bind(root, root, read_only=False)
         (root / "proc").mkdir(exist_ok=True)
-        for name in ["null", "urandom"]:
+        for name in ["null", "random", "urandom"]:
             bind(Path("/dev", name), root / "dev" / name, read_only=False)
         for name in ["hosts", "resolv.conf"]:
             bind(self.directory / name, root / "etc" / name, read_only=True)
