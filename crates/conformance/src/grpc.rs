@@ -241,13 +241,18 @@ impl Call {
     pub async fn send_raw(&mut self, mut bytes: Bytes) -> Result<(), Failure> {
         while !bytes.is_empty() {
             self.sending.reserve_capacity(bytes.len());
-            match std::future::poll_fn(|cx| self.sending.poll_capacity(cx)).await {
+            let room = std::future::poll_fn(|cx| self.sending.poll_capacity(cx)).await;
+            let sent = match room {
                 Some(Ok(0)) => continue,
-                Some(Ok(room)) => self
-                    .sending
-                    .send_data(bytes.split_to(room.min(bytes.len())), false)?,
-                // The server has answered and closed its side. `next` reads that answer.
-                Some(Err(_)) | None => return Ok(()),
+                Some(Ok(room)) => {
+                    let piece = bytes.split_to(room.min(bytes.len()));
+                    self.sending.send_data(piece, false).is_ok()
+                }
+                Some(Err(_)) | None => false,
+            };
+            // The server has answered and closed its side. `next` reads that answer.
+            if !sent {
+                break;
             }
         }
         Ok(())
