@@ -57,7 +57,14 @@ class Render(unittest.TestCase):
             "backup.restore=true,backup.url=s3://a/b": "set auth.rootPassword",
             "backup.url=file:///tmp/a": "backup.existingClaim",
             "config.data-dir=/tmp": "config.data-dir conflicts",
-            "config.force-new-cluster=true": "force-new-cluster",
+            "backup.url=file:///backup/a,backup.existingClaim=a": "not on a shared volume",
+            "backup.url=file:///tmp/a,extraVolumeMounts[0].mountPath=/t": "not on a shared volume",
+            "config.force-new-cluster=true": "force-new-cluster.*recovery.state",
+            "config.config-file=a": "config-file",
+            "config.wal-dir=/tmp/wal": "data volume",
+            "config.read-replica=true": "voting member",
+            "extraEnv[0].name=ETCD_INITIAL_CLUSTER_STATE": "from extraEnv",
+            "extraEnv[0].name=A,extraEnv[0].value=1": "quote it",
             "rollbackToEtcd.image=etcd": "rollbackToEtcd.version",
         }.items():
             with self.subTest(settings), self.assertRaisesRegex(CommandFailed, message):

@@ -26,10 +26,16 @@
   {{- end }}
 {{- end }}
 {{- with .Values.backup }}
+  {{- $directory := print (default "" .url) "/" }}
+  {{- $isMounted := and .existingClaim (hasPrefix "file:///backups/" $directory) }}
+  {{- range $.Values.extraVolumeMounts }}
+    {{- $prefix := print "file://" (trimSuffix "/" (toString .mountPath)) "/" }}
+    {{- $isMounted = or $isMounted (hasPrefix $prefix $directory) }}
+  {{- end }}
   {{- if and (or .restore .recipients .credentialsSecret) (not (or .url .existingClaim)) }}
     {{- fail "the backup settings need backup.url or backup.existingClaim" }}
-  {{- else if and (hasPrefix "file:" (default "" .url)) (not (or .existingClaim $.Values.extraVolumeMounts)) }}
-    {{- fail "a backup directory needs a shared volume; set backup.existingClaim" }}
+  {{- else if and (hasPrefix "file:" $directory) (not $isMounted) }}
+    {{- fail "backup.url is not on a shared volume; remove it, and set backup.existingClaim" }}
   {{- else if and .restore .recipients (not .identitySecret) }}
     {{- fail "restoring encrypted backups needs backup.identitySecret" }}
   {{- end }}
@@ -39,9 +45,27 @@
   (get $config "auto-compaction-retention" | toString | regexMatch "[hms]$") }}
   {{- fail "compaction by revision needs a number in config.auto-compaction-retention" }}
 {{- end }}
+{{- $forbidden := dict
+  "data-dir" "it would hide the data on the volume"
+  "wal-dir" "the WAL must stay on the data volume"
+  "initial-cluster-state" "the members manage their own membership"
+  "config-file" "it would override all options of the chart"
+  "force-new-cluster" "use recovery.state instead; see docs/helm.md"
+  "read-replica" "every pod is a voting member" }}
+{{- range $option, $reason := $forbidden }}
+  {{- $variable := print "ETCD_" (upper $option | replace "-" "_") }}
+  {{- if get $config $option }}
+    {{- fail (printf "config.%s conflicts with the chart: %s" $option $reason) }}
+  {{- end }}
+  {{- range $.Values.extraEnv }}
+    {{- if eq (toString .name) $variable }}
+      {{- fail (printf "remove %s from extraEnv: %s" $variable $reason) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
 {{- range .Values.extraEnv }}
-  {{- if eq (toString .name) "ETCD_DATA_DIR" }}
-    {{- fail "ETCD_DATA_DIR would hide the data on the volume; remove it from extraEnv" }}
+  {{- if not (has (kindOf .value) (list "string" "invalid")) }}
+    {{- fail (printf "the value of %s in extraEnv was not read as text; quote it" .name) }}
   {{- end }}
 {{- end }}
 {{- if ne (empty .Values.rollbackToEtcd.image) (empty .Values.rollbackToEtcd.version) }}
