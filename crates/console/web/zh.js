@@ -392,6 +392,7 @@ export const findings = {
   'start-partner': '请启动或重新连接另一个成员，它可能仍在提供服务。仅当它已永久丢失时，才在 {0} 上运行 "quorate recover"，该命令会显示丢失的内容。',
   'allow-cold-start': '请启动另一个成员。若此磁盘和见证记录都未曾从副本恢复，也可以用 --witness-cold-start 重启 {0}。最后的手段是 "quorate recover"。',
   'restore-latest-disk': '请停止 {0} 并放回其最新的数据目录。若已丢失，请停止两个成员，并在试运行显示日志较长的成员上运行 "quorate recover"。',
+  'check-for-recovery': '若曾在任一成员上运行 "quorate recover"，则这是已被取代的集群：请停止其成员，并在其上运行 "quorate rejoin --set-aside"。否则请移除见证者后重新添加。',
   'rejoin-recovered': '若另一个成员已执行恢复，请停止 {0} 并在其上运行 "quorate rejoin --set-aside"。否则请启动另一个成员。',
   'rejoin': '请在它的主机上运行以下命令来替换其数据。',
   'resolve-dispute': '请启动所有成员，以便由多数成员裁定，参见 docs/corruption.md。',

@@ -140,6 +140,9 @@ templates! {
         both members, and run \"quorate recover\" on the one whose dry run shows the longer log.",
     RejoinRecovered => "If the other member was recovered, stop {0} and run \"quorate rejoin \
         --set-aside\" there. Otherwise start the other member.",
+    CheckForRecovery => "If \"quorate recover\" has run on any member, this is the replaced \
+        cluster: stop its members, and run \"quorate rejoin --set-aside\" on them. Otherwise remove \
+        the witness and add it again.",
     Rejoin => "Replace its data by running these commands on its host.",
     ResolveDispute => "Start all members so that a majority can decide: see docs/corruption.md.",
     ReplaceAndDisarm => "Compare the hashes and replace the member that differs \

@@ -208,8 +208,10 @@ impl<'a> Rules<'a> {
         } else if reachable >= required || self.can_witness_vote() {
             self.add((Critical, NoLeader, CheckPeerNetwork), None, &[]);
         } else {
-            let intact = (self.voters.iter()).filter(|voter| voter.reports(|r| !r.is_quarantined));
-            let (remedy, survivor) = match intact.max_by_key(|voter| voter.applied()) {
+            // A read replica may have writes that the surviving voters missed.
+            let members = self.overview.members.iter();
+            let intact = members.filter(|member| member.reports(|r| !r.is_quarantined));
+            let (remedy, survivor) = match intact.max_by_key(|it| (it.applied(), !it.is_learner)) {
                 Some(survivor) => (Recover, survivor.label()),
                 None => (RestoreBackup, String::new()),
             };

@@ -146,7 +146,7 @@ fn alarms_stop_writes_unless_they_quarantine_one_member() {
 fn without_a_quorum_no_remedy_needs_one() {
     let mut overview = cluster(
         r#"{"isMemoryShort":true}, {"applied":9001}, null, null, {"report":null,"clientURLs":[]},
-        {"applied":9002,"isOutOfService":true}, {"applied":9003,"isLearner":true}"#,
+        {"applied":9002,"isOutOfService":true}, {"applied":9001,"isLearner":true}"#,
     );
     overview.alarms = vec![alarm("NOSPACE", false), alarm("CORRUPT", false)];
     let findings = assess(overview, NOW).assessment.findings;
@@ -326,6 +326,23 @@ fn the_witness_counts_toward_the_quorum_and_the_tolerance() {
             .replace('>', r#""}"#);
         assert_eq!(summary(&assess(cluster(&json), NOW)), expected, "{members}");
     }
+}
+
+#[test]
+fn a_recovery_starts_from_a_learner_only_if_it_has_newer_data() {
+    for (applied, source) in [(9000, "m2"), (9001, "m3")] {
+        let members = format!(r#"null,{{"leader":"0"}},{{"isLearner":true,"applied":{applied}}}"#);
+        let findings = assess(cluster(&members), NOW).assessment.findings;
+        assert_eq!(findings[0].remedy, Remedy::Recover);
+        assert_eq!(findings[0].values[3], source);
+    }
+}
+
+#[test]
+fn a_retired_witness_under_a_leader_warns_of_a_replaced_cluster() {
+    let members = r#"{"witness":{"problem":"retired"}},{"witness":{"problem":"retired"}}"#;
+    let findings = assess(cluster(members), NOW).assessment.findings;
+    assert_eq!(findings[0].remedy, Remedy::CheckForRecovery);
 }
 
 #[test]

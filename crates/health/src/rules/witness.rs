@@ -74,9 +74,11 @@ pub(crate) fn problem(member: &Member, has_quorum: bool) -> Option<Finding> {
         "cold-start" if !has_quorum => (WitnessColdStart, AllowColdStart),
         _ => return None,
     };
-    let remedy = match has_quorum && kind != WitnessUnreachable {
-        true => ReplaceWitness,
-        false => remedy,
+    let remedy = match kind {
+        WitnessUnreachable => remedy,
+        _ if !has_quorum => remedy,
+        WitnessRetired => CheckForRecovery,
+        _ => ReplaceWitness,
     };
     let error = witness.error.as_deref().unwrap_or("see the member's log");
     let rule = (critical_if(!has_quorum), kind, remedy);
