@@ -92,6 +92,13 @@ impl Preflight<'_> {
         if let Some(settings) = &checked.backups {
             self.backup_directory(settings.archive.location());
         }
+        if let Some(file) = &config.witness.credentials_file
+            && let Err(why) = std::fs::File::open(file)
+        {
+            let file = file.display();
+            let text = format!("a witness will be unreachable because {file} is unreadable: {why}");
+            self.report.warn(text);
+        }
     }
 
     fn backup_directory(&mut self, location: &Location) {

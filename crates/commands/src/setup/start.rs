@@ -151,7 +151,11 @@ fn summary(site: &Site, config: &Config, listing: &Listing, token: Option<String
         .count();
     let tolerance = match voters {
         ..=1 => "1 voter and tolerates no failure. Add two more members to tolerate one".to_owned(),
-        2 => "2 voters and tolerates no failure. Add a third member to tolerate one".to_owned(),
+        2 => {
+            "2 voters and tolerates no failure unless it has a witness. Add a third member, or see \
+              `quorate help witness`"
+                .to_owned()
+        }
         3 | 4 => format!("{voters} voters and tolerates 1 failure"),
         _ => format!(
             "{voters} voters and tolerates {} failures",

@@ -36,10 +36,12 @@ pub async fn add(member: &Member, location: &Location) -> Result<String, Error> 
             WITNESS_EXISTS.text, other.url
         )));
     }
-    let [partner] = member
-        .other_voters()
-        .try_into()
-        .map_err(|_| &WITNESS_NEEDS_TWO)?;
+    let [partner] = member.other_voters().try_into().map_err(|others: Vec<_>| {
+        let (text, voters) = (WITNESS_NEEDS_TWO.text, others.len() + 1);
+        refused(format!(
+            "{text}, but the cluster has {voters}; learners count only once they are promoted"
+        ))
+    })?;
     let done = match existing {
         Some(_) => format!("The cluster already has the witness {url}"),
         None => {

@@ -24,7 +24,10 @@ impl Store {
         let cause = match decode(found) {
             Err(Error::Missing) => return Ok(None),
             Ok(stored) if stored.record.is_retired => return Ok(Some(stored.version)),
-            Ok(stored) if stored.record.term == 0 => "the record of an unfinished `witness add`",
+            Ok(stored) if stored.record.term == 0 => {
+                "the record of an unfinished `witness add` (if that is still running, wait and \
+                 repeat this command)"
+            }
             Ok(_) => "the record of another cluster, or of an earlier witness",
             Err(_) => "other data, or a corrupt record",
         };
