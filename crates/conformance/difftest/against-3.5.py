@@ -23,6 +23,7 @@ And against 3.5.1 (its name comes first), for bugs that 3.5.30 has not, these wa
 Against all releases, for differences that docs/compat.md explains:
 
 - Quorate refuses URLs with a query. They get none.
+- etcd hashes a revision differently if each of its live keys was also deleted in it. A branch that can do so also puts a new key.
 - It ends watches without a user when authentication is enabled, and watches whose user has lost the permission. All watches are
   closed before such a change.
 - With authentication, a client without a user is refused before its request is read. A transaction that names no key, which etcd lets pass, gets a
@@ -41,6 +42,7 @@ id is free again once its watch is cancelled, and the new watch begins wherever 
     python against-3.5.py REFERENCE [what difftest.py takes]
 """
 import sys
+from collections.abc import Iterator
 
 REFERENCE = sys.argv.pop(1)
 IS_3_5_1 = REFERENCE == "etcd-3.5.1"
@@ -88,6 +90,14 @@ def has_other_wire_type(data, message):
     return found
 
 
+def flatten(branch: list) -> Iterator[dict]:
+    """The requests of a branch, and those of its nested transactions."""
+    for request in branch:
+        yield request
+        nested = request.get("request_txn", {})
+        yield from flatten(nested.get("success", []) + nested.get("failure", []))
+
+
 # Changes after which a user may have fewer permissions.
 ENDS_WATCHES = ("user_delete", "user_revoke", "user_passwd", "role_delete", "role_grant", "role_revoke", "auth_disable")
 
@@ -97,6 +107,7 @@ class Gen(gen.Gen):
         super().__init__(*args)
         self.compactions = {0}  # every episode begins with one
         self.watched = set()  # streams
+        self.new_keys = 0
 
     def next(self):
         ops, new = [], super().next()
@@ -132,6 +143,8 @@ class Gen(gen.Gen):
                 op["m"]["peerURLs"] = [url.partition("?")[0] for url in op["m"]["peerURLs"]]
             ops.append(op)
         for op in ops:
+            if op["op"] == "txn":
+                self.keep_a_key(op["m"])
             if op["op"] == "txn" and is_full:
                 for branch in ("success", "failure"):
                     if branch in op["m"]:
@@ -149,6 +162,15 @@ class Gen(gen.Gen):
                 if "prevExist" in parameters and not parameters.get("value"):
                     op.setdefault("form" if "form" in op else "query", {})["value"] = "1"
         return ops
+
+    def keep_a_key(self, txn: dict) -> None:
+        """Only a deletion without an upper bound may overlap a put of its transaction."""
+        for branch in (txn.get("success", []), txn.get("failure", [])):
+            requests = list(flatten(branch))
+            is_open = any(r.get("request_delete_range", {}).get("range_end") == "\0" for r in requests)
+            if is_open and any("request_put" in r for r in requests):
+                self.new_keys += 1
+                branch.append({"request_put": {"key": f"new/{self.new_keys}", "value": "v"}})
 
     def feedback(self, op, res):
         # A failed login is no success of the operation.
