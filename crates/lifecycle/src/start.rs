@@ -104,7 +104,7 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
     let tls = sockets.secure(&config, files).map_err(StartError::Config)?;
     let disk = disk(&config);
     let dialer = dial::to_members(&config, tls.members.clone());
-    let peer_client = PeerClient::new(dialer.clone());
+    let peer_client = PeerClient::new(dialer.clone()).advertising(&config.urls.advertise_peer);
     let memory = Arc::new(Memory::new(config.memory_limit));
     let roster = checked.roster.map(Arc::new);
     let Opened {

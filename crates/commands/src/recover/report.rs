@@ -228,7 +228,10 @@ pub(super) fn steps_in_a_pod(state: Option<String>) {
 pub(super) fn next_steps(place: &Place, former: &[Member], uses_dir: bool) {
     let config = &place.config;
     if config.bootstrap.auto.is_enabled {
-        say!("\nEmpty members join by themselves. Restart the others with empty data directories.");
+        say!(
+            "\nEmpty members join by themselves, if their --initial-cluster or StatefulSet includes \
+             this one. Restart the others with empty data directories."
+        );
         return;
     }
     let own_urls = texts(&config.urls.advertise_peer);

@@ -74,16 +74,26 @@ fn an_unknown_member_joins_despite_crashes_and_stays_out_once_removed() {
 }
 
 #[test]
-fn a_running_member_that_is_not_listed_prevents_a_bootstrap() {
+fn a_running_member_that_is_not_listed_prevents_a_bootstrap_and_is_joined() {
     let mut hosts = Hosts::new(need!(SUITE, programs::quorate()), 0..2);
     hosts.start(0..3);
     hosts.verify(3);
     hosts.wipe(0..2);
     hosts.start(1..2);
-    hosts.await_reason(1, "contacted by an existing cluster");
+    hosts.await_reason(1, "has no quorum");
     hosts.kill(2..3);
     hosts.start(0..1);
     hosts.await_reason(0, "contacted by an existing cluster");
+    hosts.kill(0..2);
+    hosts.start(0..2);
+    hosts.await_reason(0, "contacted by an existing cluster");
+
+    hosts.start(2..3);
+    (0..2).for_each(|host| hosts.await_reason(host, "has no quorum"));
+    hosts.kill(2..3);
+    tool(hosts.launch(2, &["recover", "--yes"])).expect("a recovery");
+    hosts.start(2..3);
+    hosts.verify(3);
 }
 
 #[test]

@@ -20,6 +20,7 @@ use transport::dial::Dialer;
 use transport::http_client::{self, Client, Connection, Incoming, Limits};
 use transport::url::Url;
 
+use super::rafthttp::{PEER_URLS, urls_value};
 pub use super::repair::protocol::CLUSTER_ID;
 use super::repair::protocol::{CONFIRMED_ONLY, Records, SERVER_FROM, Wanted};
 use position::LogReport;
@@ -98,6 +99,7 @@ pub(crate) fn starting(cluster_id: u64) -> String {
 pub struct PeerClient {
     http: Client,
     proofs: Proofs,
+    own_urls: Option<HeaderValue>,
 }
 
 impl PeerClient {
@@ -105,16 +107,27 @@ impl PeerClient {
         PeerClient {
             http: Client::new(dialer),
             proofs: Proofs::default(),
+            own_urls: None,
         }
+    }
+
+    /// Adds this member's peer URLs to its requests, so that an empty member can find its cluster.
+    #[must_use]
+    pub fn advertising(mut self, urls: &[Url]) -> Self {
+        self.own_urls = urls_value(urls);
+        self
     }
 
     /// Names `me` as the sender of a request that only members may make. Keep the proof until the
     /// response has begun.
     fn as_member(&self, me: Identity, head: request::Builder) -> (Request<Bytes>, Proof) {
         let proof = self.proofs.issue(me.member_id);
-        let head = (head.header(CLUSTER_ID, id_to_hex(me.cluster_id)))
+        let mut head = (head.header(CLUSTER_ID, id_to_hex(me.cluster_id)))
             .header(SERVER_FROM, id_to_hex(me.member_id))
             .header(PROOF, &proof.number);
+        if let Some(urls) = &self.own_urls {
+            head = head.header(PEER_URLS, urls);
+        }
         (build(head, ""), proof)
     }
 

@@ -144,7 +144,7 @@ impl World {
                 .map(|pod| vec![pod.to_string()])
                 .collect(),
             is_pristine: pod.volume.is_none() && !pod.has_aside && !is_applying,
-            is_read_replica: false,
+            ..Applicant::default()
         }
     }
 

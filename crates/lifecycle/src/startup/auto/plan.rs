@@ -63,6 +63,8 @@ pub(super) enum Wait {
     Silent(String, String),
     #[error("{0} has a different --initial-cluster or replica count; make them equal")]
     Disagreement(String),
+    #[error("{0} has a --backup-url, which may hold a cluster's data; set it on all members")]
+    UncheckedBackups(String),
     #[error("all initial members are empty; {0} creates the cluster")]
     FirstFounder(String),
 }
@@ -115,6 +117,9 @@ fn empty_founders(me: &Applicant, probes: &Probes) -> Result<Vec<u64>, Wait> {
                     return match (other.is_pristine, other.founders == me.founders) {
                         (false, _) => Err(Wait::EarlierCluster(name)),
                         (_, false) => Err(Wait::Disagreement(name)),
+                        _ if other.has_repository && !me.has_repository => {
+                            Err(Wait::UncheckedBackups(name))
+                        }
                         _ => Ok(other.id),
                     };
                 }
@@ -154,7 +159,7 @@ mod tests {
             peer_urls: vec![url.to_owned()],
             founders: vec![vec!["a".to_owned()], vec!["b".to_owned()]],
             is_pristine: true,
-            is_read_replica: false,
+            ..Applicant::default()
         }
     }
 
@@ -175,6 +180,19 @@ mod tests {
         assert_ne!(plan(&first, None), Plan::Create);
         assert_ne!(plan(&restarted, Some(&first)), Plan::Create);
         assert_ne!(plan(&misrouted, Some(&misrouted)), Plan::Create);
+    }
+
+    #[test]
+    fn a_founder_without_the_backup_repository_of_another_does_not_bootstrap() {
+        let other = Applicant {
+            has_repository: true,
+            ..founder("b", 2)
+        };
+        let probes = Probes::from([("b".to_owned(), Probe::Applicant(other))]);
+        assert_eq!(
+            plan(&probes, Some(&probes)),
+            Plan::Wait(Wait::UncheckedBackups("b".to_owned()))
+        );
     }
 
     #[test]

@@ -117,6 +117,9 @@ pub(super) fn restore(
         let _ = dir.abandon();
         match failure {
             Failure::Broken(problem) | Failure::Wrong(problem) => problem.text(&show_time),
+            Failure::Locked if starter.config.bootstrap.auto.identity_file.is_some() => {
+                "they are encrypted, and no key in --auto-restore-identity-file matches".into()
+            }
             Failure::Locked => {
                 "they are encrypted; put their secret key in --auto-restore-identity-file".into()
             }

@@ -64,6 +64,7 @@ impl<'a> Rounds<'a> {
             id: draw().max(1),
             peer_urls: auto.roster.own_urls.clone(),
             is_read_replica: starter.config.raft.read_replica,
+            has_repository: auto.repository.is_some(),
             ..Applicant::default()
         };
         Rounds {
@@ -173,20 +174,34 @@ impl<'a> Rounds<'a> {
         self.me.founders = roster.declared().unwrap_or_default().to_vec();
         let has_old_data =
             self.stored.is_some() || aside::count(config) > 0 || Fence::read(config).is_some();
-        let mut state = self.waiting.state();
-        // A founder that has called must confirm by itself that it is empty now.
-        let is_founder = |url| self.me.founders.iter().any(|urls| urls.contains(url));
-        self.me.is_pristine = !has_old_data && state.callers.iter().all(is_founder);
-        state.applicant = Some(self.me.clone());
+        let caller = self.undeclared_callers().pop_first();
+        // That member stops calling when it is recovered, and a restart must not forget it.
+        if let Some(url) = &caller
+            && !has_old_data
+            && !self.me.founders.is_empty()
+        {
+            let finding = format!("it was contacted by a member at {url}");
+            Fence::write(config, self.me.id, &finding);
+        }
+        self.me.is_pristine = !has_old_data && caller.is_none();
+        self.waiting.state().applicant = Some(self.me.clone());
         Ok(api_error)
     }
 
-    /// Probes the declared members, and then the further members that they list.
+    /// Omits founders, because one that has called must confirm by itself that it is empty now.
+    fn undeclared_callers(&self) -> BTreeSet<String> {
+        let mut callers = self.waiting.state().callers.clone();
+        callers.retain(|url| !self.me.founders.iter().any(|urls| urls.contains(url)));
+        callers
+    }
+
+    /// Probes the declared members, and then the further members that they list. If none of them
+    /// runs, an empty member also probes those that have called it.
     fn probe(&self) -> Result<Probes, StartError> {
         let own_id = self.stored.map_or(0, |stored| stored.member_id);
         let mut urls = BTreeSet::from_iter(self.auto.roster.seeds());
         let mut probes = Probes::new();
-        for _ in 0..2 {
+        for _ in 0..3 {
             urls.retain(|url| !probes.contains_key(url) && !self.me.peer_urls.contains(url));
             let probe = |url| self.starter.peer_client.probe(url, own_id);
             let requests = urls.iter().take(URLS_MAX).map(String::as_str).map(probe);
@@ -194,6 +209,9 @@ impl<'a> Rounds<'a> {
             probes.extend(urls.into_iter().zip(responses));
             let listed = plan::clusters(&probes).flat_map(|(_, cluster)| &cluster.members);
             urls = listed.flat_map(Member::peer_urls).cloned().collect();
+            if self.stored.is_none() && plan::clusters(&probes).next().is_none() {
+                urls = self.undeclared_callers();
+            }
         }
         Ok(probes)
     }

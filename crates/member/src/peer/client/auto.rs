@@ -33,6 +33,9 @@ pub struct Applicant {
     /// Whether it will stay a learner.
     #[serde(default)]
     pub is_read_replica: bool,
+    /// Whether it has a backup repository.
+    #[serde(default)]
+    pub has_repository: bool,
 }
 
 /// The process at a peer URL.

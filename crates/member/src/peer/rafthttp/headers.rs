@@ -66,13 +66,11 @@ pub(crate) struct Own {
 
 impl Own {
     pub(crate) fn new(cluster_id: u64, member_id: u64, urls: &[Url]) -> Own {
-        let urls: Vec<String> = urls.iter().map(Url::to_string).collect();
         Own {
             member_id,
             cluster_id,
-            // A header can't carry every byte. Without this one, members
-            // learn the URLs from the log.
-            urls: HeaderValue::from_str(&urls.join(",")).ok(),
+            // Without this header, members learn the URLs from the log.
+            urls: urls_value(urls),
         }
     }
 
@@ -159,6 +157,12 @@ pub(crate) fn is_quorate(headers: &HeaderMap) -> bool {
 /// A version as a header value.
 pub(crate) fn version_value(version: Version) -> HeaderValue {
     HeaderValue::from_str(&version.to_string()).expect("digits and dots")
+}
+
+/// Peer URLs as a header value; `None` if they contain a byte that a header cannot carry.
+pub(crate) fn urls_value(urls: &[Url]) -> Option<HeaderValue> {
+    let urls: Vec<String> = urls.iter().map(Url::to_string).collect();
+    HeaderValue::from_str(&urls.join(",")).ok()
 }
 
 /// An id as a header value.

@@ -30,7 +30,7 @@ pub struct WaitingState {
     pub cluster_id: u64,
     /// `None` before the first wait, so that a startup probe still covers opening the data.
     pub reason: Option<String>,
-    /// A peer URL of each member that has sent a raft request here.
+    /// A peer URL of each member that has sent a request here.
     pub callers: BTreeSet<String>,
 }
 
