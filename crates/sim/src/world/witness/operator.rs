@@ -63,7 +63,8 @@ impl World {
         for id in self.witnesses.leaving.intersection(&self.ids_removed) {
             let end = *self.witnesses.removed.entry(*id).or_insert(end);
             let knows = |voter: u64| self.machines[voter as usize - 1].witness.durable.0 > end;
-            if voters(known).into_iter().all(knows) {
+            // The only running member may be a new one, which knows no voters.
+            if known.removed.contains(id) && voters(known).into_iter().all(knows) {
                 self.witnesses.store.retire(*id);
             }
         }
