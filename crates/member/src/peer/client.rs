@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderValue, Request, Response, StatusCode, header, request};
+use http::{HeaderName, HeaderValue, Request, Response, StatusCode, header, request};
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
@@ -20,7 +20,6 @@ use transport::dial::Dialer;
 use transport::http_client::{self, Client, Connection, Incoming, Limits};
 use transport::url::Url;
 
-use super::rafthttp::{PEER_URLS, urls_value};
 pub use super::repair::protocol::CLUSTER_ID;
 use super::repair::protocol::{CONFIRMED_ONLY, Records, SERVER_FROM, Wanted};
 use position::LogReport;
@@ -92,6 +91,15 @@ pub(crate) const UNKNOWN_SENDER: &str = "the sender is no other member of this c
 /// The response of a member that is starting, with status 503.
 pub(crate) fn starting(cluster_id: u64) -> String {
     format!("a member of cluster {} is starting", id_to_hex(cluster_id))
+}
+
+/// Header with the peer URLs of the sender.
+pub(crate) const PEER_URLS: HeaderName = HeaderName::from_static("x-peerurls");
+
+/// Peer URLs as a header value; `None` if they contain a byte that a header cannot carry.
+pub(crate) fn urls_value(urls: &[Url]) -> Option<HeaderValue> {
+    let urls: Vec<String> = urls.iter().map(Url::to_string).collect();
+    HeaderValue::from_str(&urls.join(",")).ok()
 }
 
 /// Sends requests to other members. Cheap to clone; all clones share the idle connections.

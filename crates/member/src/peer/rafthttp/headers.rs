@@ -9,7 +9,8 @@ use state::membership::{id_from_hex, id_to_hex};
 use state::version::Version;
 
 use super::rows;
-pub(crate) use crate::peer::client::CLUSTER_ID;
+use crate::peer::client::urls_value;
+pub(crate) use crate::peer::client::{CLUSTER_ID, PEER_URLS};
 use crate::programs::Program;
 use transport::url::Url;
 
@@ -17,7 +18,6 @@ pub(crate) use crate::peer::repair::protocol::SERVER_FROM;
 pub(crate) const SERVER_VERSION: HeaderName = HeaderName::from_static("x-server-version");
 pub(crate) const MIN_CLUSTER_VERSION: HeaderName = HeaderName::from_static("x-min-cluster-version");
 pub(crate) const RAFT_TO: HeaderName = HeaderName::from_static("x-raft-to");
-pub(crate) const PEER_URLS: HeaderName = HeaderName::from_static("x-peerurls");
 /// Snapshot format that the sender accepts besides etcd's backend file. Members of etcd ignore it.
 pub(crate) const SNAPSHOT_FORMS: HeaderName = HeaderName::from_static("x-quorate-snapshots");
 /// Kinds of log entries that the sender applies besides etcd's, separated by commas.
@@ -157,12 +157,6 @@ pub(crate) fn is_quorate(headers: &HeaderMap) -> bool {
 /// A version as a header value.
 pub(crate) fn version_value(version: Version) -> HeaderValue {
     HeaderValue::from_str(&version.to_string()).expect("digits and dots")
-}
-
-/// Peer URLs as a header value; `None` if they contain a byte that a header cannot carry.
-pub(crate) fn urls_value(urls: &[Url]) -> Option<HeaderValue> {
-    let urls: Vec<String> = urls.iter().map(Url::to_string).collect();
-    HeaderValue::from_str(&urls.join(",")).ok()
 }
 
 /// An id as a header value.

@@ -47,7 +47,7 @@ pub(crate) use body::Body;
 pub(crate) use connection::Timeouts;
 pub(crate) use handlers::Handlers;
 use headers::Own;
-pub(super) use headers::{PEER_URLS, sender, urls_value};
+pub(super) use headers::sender;
 use running::{Context, Running};
 pub(super) use snapshot_out::rows_of;
 
