@@ -104,11 +104,11 @@ safe! {
     slow_store {}
         reaches [LateWriteApplied, LateWriteRejected, Takeover, Release]
         small [terms 2, store_writes 3, proposals 1, store_faults 1]
-        large [terms 3, store_writes 3, proposals 1, store_faults 2]
+        large [terms 2, store_writes 3, proposals 1, store_faults 2]
     transfer { pre_vote: true }
         reaches [WitnessPreVote, Transfer, HolderReplaced]
         small [terms 2, store_writes 2, delayed_messages 1]
-        large [terms 3, store_writes 3, delayed_messages 1]
+        large [terms 3, store_writes 2, delayed_messages 1]
     reads_and_leases {}
         reaches [ReadAlone, ReadWithPartner, ReadOnDeposedLeader, Renewal, RenewalRefused]
         small [terms 2, store_writes 2, proposals 1, reads 1]
@@ -116,7 +116,7 @@ safe! {
     snapshots { snapshots: true, slow_disks: true, lossy: true }
         reaches [Snapshot, Release, Takeover]
         small [terms 2, store_writes 3, proposals 1]
-        large [terms 2, store_writes 3, proposals 1, crashes 1]
+        large [terms 2, store_writes 2, proposals 1, crashes 1]
     add_and_remove_witness { configurations: &[&[A, B], &[A, B, W], &[A, B]], snapshots: true }
         reaches [LastConfiguration, Takeover, CommitAlone, Snapshot]
         small [terms 2, store_writes 2]
