@@ -89,7 +89,7 @@ events! {
         ReadAlone, ReadWithPartner, ReadOnDeposedLeader, Renewal, RenewalRefused, Snapshot,
         LastConfiguration, RemovedMemberCampaigns, NewMemberTakesOver, HolderResumes,
         ColdTakeover, ColdStartRefused, DiskRollbackDetected, RecordRollbackDetected,
-        RecordRepaired, MissingRecord, ForeignRecord;
+        RecordRepaired, MissingRecord, ForeignRecord, VoteAfterHolderRemoved;
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Hash)]

@@ -133,6 +133,10 @@ safe! {
         reaches [Takeover, CommitAlone]
         small [terms 2, store_writes 2]
         large [terms 3, store_writes 2]
+    remove_holder { configurations: &[&[A, B, W], &[B, W]] }
+        reaches [VoteAfterHolderRemoved]
+        small [terms 3, store_writes 2]
+        large [terms 3, store_writes 2, store_faults 1]
     disk_older_than_witness { configurations: &[&[A, B], &[A, B, W]] }
         reaches [DiskRollbackDetected, Takeover]
         small [terms 2, store_writes 2, restored_disks 1]

@@ -183,6 +183,11 @@ impl Step<'_> {
                 Event::RecordRepaired,
                 problem == Some(Problem::RecordRolledBack),
             );
+            let is_named = self.state.store.record.in_sync.contains(&id.raw());
+            self.note(
+                Event::VoteAfterHolderRemoved,
+                context.role == Role::Candidate && context.partner.is_none() && !is_named,
+            );
             let may_restart = self.state.budget.crashes + self.state.budget.restored_disks > 0;
             let disk = &mut self.node_mut(id).disk;
             disk.last_release = write

@@ -305,7 +305,11 @@ impl Protocol {
     }
 
     fn check_candidate(&self, context: &Context, record: &Record) -> Result<(), Problem> {
-        let is_in_sync = record.in_sync.contains(&self.me) && context.durable.0 >= record.index;
+        // A new leader can commit the holder's removal before it has written the record. An entry
+        // of that leader's term follows everything that the witness acknowledged.
+        let is_sole_successor = context.partner.is_none() && context.durable.1 > record.term;
+        let is_in_sync = (record.in_sync.contains(&self.me) || is_sole_successor)
+            && context.durable.0 >= record.index;
         planted!(WitnessVoteIgnoresHolder: is_in_sync = true);
         match (is_in_sync, self.is_confirmed) {
             (false, _) => Err(Problem::OutOfSync),

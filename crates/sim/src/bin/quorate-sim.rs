@@ -60,7 +60,7 @@ struct Args {
 }
 
 /// Seeds that once found a bug. They stay in every CI run.
-const REGRESSIONS: [(Theme, u64); 24] = [
+const REGRESSIONS: [(Theme, u64); 25] = [
     (Theme::Any, 17_975_283_960_034),
     (Theme::Any, 2_521),
     (Theme::Snapshots, 17_956_719_750_035),
@@ -85,6 +85,7 @@ const REGRESSIONS: [(Theme, u64); 24] = [
     (Theme::Rot, 558),
     (Theme::Witness, 17_984_913_579_246),
     (Theme::Witness, 17_985_070_132_144),
+    (Theme::Witness, 17_985_095_817_656),
 ];
 /// Worlds of `--ci`. With the regressions they simulate [`CI_DAYS`]. New seeds belong to `--fresh`,
 /// so that a change is judged by itself and not by bugs that a new seed finds elsewhere.

@@ -2,7 +2,8 @@
 //!
 //! A check before the proposal is not enough, because the record may change before the commit. So a
 //! leader appends a removal only while the remaining member is in sync, and a member whose log has
-//! its own removal does not become the holder.
+//! its own removal does not become the holder. If it became the holder before it got that entry, the
+//! removal commits in a later term, which makes the remaining member electable (decision 0023).
 
 use prost::Message as _;
 use proto::raftpb::{ConfChange, ConfChangeType};
