@@ -85,7 +85,7 @@ impl Config {
             pre_vote: true,
             read_replica: false,
             request_timeout_us: 7_000_000,
-            group_commit_us: 3_000,
+            group_commit_us: 4_000,
             log_keep_entries: 5_000,
             log_limits: LogLimits::default(),
             checkpoint_every_us: 5_000_000,

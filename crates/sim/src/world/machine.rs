@@ -351,6 +351,8 @@ impl World {
                 checkpoint_lag_bytes: plan.log_keep_bytes.saturating_mul(4),
                 checkpoint_every_us: plan.checkpoint_every_us,
                 checkpoint_bytes: 1 << 20,
+                // Fixed, so that recorded seeds survive a tuning of the default.
+                group_commit_us: 3_000,
                 duties: duties::Config {
                     name: format!("m{id}"),
                     client_urls: vec![format!("http://10.0.0.{id}:2379")],
