@@ -119,7 +119,12 @@ impl Row {
             Goal::Ratio(bound) => format!("{sign} {}x", number(bound)),
             Goal::Value(bound) => format!("{sign} {}", number(bound)),
         });
-        let missed = (!self.is_met()).then(|| "**missed**".to_owned());
+        let needs_baseline = |goal: &Goal| matches!(goal, Goal::Ratio(_));
+        let reason = match self.baseline() {
+            None if self.targets.iter().any(needs_baseline) => "**no baseline**",
+            _ => "**missed**",
+        };
+        let missed = (!self.is_met()).then(|| reason.to_owned());
         bounds.chain(missed).collect::<Vec<_>>().join(", ")
     }
 }
@@ -169,6 +174,7 @@ mod tests {
     fn a_ratio_without_a_baseline_misses_its_target() {
         let mut row = Row::default();
         assert!(!row.add(QUORATE, 0.0).target(Goal::Ratio(2.0)).is_met());
+        assert_eq!(row.verdict(), "≤ 2x, **no baseline**");
         assert!(!row.add("freed", 0.0).is_met());
     }
 }
