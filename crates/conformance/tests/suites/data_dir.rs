@@ -202,8 +202,10 @@ fn a_folder_of_real_etcd_is_taken_over_and_its_files_are_kept() {
     fill(&theirs);
     theirs.stop(Signal::TERM).expect("it stops");
     let before = contents(theirs.data_dir());
-    let server = Launch::new(&program).data_dir(theirs.data_dir()).start();
+    let mut server = Launch::new(&program).data_dir(theirs.data_dir()).start();
     check(&server).expect("it has everything");
+    // A running member renames its spare WAL file.
+    server.stop(Signal::TERM).expect("it stops");
     let after = contents(theirs.data_dir());
     // etcd's spare file for its log has no content.
     for (path, bytes) in before.iter().filter(|(path, _)| !path.ends_with("0.tmp")) {

@@ -44,7 +44,15 @@ impl Scene {
         let mut scene = Scene::new(ours, Cluster::unstarted(program, count));
         scene.cluster.bootstrap(&[]);
         scene.ctl(0, "put before loss");
+        scene.wait_published();
         scene
+    }
+
+    /// Waits for every founder's client URLs, after which the member list is stable.
+    fn wait_published(&self) {
+        wait::until(TIMEOUT, "published client URLs", || {
+            self.members().iter().all(|m| !m.client_ur_ls.is_empty())
+        });
     }
 
     fn ctl(&self, member: usize, line: &str) -> String {
@@ -173,6 +181,7 @@ fn a_member_with_data_is_replaced_only_on_request_and_its_data_stays() {
     scene.cluster.start_with(1, &[&initial]);
     scene.start();
     scene.ctl(2, "put before loss");
+    scene.wait_published();
     let old = scene.own();
 
     scene.refuses(&["--set-aside"], "the member is alive");
