@@ -57,7 +57,7 @@ impl Measured {
 impl Results {
     pub fn read(path: &Path) -> Result<Results> {
         serde_json::from_str(&crate::read(path)?)
-            .with_context(|| format!("{} was not written by `run --out`", path.display()))
+            .with_context(|| format!("{} is not a complete results file", path.display()))
     }
 
     /// Continues the results in `path` if it exists, provided that they have the same setup.
@@ -89,7 +89,7 @@ impl Results {
 
     /// Replaces the file atomically, so that an interruption loses nothing.
     pub fn save(&self, path: &Path) -> Result<()> {
-        let partial = path.with_extension("partial");
+        let partial = path.with_extension(format!("{}.partial", std::process::id()));
         crate::write(&partial, &(serde_json::to_string(self)? + "\n"))?;
         Ok(std::fs::rename(partial, path)?)
     }

@@ -192,6 +192,8 @@ fn run(settings: &Settings) -> Result<ExitCode> {
     save(&results)?;
     servers::clean_up_on_signal()?;
     let (mut has_failed, mut has_missed) = (false, false);
+    // These are reported, but do not replace the saved results.
+    let mut failed_reruns = BTreeMap::new();
     for section in SECTIONS.iter().filter(|section| is_chosen(section.0)) {
         let name = section.0;
         let is_saved = results
@@ -203,10 +205,14 @@ fn run(settings: &Settings) -> Result<ExitCode> {
                 other_build: other_build.clone(),
                 ..measure(settings, section, &specs)?
             };
-            results.sections.insert(name.into(), measured);
-            save(&results)?;
+            if is_saved && measured.error.is_some() {
+                failed_reruns.insert(name.to_owned(), measured);
+            } else {
+                results.sections.insert(name.into(), measured);
+                save(&results)?;
+            }
         }
-        let measured = &results.sections[name];
+        let measured = failed_reruns.get(name).unwrap_or(&results.sections[name]);
         has_failed |= measured.error.is_some();
         has_missed |= !measured.rows.iter().all(Row::is_met);
         if !settings.json {
@@ -214,6 +220,7 @@ fn run(settings: &Settings) -> Result<ExitCode> {
         }
     }
     if settings.json {
+        results.sections.extend(failed_reruns);
         println!("{}", serde_json::to_string_pretty(&results)?);
     }
     Ok(ExitCode::from(
