@@ -47,8 +47,8 @@ pub(super) enum Wait {
     #[error("clusters {0:x} and {1:x} both respond; stop the members of the wrong one")]
     TwoClusters(u64, u64),
     #[error(
-        "the cluster has no quorum. Start its other members; if their data is lost, run \
-         `quorate recover` on a surviving member"
+        "the cluster has no quorum. Start its other members, and its witness if it has one; if \
+         their data is lost, run `quorate recover` on a surviving member"
     )]
     NoQuorum,
     #[error(
