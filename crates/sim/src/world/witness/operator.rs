@@ -59,7 +59,11 @@ impl World {
     /// Retires a removed witness once all voters have synced a later entry, as the server does.
     fn retire_removed(&mut self, known: &Membership) {
         let ends = self.machines.iter().map(|one| one.witness.submitted.0);
-        let end = ends.max().unwrap_or(0);
+        let lives = self.machines.iter().filter_map(|one| one.life.as_ref());
+        let queued = lives
+            .flat_map(|life| life.log_running.iter().flatten().chain(&life.log_waiting))
+            .filter_map(|job| Some(job.entries.last()?.index()));
+        let end = ends.chain(queued).max().unwrap_or(0);
         for id in self.witnesses.leaving.intersection(&self.ids_removed) {
             let end = *self.witnesses.removed.entry(*id).or_insert(end);
             let knows = |voter: u64| self.machines[voter as usize - 1].witness.durable.0 > end;
