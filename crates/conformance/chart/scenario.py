@@ -89,7 +89,16 @@ class Scenario(unittest.TestCase):
         names = {f"{self.name}-{ordinal}" for ordinal in ordinals}
         self.kubelet.unschedulable |= names
         self.kill(*ordinals)
-        run(KUBECTL, "delete", "pvc", *(f"data-{name}" for name in names))
+        claims = [f"data-{name}" for name in names]
+
+        def uids() -> set[str]:
+            found = (item["metadata"] for item in self.api.get("persistentvolumeclaims")["items"])
+            return {claim["uid"] for claim in found if claim["name"] in claims}
+
+        # The controller may recreate a claim at once, so its name need not disappear.
+        old = uids()
+        run(KUBECTL, "delete", "pvc", "--wait=false", *claims)
+        until("the claims to be deleted", lambda: old.isdisjoint(uids()))
         run(KUBECTL, "delete", "pod", "--ignore-not-found", *names)
         self.kubelet.unschedulable -= names
 
