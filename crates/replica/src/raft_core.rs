@@ -447,7 +447,14 @@ impl RaftCore {
             })
         } else {
             assert!(rd.persisted_messages().is_empty(), "messages would be lost");
-            (rd.take_messages(), Vec::new())
+            // A sole voter leads before its term is durable. After a crash it would reuse that term
+            // for other entries, and a learner could not distinguish them from those that it has.
+            let mut messages = rd.take_messages();
+            let waits = |message: &mut eraftpb::Message| {
+                !is_term_durable && message.get_msg_type() == eraftpb::MessageType::MsgAppend
+            };
+            let appends = messages.extract_if(.., waits).collect();
+            (messages, appends)
         };
         let metadata = rd.snapshot().get_metadata();
         let snapshot = (!rd.snapshot().is_empty()).then(|| {

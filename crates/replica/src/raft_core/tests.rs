@@ -9,6 +9,10 @@ fn core(seed: u64) -> RaftCore {
 }
 
 fn core_of(voters: &[u64], seed: u64) -> RaftCore {
+    core_with_learners(voters, &[], seed)
+}
+
+fn core_with_learners(voters: &[u64], learners: &[u64], seed: u64) -> RaftCore {
     let config = CoreConfig {
         witness: WitnessSetup::default(),
         id: 1,
@@ -20,6 +24,7 @@ fn core_of(voters: &[u64], seed: u64) -> RaftCore {
     };
     let conf = eraftpb::ConfState {
         voters: voters.to_vec(),
+        learners: learners.to_vec(),
         ..Default::default()
     };
     let log = RaftLog::new(eraftpb::HardState::default(), conf, (0, 0), Vec::new());
@@ -41,6 +46,16 @@ fn a_sole_voter_commits_only_what_is_durable() {
         2,
         "the empty entry of the term and the proposal"
     );
+}
+
+#[test]
+fn a_sole_voter_sends_entries_to_a_learner_only_in_a_durable_term() {
+    let mut core = core_with_learners(&[1], &[2], 1);
+    core.campaign();
+    core.propose(b"x".to_vec());
+    let elected = core.ready().expect("an election to persist");
+    assert!(elected.must_sync && elected.messages.is_empty());
+    assert!(!elected.messages_durable[0].entries.is_empty());
 }
 
 #[test]
