@@ -80,6 +80,15 @@ pub fn disable_huge_pages() {
     os::disable_huge_pages();
 }
 
+/// Limits glibc's allocator, which only the C libraries use, to two arenas. Call it before a second
+/// thread starts.
+///
+/// By default there are up to eight arenas per core, and each keeps about 1 MiB once a thread has
+/// compressed in it. Short-lived threads, such as those of backups, reach all of them in time.
+pub fn limit_malloc_arenas() {
+    os::limit_malloc_arenas();
+}
+
 /// The limit, and the group that sets it. `read` returns the text of a file.
 fn of_system(read: impl Fn(&str) -> Option<String>) -> (u64, Option<Group>) {
     let mut smallest = None;

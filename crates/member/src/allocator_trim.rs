@@ -87,7 +87,7 @@ const BURST_BYTES: u64 = 8 << 20;
 const ASKED_AFTER: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(7)];
 
 /// Notices when the used memory has grown, and grows no more. Returning reserves takes time on a
-/// large heap, so it is not done without a reason.
+/// large heap, so it is otherwise done only once a minute.
 #[derive(Default)]
 pub struct Burst {
     /// The use when it last grew by [`BURST_BYTES`], or a lower one since.

@@ -103,6 +103,10 @@ fn return_memory_after(delay_ms: c_long) {
     }
 }
 
+/// Interval at which all threads return their free memory. Under a steady load it accumulates too
+/// slowly to count as a burst: about 8 MiB in half an hour.
+const TRIM_SECONDS: u64 = 60;
+
 /// The allocator returns memory only when something else is freed. A member at rest would keep what a
 /// large compaction has freed, so a thread asks for it. The same thread notices [`Churn`].
 pub(crate) fn return_memory_at_rest(configured_limit: Option<u64>) {
@@ -110,13 +114,13 @@ pub(crate) fn return_memory_at_rest(configured_limit: Option<u64>) {
     let collect = move || {
         let (mut churn, mut held) = (Churn::default(), false);
         let limit = || Memory::new(configured_limit).limit();
-        loop {
+        for second in 1u64.. {
             std::thread::sleep(Duration::from_secs(1));
             let holds = Usage::of_this_process().is_some_and(|usage| churn.is_on(usage, limit));
             return_memory_after(if holds { LATE_MS } else { SOON_MS });
             // What was held has a late deadline, which a shorter delay does not move.
             return_memory(std::mem::replace(&mut held, holds) && !holds);
-            if churn.is_over() {
+            if churn.is_over() || (!holds && second.is_multiple_of(TRIM_SECONDS)) {
                 member::allocator_trim::ask();
             }
         }

@@ -14,6 +14,7 @@ static ALLOCATOR: api::heap::Allocator<allocator::Mimalloc> =
 
 fn main() -> ExitCode {
     allocator::return_memory_soon();
+    machine::memory::limit_malloc_arenas();
     contain::abort_on_other_panics();
     machine::open_files::raise_limit();
     commands::ignore_unused_signals();

@@ -92,6 +92,15 @@ pub(crate) fn disable_huge_pages() {
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
 
+pub(crate) fn limit_malloc_arenas() {
+    // SAFETY: this stores a number, under the lock of the main arena.
+    #[cfg(target_env = "gnu")]
+    #[allow(unsafe_code)]
+    unsafe {
+        libc::mallopt(libc::M_ARENA_MAX, 2);
+    }
+}
+
 /// The hard limit is always finite, and always attainable.
 pub(crate) fn open_files_ceiling() -> u64 {
     u64::MAX

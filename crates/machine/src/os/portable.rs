@@ -60,6 +60,8 @@ pub(crate) fn is_tmpfs(_path: &Path) -> io::Result<bool> {
 
 pub(crate) fn disable_huge_pages() {}
 
+pub(crate) fn limit_malloc_arenas() {}
+
 /// `OPEN_MAX` of macOS, where the hard limit is usually infinite.
 pub(crate) fn open_files_ceiling() -> u64 {
     10_240
