@@ -4,8 +4,11 @@ use crate::row::{self, QUORATE, Row};
 use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+
+/// The name of etcd's `benchmark` in [`Setup::programs`].
+pub const TOOL: &str = "benchmark";
 
 /// The conditions that all sections of one file share.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -41,6 +44,29 @@ pub fn digest(bytes: &[u8]) -> String {
     format!("{:x}", Sha256::digest(bytes))[..12].to_owned()
 }
 
+impl Setup {
+    /// One line for each condition that has changed.
+    fn differences(&self, now: &Setup) -> Vec<String> {
+        let both = [self, now].map(|setup| {
+            let mut conditions = setup.programs.clone();
+            conditions.extend([
+                ("machine".into(), setup.machine.clone()),
+                ("host ID".into(), setup.host.clone()),
+                ("--pairs".into(), setup.pairs.to_string()),
+                ("--quick".into(), setup.quick.to_string()),
+            ]);
+            conditions
+        });
+        let names: BTreeSet<_> = both.iter().flat_map(BTreeMap::keys).collect();
+        let line = |name: &String| {
+            let values = both.each_ref().map(|all| all.get(name));
+            let [saved, now] = values.map(|value| value.map_or("none", String::as_str));
+            (saved != now).then(|| format!("  {name}: saved {saved}, now {now}"))
+        };
+        names.into_iter().filter_map(line).collect()
+    }
+}
+
 impl Measured {
     pub fn table(&self) -> String {
         let table = row::table(&self.rows);
@@ -73,16 +99,22 @@ impl Results {
                 ..Results::default()
             });
         };
-        let saved = Results::read(path)?;
+        let mut saved = Results::read(path)?;
         if allows_other_build && let Some(build) = saved.setup.programs.get(QUORATE) {
             setup.programs.insert(QUORATE.into(), build.clone());
+        }
+        // Only one section needs this tool, so either run may lack it.
+        let tools = [&saved.setup, &setup].map(|setup| setup.programs.get(TOOL).cloned());
+        if let [Some(tool), None] | [None, Some(tool)] = tools {
+            saved.setup.programs.insert(TOOL.into(), tool.clone());
+            setup.programs.insert(TOOL.into(), tool);
         }
         ensure!(
             saved.setup == setup,
             "{} has results of other binaries, settings or machines. Delete it, or choose another \
-             --out.\nsaved: {:?}\nnow:   {setup:?}",
+             --out.\n{}",
             path.display(),
-            saved.setup
+            saved.setup.differences(&setup).join("\n")
         );
         Ok(saved)
     }
@@ -120,6 +152,28 @@ mod tests {
         assert_eq!(resume(|_| {}).unwrap().sections.len(), 1);
         assert!(resume(|setup| setup.host.push('x')).is_err());
         assert!(resume(|setup| setup.programs.extend([("etcd".into(), digest(b""))])).is_err());
+        let error = resume(|setup| setup.pairs = 5).unwrap_err().to_string();
+        assert!(
+            error.ends_with("--out.\n  --pairs: saved 0, now 5"),
+            "{error}"
+        );
+    }
+
+    #[test]
+    fn the_benchmark_tool_can_be_added_or_omitted_but_not_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("results.json");
+        let run = |tool: Option<&str>| {
+            let mut setup = Setup::default();
+            setup
+                .programs
+                .extend(tool.map(|id| (TOOL.into(), id.into())));
+            Results::resume(Some(&path), setup, false)?.save(&path)
+        };
+        for tool in [None, Some("a"), None] {
+            run(tool).unwrap();
+        }
+        assert!(run(Some("b")).is_err());
     }
 
     #[test]

@@ -18,7 +18,7 @@ mod store;
 pub mod trial;
 mod witness;
 
-use crate::results::{Measured, Results, Setup, digest};
+use crate::results::{Measured, Results, Setup, TOOL, digest};
 use crate::row::{QUORATE, Row};
 use crate::servers::{self, Spec};
 use crate::{args, page, procfs};
@@ -243,8 +243,14 @@ fn identify(settings: &Settings) -> Result<(Vec<Spec>, Setup)> {
         let mut spec = Spec::new(QUORATE, command);
         let (program, mut words) = (spec.program()?, servers::split_words(command)?);
         words[0] = hash(&program)?;
-        if !specs.is_empty() {
-            spec.name = version(&program)?;
+        let name = version(&program)?;
+        if specs.is_empty() {
+            ensure!(
+                name.starts_with(QUORATE),
+                "--quorate names {name}; pass it as --etcd"
+            );
+        } else {
+            spec.name = name;
         }
         let previous = programs.insert(spec.name.clone(), words.join(" "));
         ensure!(previous.is_none(), "--etcd names {} twice", spec.name);
@@ -252,7 +258,7 @@ fn identify(settings: &Settings) -> Result<(Vec<Spec>, Setup)> {
     }
     specs.swap(0, settings.etcd.len().min(1));
     if let Some(tool) = &settings.benchmark {
-        programs.insert("benchmark".into(), hash(tool)?);
+        programs.insert(TOOL.into(), hash(tool)?);
     }
     let machine = procfs::machine(&settings.dir);
     if machine.ends_with("tmpfs") {
