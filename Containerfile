@@ -3,7 +3,7 @@
 #   docker build -f Containerfile -t quorate .
 #   docker run -p 2379:2379 -v quorate:/var/lib/etcd \
 #     -e ETCD_LISTEN_CLIENT_URLS=http://0.0.0.0:2379 -e ETCD_ADVERTISE_CLIENT_URLS=http://localhost:2379 quorate
-FROM rust:1-slim-bookworm AS build
+FROM rust:1.95.0-slim-bookworm AS build
 WORKDIR /quorate
 COPY . .
 # The commit for `quorate version`, because the build context has no .git.

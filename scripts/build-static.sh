@@ -4,7 +4,8 @@
 #   scripts/build-static.sh                  target/static/quorate, for this machine
 #   scripts/build-static.sh amd64|arm64      target/static/quorate-ARCH
 #
-# QUORATE_PROFILE selects the Cargo profile (default: dist).
+# QUORATE_PROFILE selects the Cargo profile (default: dist). QUORATE_PGO=off builds without
+# profile-guided optimization (decision 0024).
 set -euo pipefail
 # shellcheck source=scripts/release/common.sh
 source "$(dirname "$0")/release/common.sh"
@@ -30,9 +31,29 @@ done
 # With --target, build scripts and macros don't get these flags. They can't be static.
 read -ra flags <<<"${RUSTFLAGS:-}"
 flags+=(-Ctarget-feature=+crt-static "${prefixes[@]/#/--remap-path-prefix=}")
+
+# A PGO profile names functions by their symbols, which depend on the compiler and the manifests.
+pgo=packaging/pgo/$target
+if [[ $profile == dist && ${QUORATE_PGO:-} != off && -e $pgo.txt ]]; then
+    trained_with=$(head -n 1 "$pgo.txt")
+    if [[ $trained_with == "$(rustc --version)" ]]; then
+        [[ $(<"$pgo.txt") == "$(pgo_inputs)" ]] ||
+            warn 'the manifests have changed, so the PGO profile applies only in part; run scripts/train-pgo.sh'
+        # Rewriting an unchanged file would rebuild every crate.
+        counts=$PWD/target/$target.profdata
+        mkdir -p target
+        gzip -dc "$pgo.profdata.gz" | cmp -s - "$counts" || gzip -dc "$pgo.profdata.gz" >"$counts"
+        flags+=("-Cprofile-use=$counts")
+    else
+        warn "building without PGO; use $trained_with, or run scripts/train-pgo.sh"
+    fi
+fi
+
 # Both encodings allow spaces in paths.
 CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f' && echo "${flags[*]}")
 CFLAGS="${CFLAGS:-}$(printf ' -ffile-prefix-map=%q' "${prefixes[@]}")"
+# Otherwise GCC inlines no global function, which includes the fast paths of mimalloc.
+CFLAGS+=' -fno-semantic-interposition'
 export CARGO_ENCODED_RUSTFLAGS CFLAGS CC_SHELL_ESCAPED_FLAGS=1 CARGO_INCREMENTAL=0
 # The SBOM describes the bundled C libraries, so never link those of the system.
 export AWS_LC_SYS_USE_SYSTEM=0

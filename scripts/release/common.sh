@@ -9,12 +9,20 @@ peers=${QUORATE_PEERS:-$repository/target/peers}
 export LC_ALL=C TZ=UTC
 umask 022
 
+warn() { echo "${0##*/}: $*" >&2; }
+
 die() {
-    echo "${0##*/}: $*" >&2
+    warn "$@"
     exit 1
 }
 
 workspace_version() { sed -n '/^version = /{s/.*"\(.*\)"/\1/p;q}' "$repository/Cargo.toml"; }
+
+# Prints the compiler's version and a hash of the manifests, which determine the symbol names.
+pgo_inputs() {
+    rustc --version
+    cat "$repository"/Cargo.{toml,lock} "$repository"/crates/*/Cargo.toml | sha256sum | cut -c 1-64
+}
 
 # peer NAME/FILE: prints the path of a tool from install-peers.sh, and installs it if necessary.
 peer() {
