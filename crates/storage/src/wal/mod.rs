@@ -105,8 +105,8 @@ impl Default for Options {
         // Each new file is written twice, first with zeros. Small files are recycled sooner, and
         // their number follows the load.
         Options {
-            spares_max: 8,
-            ..Options::with_segment_bytes(8 << 20, 1 << 20)
+            spares_max: 16,
+            ..Options::with_segment_bytes(4 << 20, 1 << 20)
         }
     }
 }
