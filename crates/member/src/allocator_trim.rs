@@ -114,6 +114,9 @@ impl Burst {
 /// Churn begins when so many bytes are returned and taken again in each of [`CHURN_SECONDS`] seconds.
 const CHURN_BYTES: u64 = 16 << 20;
 const CHURN_SECONDS: u32 = 3;
+/// One such second is enough if it had this many checkpoints: the cause is then a stream of writes,
+/// and not a single large request.
+const CHURN_CHECKPOINTS: u64 = 2;
 /// It ends in a second with less processor time than this: the load is over.
 const BUSY_MS: u64 = 50;
 /// It also ends when the resident memory has grown by this much, and may then begin anew.
@@ -121,6 +124,13 @@ const HELD_BYTES_MAX: u64 = 96 << 20;
 /// A member can afford to hold memory if it uses at most half of its limit, and the other half is
 /// this large.
 const ROOM_BYTES: u64 = 1 << 30;
+
+static CHECKPOINTS: AtomicU64 = AtomicU64::new(0);
+
+/// Counts a finished checkpoint, for [`Churn`].
+pub(crate) fn count_checkpoint() {
+    CHECKPOINTS.fetch_add(1, Ordering::Relaxed);
+}
 
 /// Notices when the allocator should hold on to freed memory.
 ///
@@ -138,13 +148,14 @@ pub struct Churn {
     since_held: Option<Duration>,
 }
 
-/// What the system has counted for this process.
+/// The counters of this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Usage {
     /// Bytes of all pages that it has mapped on first use so far.
     mapped: u64,
     resident: u64,
     cpu_ms: u64,
+    checkpoints: u64,
 }
 
 impl Usage {
@@ -155,6 +166,7 @@ impl Usage {
             mapped: usage.faulted_bytes,
             resident: usage.resident_bytes,
             cpu_ms: usage.cpu.as_millis() as u64,
+            checkpoints: CHECKPOINTS.load(Ordering::Relaxed),
         })
     }
 }
@@ -172,7 +184,9 @@ impl Churn {
         } else {
             0
         };
-        let begins = (self.seconds >= CHURN_SECONDS).then_some(now.resident);
+        let is_writing = now.checkpoints >= last.checkpoints + CHURN_CHECKPOINTS;
+        let needed = if is_writing { 1 } else { CHURN_SECONDS };
+        let begins = (self.seconds >= needed).then_some(now.resident);
         self.held_from = self.held_from.or(begins).filter(|from| {
             now.cpu_ms >= last.cpu_ms + BUSY_MS
                 && now.resident <= from + HELD_BYTES_MAX
@@ -219,10 +233,17 @@ mod tests {
 
     /// For each second, `#` if memory is held after it, and `?` if the threads are asked.
     fn churn(limit_mib: u64, seconds: &[Second]) -> String {
+        churn_with_checkpoints(1, limit_mib, seconds)
+    }
+
+    fn churn_with_checkpoints(per_second: u64, limit_mib: u64, seconds: &[Second]) -> String {
+        let mut checkpoints = 0;
         let (mut churn, mut mapped, mut cpu_ms) = (Churn::default(), 0, 0);
         let verdict = |(more, resident, ms): &Second| {
             (mapped, cpu_ms) = (mapped + (more << 20), cpu_ms + ms);
+            checkpoints += per_second;
             let now = Usage {
+                checkpoints,
                 mapped,
                 resident: resident << 20,
                 cpu_ms,
@@ -243,6 +264,13 @@ mod tests {
             churn(8192, &[&[CHURNING; 4], &after[..]].concat()),
             "...##.?"
         );
+    }
+
+    #[test]
+    fn heavy_writes_hold_memory_after_one_second_under_the_same_limits() {
+        assert_eq!(churn_with_checkpoints(2, 8192, &[CHURNING; 3]), ".##");
+        assert_eq!(churn_with_checkpoints(2, 1024, &[CHURNING; 3]), "...");
+        assert_eq!(churn_with_checkpoints(2, 8192, &[(1, 50, 500); 3]), "...");
     }
 
     #[test]

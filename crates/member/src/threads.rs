@@ -648,6 +648,7 @@ fn run_store(
         match &done {
             StoreDone::Checkpoint(_) | StoreDone::Replaced(..) => {
                 member.metrics.backend_commit.observe(began.elapsed());
+                allocator_trim::count_checkpoint();
                 catalog_damage
                     .take()
                     .inspect(|damage| log_repair(member, damage));
