@@ -89,7 +89,7 @@ impl Config {
             log_keep_entries: 5_000,
             log_limits: LogLimits::default(),
             checkpoint_every_us: 5_000_000,
-            checkpoint_bytes: 8 << 20,
+            checkpoint_bytes: 4 << 20,
             checkpoint_lag_bytes: 64 << 20,
             held_bytes_max: HELD_BYTES_MAX,
             duties: duties::Config::new(member),
