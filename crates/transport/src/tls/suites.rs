@@ -42,6 +42,9 @@ impl Offer {
         (min, max): (Option<TlsVersion>, Option<TlsVersion>),
     ) -> Result<Self, String> {
         let mut provider = aws_lc_rs::default_provider();
+        // As in Go, TLS 1.3 prefers AES-128. A server follows the order of its client.
+        let first = aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256;
+        provider.cipher_suites.sort_by_key(|suite| *suite != first);
         if !suites.is_empty() {
             provider.cipher_suites.retain(|suite| {
                 is_newer(suite) || suites.iter().any(|name| go_name(name) == name_of(suite))
@@ -117,6 +120,16 @@ fn go_name(name: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn aes_128_is_preferred_and_aes_256_is_still_offered() {
+        let suites = &Offer::new(&[], (None, None))
+            .unwrap()
+            .provider
+            .cipher_suites;
+        assert_eq!(name_of(&suites[0]), "TLS13_AES_128_GCM_SHA256");
+        assert_eq!(name_of(&suites[1]), "TLS13_AES_256_GCM_SHA384");
+    }
 
     fn offer(suites: &[&str], max: Option<TlsVersion>) -> Result<Vec<String>, String> {
         let suites: Vec<_> = suites.iter().map(|suite| (*suite).to_owned()).collect();
