@@ -150,7 +150,10 @@ impl RewriteJob {
                     let meta = meta.inspect_err(|damage| segment.note_damage(damage))?;
                     let (revision, tombstone, kv) = (record.revision, record.tombstone, record.kv);
                     let (seed, offset) = (self.header.seed, builder.end());
-                    let payload = format::payload_of(&kv);
+                    let payload = match block.payload(at) {
+                        (_, None) => format::payload_of(&kv),
+                        known => known,
+                    };
                     out.push(|out| {
                         format::encode_record(out, seed, offset, revision, tombstone, &kv)
                     })?;
