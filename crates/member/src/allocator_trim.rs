@@ -10,8 +10,8 @@
 //! The opposite is wanted during [`Churn`]: memory that is returned is then taken again at once.
 
 use std::cell::Cell;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
@@ -114,9 +114,9 @@ impl Burst {
 /// Churn begins when so many bytes are returned and taken again in each of [`CHURN_SECONDS`] seconds.
 const CHURN_BYTES: u64 = 16 << 20;
 const CHURN_SECONDS: u32 = 3;
-/// One such second is enough if it had this many checkpoints: the cause is then a stream of writes,
-/// and not a single large request.
-const CHURN_CHECKPOINTS: u64 = 2;
+/// It begins at once if as many bytes are mapped during this many checkpoints, within a second. The
+/// cause is then a stream of writes, and not a single large request.
+const CHURN_CHECKPOINTS: u64 = 3;
 /// It ends in a second with less processor time than this: the load is over.
 const BUSY_MS: u64 = 50;
 /// It also ends when the resident memory has grown by this much, and may then begin anew.
@@ -125,11 +125,17 @@ const HELD_BYTES_MAX: u64 = 96 << 20;
 /// this large.
 const ROOM_BYTES: u64 = 1 << 30;
 
-static CHECKPOINTS: AtomicU64 = AtomicU64::new(0);
+static CHECKPOINTS: Mutex<u64> = Mutex::new(0);
+static CHECKPOINTED: Condvar = Condvar::new();
+
+fn checkpoints() -> MutexGuard<'static, u64> {
+    CHECKPOINTS.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// Counts a finished checkpoint, for [`Churn`].
 pub(crate) fn count_checkpoint() {
-    CHECKPOINTS.fetch_add(1, Ordering::Relaxed);
+    *checkpoints() += 1;
+    CHECKPOINTED.notify_all();
 }
 
 /// Notices when the allocator should hold on to freed memory.
@@ -166,13 +172,21 @@ impl Usage {
             mapped: usage.faulted_bytes,
             resident: usage.resident_bytes,
             cpu_ms: usage.cpu.as_millis() as u64,
-            checkpoints: CHECKPOINTS.load(Ordering::Relaxed),
+            checkpoints: *checkpoints(),
         })
     }
 }
 
 impl Churn {
-    /// Notes the counts; call it once a second. Returns whether freed memory should be held. Asks
+    /// Sleeps for a second, or until heavy writes may begin a churn.
+    pub fn sleep(&self) {
+        let count = checkpoints();
+        let enough = *count + CHURN_CHECKPOINTS;
+        let waits = |count: &mut u64| self.held_from.is_some() || *count < enough;
+        drop(CHECKPOINTED.wait_timeout_while(count, Duration::from_secs(1), waits));
+    }
+
+    /// Notes the counts; call it after each sleep. Returns whether freed memory should be held. Asks
     /// for the memory's `limit` only if that matters.
     pub fn is_on(&mut self, now: Usage, limit: impl FnOnce() -> u64) -> bool {
         let last = self.last.replace(now).unwrap_or(now);
@@ -184,9 +198,9 @@ impl Churn {
         } else {
             0
         };
-        let is_writing = now.checkpoints >= last.checkpoints + CHURN_CHECKPOINTS;
-        let needed = if is_writing { 1 } else { CHURN_SECONDS };
-        let begins = (self.seconds >= needed).then_some(now.resident);
+        let is_writing = now.checkpoints >= last.checkpoints + CHURN_CHECKPOINTS
+            && now.mapped >= last.mapped + CHURN_BYTES;
+        let begins = (is_writing || self.seconds >= CHURN_SECONDS).then_some(now.resident);
         self.held_from = self.held_from.or(begins).filter(|from| {
             now.cpu_ms >= last.cpu_ms + BUSY_MS
                 && now.resident <= from + HELD_BYTES_MAX
@@ -233,7 +247,7 @@ mod tests {
 
     /// For each second, `#` if memory is held after it, and `?` if the threads are asked.
     fn churn(limit_mib: u64, seconds: &[Second]) -> String {
-        churn_with_checkpoints(1, limit_mib, seconds)
+        churn_with_checkpoints(2, limit_mib, seconds)
     }
 
     fn churn_with_checkpoints(per_second: u64, limit_mib: u64, seconds: &[Second]) -> String {
@@ -267,10 +281,10 @@ mod tests {
     }
 
     #[test]
-    fn heavy_writes_hold_memory_after_one_second_under_the_same_limits() {
-        assert_eq!(churn_with_checkpoints(2, 8192, &[CHURNING; 3]), ".##");
-        assert_eq!(churn_with_checkpoints(2, 1024, &[CHURNING; 3]), "...");
-        assert_eq!(churn_with_checkpoints(2, 8192, &[(1, 50, 500); 3]), "...");
+    fn heavy_writes_hold_memory_at_once_under_the_same_limits() {
+        assert_eq!(churn_with_checkpoints(3, 8192, &[CHURNING; 3]), ".##");
+        assert_eq!(churn_with_checkpoints(3, 1024, &[CHURNING; 3]), "...");
+        assert_eq!(churn_with_checkpoints(3, 8192, &[(1, 50, 500); 3]), "...");
     }
 
     #[test]

@@ -5,7 +5,7 @@
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::ffi::c_long;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use libmimalloc_sys::{
     mi_free, mi_malloc, mi_malloc_aligned, mi_realloc, mi_realloc_aligned, mi_zalloc,
@@ -105,7 +105,7 @@ fn return_memory_after(delay_ms: c_long) {
 
 /// Interval at which all threads return their free memory. Under a steady load it accumulates too
 /// slowly to count as a burst: about 8 MiB in half an hour.
-const TRIM_SECONDS: u64 = 60;
+const TRIM_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The allocator returns memory only when something else is freed. A member at rest would keep what a
 /// large compaction has freed, so a thread asks for it. The same thread notices [`Churn`].
@@ -114,13 +114,15 @@ pub(crate) fn return_memory_at_rest(configured_limit: Option<u64>) {
     let collect = move || {
         let (mut churn, mut held) = (Churn::default(), false);
         let limit = || Memory::new(configured_limit).limit();
-        for second in 1u64.. {
-            std::thread::sleep(Duration::from_secs(1));
+        let mut trimmed = Instant::now();
+        loop {
+            churn.sleep();
             let holds = Usage::of_this_process().is_some_and(|usage| churn.is_on(usage, limit));
             return_memory_after(if holds { LATE_MS } else { SOON_MS });
             // What was held has a late deadline, which a shorter delay does not move.
             return_memory(std::mem::replace(&mut held, holds) && !holds);
-            if churn.is_over() || (!holds && second.is_multiple_of(TRIM_SECONDS)) {
+            if churn.is_over() || (!holds && trimmed.elapsed() >= TRIM_INTERVAL) {
+                trimmed = Instant::now();
                 member::allocator_trim::ask();
             }
         }
