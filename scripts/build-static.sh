@@ -11,6 +11,8 @@ set -euo pipefail
 source "$(dirname "$0")/release/common.sh"
 cd "$repository"
 
+[[ $# -le 1 ]] || die 'usage: scripts/build-static.sh [amd64|arm64]'
+[[ ${QUORATE_PGO:-on} =~ ^(on|off)$ ]] || die 'QUORATE_PGO must be on or off'
 profile=${QUORATE_PROFILE:-dist}
 target=$(rustc --print host-tuple)
 if [[ $# -gt 0 ]]; then
@@ -34,7 +36,7 @@ flags+=(-Ctarget-feature=+crt-static "${prefixes[@]/#/--remap-path-prefix=}")
 
 # A PGO profile names functions by their symbols, which depend on the compiler and the manifests.
 pgo=packaging/pgo/$target
-if [[ $profile == dist && ${QUORATE_PGO:-} != off && -e $pgo.txt ]]; then
+if [[ $profile == dist && ${QUORATE_PGO:-} != off && ( -e $pgo.txt || -e $pgo.profdata.gz ) ]]; then
     trained_with=$(head -n 1 "$pgo.txt")
     if [[ $trained_with == "$(rustc --version)" ]]; then
         [[ $(<"$pgo.txt") == "$(pgo_inputs)" ]] ||

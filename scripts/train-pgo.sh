@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Regenerates packaging/pgo, the input of profile-guided optimization (decision 0024), for this
-# machine's architecture. Commit the result.
+# machine's architecture. Commit the result. Removes target/static/quorate, which it outdates.
 #
 #   scripts/train-pgo.sh
 #
@@ -24,7 +24,7 @@ command -v pkill >/dev/null || die 'pkill is not on PATH; install procps'
 bench=$(realpath -m "${QUORATE_BENCH:-$repository/target/release/quorate-bench}")
 cd "$repository"
 [[ -n ${QUORATE_BENCH:-} ]] || cargo build --release --locked --target-dir target -p bench
-[[ -x $bench ]] || die "$bench is not a program"
+[[ -f $bench && -x $bench ]] || die "$bench is not a program"
 
 # Not in /tmp, where a sync may take no time, so that no batches would form.
 mkdir -p target
