@@ -172,7 +172,13 @@ fn run(settings: &Settings) -> Result<ExitCode> {
     };
     ensure!(
         settings.benchmark.is_some() || !is_chosen("txn-put"),
-        "txn-put needs --benchmark: build it in etcd's source with `go build ./tools/benchmark`"
+        "txn-put needs --benchmark: build it in etcd's source with `go build ./tools/benchmark`, \
+         or choose other sections with --only"
+    );
+    let has_results = settings.out.as_deref().is_some_and(Path::exists);
+    ensure!(
+        settings.docs.is_none() || settings.only.is_empty() || has_results,
+        "--docs with --only would erase the other tables; name their saved results with --out"
     );
     let (specs, setup) = identify(settings)?;
     let build = setup.programs[QUORATE].clone();

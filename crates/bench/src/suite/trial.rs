@@ -307,8 +307,13 @@ pub fn output(command: &mut Command) -> Result<String> {
     let output = command
         .output()
         .with_context(|| format!("cannot start {command:?}"))?;
-    ensure!(output.status.success(), "{command:?} failed: {output:?}");
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    let [out, err] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
+    ensure!(
+        output.status.success(),
+        "{command:?} failed ({}):\n{out}{err}",
+        output.status
+    );
+    Ok(out.into_owned())
 }
 
 /// The number that follows the first `label` in `text`.
