@@ -3,6 +3,8 @@
 #   docker build -f Containerfile -t quorate .
 #   docker run -p 2379:2379 -v quorate:/var/lib/etcd \
 #     -e ETCD_LISTEN_CLIENT_URLS=http://0.0.0.0:2379 -e ETCD_ADVERTISE_CLIENT_URLS=http://localhost:2379 quorate
+#
+# The Rust version must match the profile in packaging/pgo.
 FROM rust:1.95.0-slim-bookworm AS build
 WORKDIR /quorate
 COPY . .
