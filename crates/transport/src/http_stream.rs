@@ -1,11 +1,10 @@
 //! Reads a long HTTP/1 response directly from its socket.
 //!
 //! hyper hands each chunk to another task, as a slice that keeps its whole read buffer alive. Here the
-//! caller's task reads, and gets all content of one read in an allocation of that size.
+//! caller's task reads, and borrows the content from one reused buffer.
 
 use std::io;
 
-use bytes::Bytes;
 use http::HeaderMap;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -61,27 +60,23 @@ pub async fn get(
 }
 
 impl BodyReader {
-    /// Waits for more content. `None` at the end of the body.
+    /// Reads once, and passes any content to `each`. Returns false at the end of the body.
     ///
     /// # Errors
     /// The connection broke before the end, or a chunk is malformed.
-    pub async fn read(&mut self) -> io::Result<Option<Bytes>> {
-        while !self.framing.is_end() {
-            if self.buffer.is_empty() && self.socket.read_buf(&mut self.buffer).await? == 0 {
-                return match self.framing {
-                    Framing::UntilClose => Ok(None),
-                    _ => Err(io::ErrorKind::UnexpectedEof.into()),
-                };
-            }
-            let mut content = Vec::with_capacity(self.buffer.len());
-            let add = |more: &[u8]| content.extend_from_slice(more);
-            self.framing.follow(&self.buffer, add).map_err(invalid)?;
-            self.buffer.clear();
-            if !content.is_empty() {
-                return Ok(Some(content.into()));
-            }
+    pub async fn read(&mut self, each: impl FnMut(&[u8])) -> io::Result<bool> {
+        if self.framing.is_end() {
+            return Ok(false);
         }
-        Ok(None)
+        if self.buffer.is_empty() && self.socket.read_buf(&mut self.buffer).await? == 0 {
+            return match self.framing {
+                Framing::UntilClose => Ok(false),
+                _ => Err(io::ErrorKind::UnexpectedEof.into()),
+            };
+        }
+        self.framing.follow(&self.buffer, each).map_err(invalid)?;
+        self.buffer.clear();
+        Ok(true)
     }
 }
 
@@ -105,11 +100,8 @@ mod tests {
         });
         let response = get(Box::new(client), "/", &HeaderMap::new()).await;
         let ((_, mut body), mut all) = (response.map_err(|why| why.kind())?, Vec::new());
-        while let Some(more) = body.read().await.map_err(|why| why.kind())? {
-            all.extend_from_slice(&more);
-            let held = more.try_into_mut().expect("its own allocation").capacity();
-            assert!(held < 64, "a few bytes keep {held} alive");
-        }
+        let mut add = |more: &[u8]| all.extend_from_slice(more);
+        while body.read(&mut add).await.map_err(|why| why.kind())? {}
         Ok(all)
     }
 

@@ -26,6 +26,8 @@ pub(crate) const STREAM_FRAME_MAX: u64 = 512 << 20;
 /// Largest message before a snapshot, in bytes. Source: upstream (3.6 and
 /// later) `snapshotLimitByte`.
 pub(crate) const SNAPSHOT_MESSAGE_MAX: u64 = 64 << 20;
+/// Largest buffer that a decoder keeps between frames.
+const BUFFER_BYTES_KEPT: usize = 512 << 10;
 
 /// The two streams between members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -197,6 +199,9 @@ fn follows(message: &Message) -> Option<(u64, u64)> {
 }
 
 /// Decodes the frames of one connection, from pieces of any size.
+///
+/// Each frame gets an allocation of its exact size. Its entries keep that allocation alive, and the
+/// limits of the log count only their lengths.
 #[derive(Debug)]
 pub(crate) struct Decoder {
     kind: Kind,
@@ -204,9 +209,7 @@ pub(crate) struct Decoder {
     remote: u64,
     at: Option<(u64, u64)>,
     /// Beginning of an incomplete frame.
-    partial: BytesMut,
-    /// Received bytes behind `partial`.
-    rest: Bytes,
+    partial: Vec<u8>,
     scan: Scan,
 }
 
@@ -235,51 +238,35 @@ impl Decoder {
             local,
             remote,
             at: None,
-            partial: BytesMut::new(),
-            rest: Bytes::new(),
+            partial: Vec::new(),
             scan: Scan::default(),
         }
     }
 
-    /// Adds received bytes. All frames of the piece before must have been read.
-    pub(crate) fn feed(&mut self, piece: Bytes) {
-        assert!(self.rest.is_empty(), "frames are left from before");
-        self.rest = piece;
-    }
-
-    /// The next frame, or `None` until more bytes arrive.
+    /// Consumes `piece` up to the end of the next frame. `None`: more bytes are needed.
     ///
     /// # Errors
     /// [`Malformed`]. The connection must be closed.
-    pub(crate) fn next_frame(&mut self) -> Result<Option<Frame>, Malformed> {
+    pub(crate) fn next_frame(&mut self, piece: &mut &[u8]) -> Result<Option<Frame>, Malformed> {
         loop {
             let is_partial = !self.partial.is_empty();
-            let seen = if is_partial {
-                &self.partial[..]
-            } else {
-                &self.rest[..]
-            };
+            let seen = if is_partial { &self.partial } else { *piece };
             match self.scan.go_on(self.kind, seen)? {
                 Extent::Whole(size) if size <= seen.len() => {
                     self.scan = Scan::default();
-                    let frame = if is_partial {
-                        self.partial.split_to(size).freeze()
-                    } else {
-                        self.rest.split_to(size)
-                    };
+                    let frame = Bytes::copy_from_slice(&seen[..size]);
+                    piece.advance(size - self.partial.len());
+                    self.partial.clear();
+                    if self.partial.capacity() > BUFFER_BYTES_KEPT {
+                        self.partial = Vec::new();
+                    }
                     return self.parse(frame).map(Some);
                 }
+                _ if piece.is_empty() => return Ok(None),
                 Extent::Whole(size) | Extent::AtLeast(size) => {
-                    if self.rest.is_empty() {
-                        return Ok(None);
-                    }
-                    let wanted = if is_partial {
-                        size - self.partial.len()
-                    } else {
-                        self.rest.len()
-                    };
-                    let taken = self.rest.split_to(wanted.min(self.rest.len()));
-                    self.partial.extend_from_slice(&taken);
+                    let count = (size - self.partial.len()).min(piece.len());
+                    self.partial.extend_from_slice(&piece[..count]);
+                    piece.advance(count);
                 }
             }
         }

@@ -37,10 +37,8 @@ fn encoded(kind: Kind, messages: &[Message]) -> Bytes {
 fn decoded(kind: Kind, bytes: &Bytes, size: usize) -> Result<Vec<Frame>, Malformed> {
     let mut decoder = Decoder::new(kind, 1, 2);
     let mut frames = Vec::new();
-    let mut bytes = bytes.clone();
-    while !bytes.is_empty() {
-        decoder.feed(bytes.split_to(size.min(bytes.len())));
-        while let Some(frame) = decoder.next_frame()? {
+    for mut piece in bytes.chunks(size) {
+        while let Some(frame) = decoder.next_frame(&mut piece)? {
             frames.push(frame);
         }
     }
@@ -181,9 +179,27 @@ fn a_frame_of_many_entries_is_bounded_as_a_whole() {
 fn a_count_without_entries_costs_no_memory() {
     let frame = Bytes::from([&[1][..], &(1u64 << 29).to_be_bytes()].concat());
     let mut decoder = Decoder::new(Kind::MsgApp, 1, 2);
-    decoder.feed(frame);
-    assert_eq!(decoder.next_frame(), Ok(None));
+    assert_eq!(decoder.next_frame(&mut &frame[..]), Ok(None));
     assert!(decoder.partial.capacity() < 1 << 10);
+}
+
+#[test]
+fn an_entry_keeps_only_its_own_frame_alive() {
+    let mut bytes = BytesMut::new();
+    for size in [1, 600_000, 2, 5_000] {
+        let mut message = Message::default();
+        message.entries.push(Entry {
+            data: Some(vec![7; size].into()),
+            ..Default::default()
+        });
+        put_message(&message, &mut bytes);
+    }
+    let messages = messages(decoded(Kind::Message, &bytes.freeze(), 16 << 10).unwrap());
+    assert_eq!(messages.len(), 4);
+    for entry in messages.into_iter().flat_map(|message| message.entries) {
+        let data = entry.data.unwrap().try_into_mut().expect("not shared");
+        assert_eq!(data.capacity(), data.len());
+    }
 }
 
 #[test]

@@ -138,10 +138,8 @@ async fn request(
         Ok(StatusCode::PRECONDITION_FAILED) => {
             let mut text = Vec::new();
             while text.len() < REASON_BYTES_MAX
-                && let Some(more) = body.read().await?
-            {
-                text.extend_from_slice(&more);
-            }
+                && body.read(|more| text.extend_from_slice(more)).await?
+            {}
             text.truncate(REASON_BYTES_MAX);
             let theirs = head.headers.first(CLUSTER_ID.as_str()).unwrap_or_default();
             let why = precondition(&text);
@@ -184,28 +182,27 @@ async fn read(
     let mut decoder = Decoder::new(kind, member.member_id, peer);
     let metrics = member.links.metrics(peer);
     loop {
-        let piece = match body.read().await {
-            Ok(piece) => piece?,
-            Err(why) => return Some(why.into()),
+        let (mut messages, mut malformed, mut bytes) = (Vec::new(), None, 0);
+        let decode = |mut piece: &[u8]| {
+            bytes += piece.len();
+            while malformed.is_none() {
+                match decoder.next_frame(&mut piece) {
+                    Ok(Some(Frame::Message(message))) => messages.push(Input::Peer(message)),
+                    Ok(Some(Frame::Alive)) => {}
+                    Ok(None) => break,
+                    Err(why) => malformed = Some(why),
+                }
+            }
         };
+        match body.read(decode).await {
+            Ok(true) => {}
+            Ok(false) => return None,
+            Err(why) => return Some(why.into()),
+        }
         if let Err(why) = reject_unsupported(&member, peer) {
             return Some(why);
         }
-        let bytes = piece.len();
         metrics.received_bytes.add(bytes as u64);
-        decoder.feed(piece);
-        let (mut messages, mut malformed) = (Vec::new(), None);
-        loop {
-            match decoder.next_frame() {
-                Ok(Some(Frame::Message(message))) => messages.push(Input::Peer(message)),
-                Ok(Some(Frame::Alive)) => {}
-                Ok(None) => break,
-                Err(why) => {
-                    malformed = Some(why);
-                    break;
-                }
-            }
-        }
         if !messages.is_empty() {
             if kind == Kind::MsgApp {
                 metrics.appends_received.add(messages.len(), bytes);

@@ -236,8 +236,12 @@ mod tests {
                 }
                 let (mut decoder, mut frames) = (Decoder::new(Kind::Message, PEER, 1), Vec::new());
                 while frames.last() != Some(&Frame::Alive) {
-                    decoder.feed(reader.read().await.unwrap().unwrap());
-                    frames.extend(std::iter::from_fn(|| decoder.next_frame().unwrap()));
+                    let decode = |mut piece: &[u8]| {
+                        frames.extend(std::iter::from_fn(|| {
+                            decoder.next_frame(&mut piece).unwrap()
+                        }))
+                    };
+                    assert!(reader.read(decode).await.unwrap());
                 }
                 frames.pop();
                 assert_eq!(
@@ -253,9 +257,11 @@ mod tests {
         let member = crate::testing::parts().member;
         let mut old = connect(&member, Version::HTTP_11).await;
         let mut new = connect(&member, Version::HTTP_11).await;
-        assert_eq!(old.read().await.unwrap(), None);
+        while old.read(|piece| assert!(piece.is_empty())).await.unwrap() {}
         assert!(member.links.send([message(1)]).is_empty());
-        assert!(matches!(new.read().now_or_never(), Some(Ok(Some(_)))));
+        let mut bytes = 0;
+        let read = new.read(|piece| bytes += piece.len()).now_or_never();
+        assert!(matches!(read, Some(Ok(true))) && bytes > 0);
         assert!(member.links.active_since(PEER).is_some());
         drop(new);
         tokio::time::sleep(Duration::from_millis(1)).await;
