@@ -22,6 +22,7 @@ mod block;
 mod cache;
 mod files;
 mod flush;
+mod footer;
 mod format;
 mod frames;
 mod ledger;
