@@ -55,7 +55,11 @@ impl Api {
     }
 
     pub(crate) fn shard(&self, number: usize) -> Rc<Shard> {
-        let limits = Limits::new(self.budgets.clone(), self.threads);
+        let limits = Limits::new(
+            self.budgets.clone(),
+            self.threads,
+            &self.member.settings().memory,
+        );
         Shard::new(self.member.clone(), number, self.hubs.clone(), limits)
     }
 }

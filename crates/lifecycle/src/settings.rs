@@ -64,7 +64,6 @@ pub(super) fn boot_params(
                 recovering: memory.share(4, usual.log_limits.recovering),
             },
             checkpoint_bytes: memory.share(24, usual.checkpoint_bytes),
-            checkpoint_lag_bytes: memory.share(16, usual.checkpoint_lag_bytes),
             held_bytes_max: memory.share(8, usual.held_bytes_max),
             duties: duties::Config {
                 member,

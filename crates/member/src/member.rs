@@ -169,6 +169,9 @@ pub trait ReplicaPort: Send + Sync {
     /// Lets the replica handle the gathered requests.
     fn flush(&self);
 
+    /// Whether the replica can accept the entries of these messages now.
+    fn has_room_for(&self, messages: &[Input]) -> bool;
+
     /// Passes messages of a peer to the replica, in order. Returns how many were dropped because
     /// too many inputs wait.
     fn deliver(&self, messages: Vec<Input>) -> usize;
@@ -277,7 +280,7 @@ impl Member {
             metrics: Metrics::default(),
             long_calls: LongCalls::default(),
             credentials: Credentials::new(&parts.settings.auth),
-            links: Arc::new(PeerQueues::new(parts.member_id)),
+            links: Arc::new(PeerQueues::new(parts.member_id, &parts.settings.memory)),
             programs: Programs::load(parts.settings.member_dir.clone()),
             placement: Placement::default(),
             witness: WitnessState::new(parts.settings.witness_access.clone()),
@@ -452,6 +455,11 @@ impl Member {
     /// Lets the replica handle the gathered requests, in one step.
     pub fn flush(&self) {
         self.core.flush();
+    }
+
+    /// Whether the replica can accept the entries of these messages now.
+    pub fn has_room_for(&self, messages: &[Input]) -> bool {
+        self.core.has_room_for(messages)
     }
 
     /// Passes messages of a peer to the replica, in order. Returns how many were dropped because

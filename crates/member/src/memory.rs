@@ -109,7 +109,7 @@ impl Memory {
         self.pressures.subscribe()
     }
 
-    /// One of `parts` equal parts of the limit, for messages to clients. It shrinks as memory fills:
+    /// One of `parts` equal parts of the limit, for messages in transit. It shrinks as memory fills:
     /// beside much data, these shares together would not fit.
     pub fn share_for_messages(&self, parts: u64) -> u64 {
         let halvings = self.pressure.load(Ordering::Relaxed);

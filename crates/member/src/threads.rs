@@ -467,6 +467,10 @@ impl ReplicaPort for CoreHandle {
         self.replica.flush();
     }
 
+    fn has_room_for(&self, messages: &[Input]) -> bool {
+        self.replica.has_room_for(messages)
+    }
+
     fn deliver(&self, messages: Vec<Input>) -> usize {
         self.replica.deliver(messages)
     }

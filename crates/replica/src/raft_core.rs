@@ -162,7 +162,7 @@ impl RaftCore {
             check_quorum: true,
             pre_vote: config.pre_vote,
             max_committed_size_per_ready: 16 << 20,
-            // Limits forwarded proposals. This member's own ones are rejected earlier.
+            // The library counts these bytes only if they have a limit. The backlog's is lower.
             max_uncommitted_size: HELD_BYTES_MAX * 5 / 4,
             read_only_option,
             ..raft::Config::default()
@@ -309,9 +309,6 @@ impl RaftCore {
             // The sender has another history, as after a restore that it missed. Its
             // acknowledgement would count for entries that it does not have.
             T::MsgAppendResponse if !message.reject && message.index > last => {}
-            // Drop it as if the network had lost it. The leader notices, and resends from where our
-            // disk is.
-            T::MsgAppend if self.exceeds_unwritten_bytes() => {}
             T::MsgTimeoutNow if !self.may_stand() => {}
             T::MsgPropose => {
                 let entries = message.entries.into_iter();

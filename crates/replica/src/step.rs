@@ -21,7 +21,7 @@ use crate::pending::Pending;
 use crate::placement::Tracker;
 use crate::raft_core::{HELD_BYTES_MAX, LogLimits, LogLost, RaftCore, RaftState, Ready};
 use crate::reads::{Reads, Wanted};
-use crate::workers::LogJob;
+use crate::workers::{LogJob, entry_bytes};
 use crate::{Effect, Input, MemberId, Now, Reply, Request, Ticket, members, witness};
 use checkpoints::CheckpointClock;
 use installing::Installing;
@@ -32,6 +32,7 @@ use suspect::Suspect;
 use transfer::DiskLag;
 
 mod applying;
+mod backlog;
 mod checkpoints;
 mod installing;
 mod orphans;
@@ -64,9 +65,9 @@ pub struct Config {
     pub checkpoint_every_us: u64,
     /// ... or after this many bytes of applied entries.
     pub checkpoint_bytes: u64,
-    /// If so many bytes are applied while a checkpoint is written, further proposals wait for its
-    /// end, and entries of a leader are dropped, to be sent again.
-    pub checkpoint_lag_bytes: u64,
+    /// Limit on the entries that wait for the WAL, a quorum, the apply worker or the end of a
+    /// checkpoint. At the limit, proposals wait, and entries of a leader are dropped.
+    pub backlog_bytes_max: u64,
     /// Proposals are rejected while more bytes than this wait for the disk, a quorum or a leader.
     pub held_bytes_max: u64,
     pub duties: duties::Config,
@@ -90,7 +91,7 @@ impl Config {
             log_limits: LogLimits::default(),
             checkpoint_every_us: 5_000_000,
             checkpoint_bytes: 4 << 20,
-            checkpoint_lag_bytes: 64 << 20,
+            backlog_bytes_max: 64 << 20,
             held_bytes_max: HELD_BYTES_MAX,
             duties: duties::Config::new(member),
             witness: witness::Config::default(),
@@ -153,12 +154,16 @@ pub struct Replica {
     suspect: Option<Suspect>,
     /// Proposals forwarded by other members that wait for a leader, each with its deadline.
     forwarded: VecDeque<(Box<raftpb::Message>, u64)>,
+    forwarded_bytes: u64,
     /// The transfer that a caller waits for: its ticket, the target, and the deadline.
     transfer: Option<(Ticket, MemberId, u64)>,
     disk_lag: DiskLag,
     followers: Tracker,
     apply_backlog: VecDeque<raftpb::Entry>,
     apply_jobs: usize,
+    /// Size of the entries in `apply_backlog` and in the apply jobs.
+    unapplied_bytes: u64,
+    backlog_limit: u64,
     persist_jobs: VecDeque<u64>,
     applied: u64,
     revision: i64,
@@ -196,6 +201,7 @@ impl Replica {
             && past != PriorMembership::Nothing;
         Replica {
             suspect: is_suspect.then(Suspect::default),
+            backlog_limit: config.backlog_bytes_max,
             config,
             core,
             ids,
@@ -208,10 +214,12 @@ impl Replica {
             stalled: VecDeque::new(),
             stalled_bytes: 0,
             forwarded: VecDeque::new(),
+            forwarded_bytes: 0,
             transfer: None,
             disk_lag: DiskLag::default(),
             followers: Tracker::default(),
             apply_backlog: VecDeque::new(),
+            unapplied_bytes: 0,
             apply_jobs: 0,
             persist_jobs: VecDeque::new(),
             applied,
@@ -457,10 +465,7 @@ impl Replica {
             effects.push(Effect::Reply(ticket, Err(&error::TIMEOUT)));
         }
         self.renewals_expired(now, effects);
-        self.stalled.retain(|p| p.deadline_us > now.monotonic_us);
-        self.stalled_bytes = self.stalled.iter().map(|p| p.data.len() as u64).sum();
-        self.forwarded
-            .retain(|(_, deadline_us)| *deadline_us > now.monotonic_us);
+        self.expire_proposals(now);
         if self
             .transfer
             .is_some_and(|(_, _, deadline)| deadline <= now.monotonic_us)
@@ -517,7 +522,7 @@ impl Replica {
         // raft-rs sends more entries after each heartbeat response. While our disk lags we would
         // drop them, so don't respond. Members that have everything committed still respond: they
         // always form a quorum, and without their responses the leader steps down.
-        let is_silent = self.core.exceeds_unwritten_bytes() && self.core.is_disk_behind_commits();
+        let is_silent = self.is_backlog_full() && self.core.is_disk_behind_commits();
         for message in std::mem::take(&mut ready.messages) {
             match message.r#type() {
                 raftpb::MessageType::MsgSnap => {
@@ -541,6 +546,7 @@ impl Replica {
                 }
             }
         }
+        self.unapplied_bytes += ready.committed.iter().map(entry_bytes).sum::<u64>();
         self.apply_backlog.extend(ready.committed);
         let nothing_is_written = self.persist_jobs.is_empty();
         if !ready.must_sync && (nothing_is_written || ready.messages_durable.is_empty()) {
@@ -599,29 +605,7 @@ impl Replica {
                 self.renewals_lost(effects);
             }
         }
-        // During a leadership transfer proposals wait for the next leader: raft would drop them.
-        // They also wait for a checkpoint that is far behind.
-        if self.core.accepts_proposals() && !self.is_checkpoint_behind() {
-            assert_eq!(
-                self.stalled_bytes,
-                self.stalled
-                    .iter()
-                    .map(|p| p.data.len() as u64)
-                    .sum::<u64>()
-            );
-            self.stalled_bytes = 0;
-            for proposal in std::mem::take(&mut self.stalled) {
-                self.hand_to_raft(proposal);
-            }
-            for (message, _) in std::mem::take(&mut self.forwarded) {
-                let taken = self.core.receive(&message);
-                assert_eq!(
-                    taken,
-                    Ok(()),
-                    "a proposal speaks of nothing that was promised"
-                );
-            }
-        }
+        self.release_proposals();
         if let Some((ticket, target, _)) = self.transfer
             && after.leader == target.0
         {

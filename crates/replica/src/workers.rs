@@ -8,6 +8,7 @@ mod apply;
 mod log;
 mod store;
 
+pub(crate) use apply::entry_bytes;
 pub use apply::{
     ApplyDone, ApplyJob, ApplyOutput, ApplyWorker, Completion, Installed, Maintained, Published,
     Replaced, Stored,

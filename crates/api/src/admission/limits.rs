@@ -18,6 +18,8 @@ use super::{Cost, FREE_BYTES, WRITE_BYTES, watcher_bytes};
 /// better, and a client that comes later would wait for all of them.
 const WRITES_WEIGHT_MAX: usize = 2_048;
 const WRITES_WEIGHT_LEAST: usize = 64;
+/// Their bytes get at most one of this many parts of the memory limit. Every member copies them.
+const WRITES_PARTS: u64 = 128;
 /// The same for changes of the small tables, on one thread. Each copies them.
 const TABLES_WEIGHT_MAX: usize = 16;
 /// One copy of the small tables may have one of so many parts of the limit. While memory is short, they
@@ -93,13 +95,15 @@ pub(crate) struct Limits {
     long_ranges: Rc<FairQueue>,
     pub(super) refusals: Refusals,
     threads: u64,
+    /// Bytes of a write that add one to its weight.
+    write_bytes: u64,
     /// Bytes of requests since this thread last measured the memory.
     unmeasured: Cell<u64>,
 }
 
 impl Limits {
     /// `threads` is the number of connection threads.
-    pub(crate) fn new(budgets: Arc<Budgets>, threads: usize) -> Limits {
+    pub(crate) fn new(budgets: Arc<Budgets>, threads: usize, memory: &Memory) -> Limits {
         Limits {
             budgets,
             writes: FairQueue::new(
@@ -110,6 +114,9 @@ impl Limits {
             long_ranges: FairQueue::new(1, WAITING_MAX),
             refusals: Refusals::default(),
             threads: threads as u64,
+            write_bytes: memory
+                .share(WRITES_PARTS * WRITES_WEIGHT_MAX as u64, WRITE_BYTES)
+                .max(1),
             unmeasured: Cell::new(0),
         }
     }
@@ -123,7 +130,7 @@ impl Limits {
     pub(super) fn queue_for(&self, cost: Cost) -> (&Rc<FairQueue>, usize) {
         match cost {
             Cost::Write(bytes) | Cost::V2Write(bytes) => {
-                (&self.writes, 1 + (bytes / WRITE_BYTES) as usize)
+                (&self.writes, 1 + (bytes / self.write_bytes) as usize)
             }
             Cost::Tables(bytes) => (&self.tables, 1 + (bytes / WRITE_BYTES) as usize),
             _ => (&self.long_ranges, 1),
@@ -181,7 +188,7 @@ impl Limits {
     fn check_v2(&self, member: &Member, bytes: u64) -> Result<(), Overload> {
         let memory = &member.settings().memory;
         let stored = member.view.load().v2().memory_bytes();
-        let under_way = self.writes.weight() as u64 * WRITE_BYTES * self.threads;
+        let under_way = self.writes.weight() as u64 * self.write_bytes * self.threads;
         let needed = stored + V2_COPIES * (bytes + under_way);
         // Small writes may go beyond the share. So they can push large values out of the history.
         let whole_history = V2_COPIES * v2::HISTORY_MAX * bytes;

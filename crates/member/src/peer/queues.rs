@@ -25,6 +25,7 @@ use tokio::sync::Notify;
 
 use super::codec::{self, Kind};
 use super::metrics::PeerMetrics;
+use crate::memory::Memory;
 
 /// Messages that may wait for one stream. Source: upstream `streamBufSize`.
 const STREAM_MESSAGES_MAX: usize = 4_096;
@@ -39,6 +40,8 @@ const TAKE_BYTES: usize = 256 << 10;
 /// Queues and connection state of all peers.
 pub struct PeerQueues {
     local: u64,
+    /// Limit on a queue for appends, which can keep entries alive after the log has dropped them.
+    append_bytes_max: usize,
     /// Held to add, take or look up. No other lock is taken meanwhile.
     links: Mutex<BTreeMap<u64, Link>>,
     /// Notified when the membership may have changed.
@@ -95,10 +98,10 @@ impl Queue {
     }
 
     /// Adds a message. Returns false if the queue is full; an empty queue accepts any size.
-    fn push(&mut self, message: Message) -> bool {
+    fn push(&mut self, message: Message, bytes_max: usize) -> bool {
         let weight = codec::weight(&message);
         let is_full = self.messages.len() >= self.messages_max
-            || (self.bytes + weight > QUEUE_BYTES_MAX && !self.messages.is_empty());
+            || (self.bytes + weight > bytes_max && !self.messages.is_empty());
         if !is_full {
             self.bytes += weight;
             self.messages.push_back(message);
@@ -133,9 +136,10 @@ pub enum Taken {
 
 impl PeerQueues {
     /// Starts without peers.
-    pub fn new(local: u64) -> PeerQueues {
+    pub fn new(local: u64, memory: &Memory) -> PeerQueues {
         PeerQueues {
             local,
+            append_bytes_max: memory.share(8, QUEUE_BYTES_MAX as u64) as usize,
             links: Mutex::default(),
             members_changed: Notify::new(),
         }
@@ -158,15 +162,19 @@ impl PeerQueues {
                 MessageType::MsgSnap,
                 "snapshots go through send_snapshot"
             );
+            let bytes_max = match kind {
+                MessageType::MsgApp => self.append_bytes_max,
+                _ => QUEUE_BYTES_MAX,
+            };
             let is_sent = match link.pick(kind) {
                 Some(stream) => {
                     // Wake the writer, if it waits, after the lock is released.
                     writers.extend(stream.writer.take());
-                    stream.queue.push(message)
+                    stream.queue.push(message, bytes_max)
                 }
                 None => {
                     link.pipeline_bell.notify_one();
-                    link.pipeline.push(message)
+                    link.pipeline.push(message, bytes_max)
                 }
             };
             if !is_sent {
@@ -486,7 +494,7 @@ mod tests {
     const PEER: u64 = 2;
 
     fn links() -> PeerQueues {
-        let links = PeerQueues::new(1);
+        let links = PeerQueues::new(1, &Memory::default());
         links.open(PEER);
         links
     }

@@ -11,7 +11,7 @@
 //! only if that is empty. So no input overtakes another. Effects are carried out under the lock,
 //! too, in the order of their steps.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::{Duration, Instant};
 
@@ -36,6 +36,10 @@ use crate::stages::Stage;
 
 /// Most bytes of peers' messages that may wait. More are dropped, and raft sends them again.
 const PEER_BYTES_MAX: usize = 64 << 20;
+/// The replica's backlog gets one of this many parts of the memory limit, and less under pressure.
+const BACKLOG_PARTS: u64 = 16;
+/// More than one read from a peer, so that an empty backlog has room for it.
+const BACKLOG_BYTES_MIN: u64 = 1 << 20;
 
 /// With more free memory than this, its use is measured once a second instead of at every tick.
 const AMPLE_BYTES: u64 = 2 << 30;
@@ -45,6 +49,8 @@ pub struct ReplicaHandle {
     inbox: Inbox<Input>,
     /// Bytes of peers' messages that are in the inbox, or about to be added.
     peer_bytes: AtomicUsize,
+    /// [`Replica::backlog_room`] after the last step.
+    backlog_room: AtomicU64,
     /// `None` before the threads start and after they have ended. Held while a step runs and
     /// its effects are carried out. Effects use queues that never block, and the apply
     /// worker only if it is free.
@@ -56,6 +62,7 @@ impl Default for ReplicaHandle {
         ReplicaHandle {
             inbox: Inbox::new(INBOX_MAX),
             peer_bytes: AtomicUsize::new(0),
+            backlog_room: AtomicU64::new(BACKLOG_BYTES_MIN),
             driver: Mutex::new(None),
         }
     }
@@ -117,6 +124,15 @@ impl ReplicaHandle {
         dropped
     }
 
+    /// Whether the replica's backlog can take these messages after those in the inbox.
+    pub fn has_room_for(&self, messages: &[Input]) -> bool {
+        let queued = self.peer_bytes.load(Ordering::Acquire);
+        // The last message is accepted if there is any room left.
+        let earlier: usize = messages.iter().rev().skip(1).map(weight_of).sum();
+        let room = self.backlog_room.load(Ordering::Relaxed);
+        ((queued + earlier) as u64) < room
+    }
+
     /// Runs a step on this thread. Returns the inputs without using them if others wait, or if
     /// another thread runs a step.
     fn run_here<I: IntoIterator<Item = Input>>(&self, inputs: I) -> Option<I> {
@@ -125,7 +141,7 @@ impl ReplicaHandle {
         };
         match driver.as_mut() {
             Some(driver) if self.inbox.is_empty() && !driver.alarm.is_stopping() => {
-                driver.turn(inputs);
+                self.step(driver, inputs);
                 self.advance_timer(driver);
                 None
             }
@@ -269,8 +285,17 @@ impl ReplicaHandle {
     fn drain(&self, driver: &mut ReplicaDriver, inputs: &mut Vec<Input>) {
         self.inbox.take(DRAIN_MAX, inputs);
         let taken = inputs.iter().map(weight_of).sum();
-        self.peer_bytes.fetch_sub(taken, Ordering::Relaxed);
-        driver.turn(inputs.drain(..));
+        self.step(driver, inputs.drain(..));
+        self.peer_bytes.fetch_sub(taken, Ordering::Release);
+    }
+
+    fn step(&self, driver: &mut ReplicaDriver, inputs: impl IntoIterator<Item = Input>) {
+        let memory = &driver.member.settings().memory;
+        let limit = memory.share_for_messages(BACKLOG_PARTS);
+        driver.replica.limit_backlog(limit.max(BACKLOG_BYTES_MIN));
+        driver.turn(inputs);
+        let room = driver.replica.backlog_room();
+        self.backlog_room.store(room, Ordering::Relaxed);
     }
 
     fn try_lock(&self) -> Option<MutexGuard<'_, Option<ReplicaDriver>>> {

@@ -1,29 +1,29 @@
-//! Limits the bytes that wait for this member's disk, or for a quorum.
+//! Counts the bytes that wait for this member's disk, or for a quorum.
 
 use raft::StateRole;
 
-use super::{INFLIGHT_MAX, MESSAGE_BYTES_MAX, RaftCore};
+use super::RaftCore;
 
-/// Bytes of entries waiting for this member's disk above which it drops further ones from a leader.
-/// A leader sends as much without an acknowledgement. It can send more, because the library adds a
-/// message after each heartbeat response, and each round of reads has a heartbeat.
-pub(super) const UNWRITTEN_BYTES_MAX: u64 = INFLIGHT_MAX as u64 * MESSAGE_BYTES_MAX;
-/// Largest limit for [`RaftCore::exceeds_held_bytes`].
+/// Largest value of [`crate::Config::held_bytes_max`].
 pub const HELD_BYTES_MAX: u64 = 256 << 20;
 
 impl RaftCore {
-    /// Whether proposals must be rejected: more than `limit` bytes of entries wait for this member's
-    /// disk, or for a quorum if it leads. A full disk may stay full for long.
-    pub fn exceeds_held_bytes(&self, limit: u64) -> bool {
+    /// Bytes of entries that wait for this member's disk, or for a quorum if it leads.
+    ///
+    /// A follower must not count its uncommitted entries: a new leader can commit them only by
+    /// appending another one.
+    pub fn held_bytes(&self) -> u64 {
         let raft = &self.node.raft;
-        let is_leader = raft.state == StateRole::Leader;
-        self.unwritten_bytes > limit || (is_leader && raft.uncommitted_size() as u64 > limit)
+        if raft.state == StateRole::Leader {
+            self.proposed_bytes + self.unwritten_bytes.max(raft.uncommitted_size() as u64)
+        } else {
+            self.unwritten_bytes + raft.raft_log.unstable.entries_size as u64
+        }
     }
 
-    /// Whether entries of a leader must be dropped: more than [`UNWRITTEN_BYTES_MAX`] wait for the
-    /// disk.
-    pub fn exceeds_unwritten_bytes(&self) -> bool {
-        self.unwritten_bytes > UNWRITTEN_BYTES_MAX
+    /// Whether entries wait for this member's disk.
+    pub fn has_unwritten_entries(&self) -> bool {
+        self.unwritten_bytes > 0
     }
 
     /// Whether entries are committed that this member's disk does not have. A quorum works without

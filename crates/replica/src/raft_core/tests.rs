@@ -1,6 +1,5 @@
 //! Tests of [`RaftCore`] alone, without a replica.
 
-use super::back_pressure::UNWRITTEN_BYTES_MAX;
 use super::*;
 use prost::Message as _;
 
@@ -123,18 +122,17 @@ fn append(
 }
 
 #[test]
-fn a_member_whose_disk_lags_takes_so_much_and_goes_on_when_it_is_written() {
+fn a_follower_counts_unwritten_entries_but_not_uncommitted_ones() {
     let mut core = core_of(&[1, 2], 1);
     let data = Bytes::from(vec![7; 1 << 20]);
     let entry = |index| (index, raftpb::EntryType::EntryNormal, data.clone());
-    let taken: Vec<u64> = (1..200)
+    let taken: Vec<u64> = (1..=5)
         .map_while(|index| append(&mut core, entry(index), 0))
         .map(|ready| ready.number)
         .collect();
-    assert_eq!(taken.len() as u64, (UNWRITTEN_BYTES_MAX >> 20) + 1);
+    assert_eq!(core.held_bytes(), 5 << 20);
     core.persisted(taken[1]);
-    let next = taken.len() as u64 + 1;
-    assert!(append(&mut core, entry(next), 0).is_some());
+    assert_eq!(core.held_bytes(), 3 << 20);
 }
 
 /// The library panics if a leader is elected whose log is not durable.

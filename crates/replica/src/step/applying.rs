@@ -59,6 +59,12 @@ impl Replica {
             done.revision
         );
         self.apply_jobs -= done.jobs;
+        self.unapplied_bytes -= done.bytes;
+        assert_eq!(
+            self.unapplied_bytes == 0,
+            self.apply_jobs == 0 && self.apply_backlog.is_empty(),
+            "the backlog counts each entry once"
+        );
         self.applied = done.index;
         self.revision = done.revision;
         self.duties.v2_keys_expire(done.v2_keys_expire);

@@ -21,6 +21,20 @@ pub(super) struct CheckpointClock {
     pub(super) bytes: u64,
 }
 
+impl CheckpointClock {
+    /// Bytes applied during the running checkpoint. They stay in memory until the next one ends.
+    ///
+    /// They do not count on a full disk: the WAL soon has no room either, and a leader then transfers
+    /// its leadership.
+    pub(super) fn lag_bytes(&self) -> u64 {
+        if self.running && !self.waits_for_room {
+            self.bytes
+        } else {
+            0
+        }
+    }
+}
+
 impl Replica {
     pub(super) fn start_checkpoint_if_due(&mut self, now: Now, effects: &mut Vec<Effect>) {
         let clock = &mut self.checkpoint;
@@ -44,16 +58,6 @@ impl Replica {
             bytes: 0,
         };
         effects.push(Effect::Checkpoint);
-    }
-
-    /// Whether the checkpoint under way is far behind the changes since it began. Their records stay
-    /// in memory until the next one ends. So new entries have to wait for the disk.
-    ///
-    /// They do not wait for a full disk: the log soon has no room either, and then a leader hands
-    /// over.
-    pub(super) fn is_checkpoint_behind(&self) -> bool {
-        let clock = &self.checkpoint;
-        clock.running && !clock.waits_for_room && clock.bytes >= self.config.checkpoint_lag_bytes
     }
 
     pub(super) fn checkpointed(&mut self, marker: Marker, effects: &mut Vec<Effect>) {

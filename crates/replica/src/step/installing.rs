@@ -84,6 +84,7 @@ impl Replica {
             self.apply_jobs
         );
         self.apply_backlog.clear();
+        self.unapplied_bytes = 0;
         let job = LogJob {
             number: ready.number,
             hard_state: ready.hard_state,

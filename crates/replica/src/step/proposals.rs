@@ -6,6 +6,7 @@ use proto::{etcdserverpb, raftpb};
 use storage::planted;
 
 use super::Replica;
+use crate::workers::entry_bytes;
 use crate::{Effect, Now, Ticket, duties, members};
 
 /// Most pending proposals of this member. More are rejected with etcd's "too many requests".
@@ -13,8 +14,8 @@ const PENDING_MAX: usize = 20_000;
 /// Most entries that are committed and not applied before proposals are rejected. Source: upstream
 /// `maxGapBetweenApplyAndCommitIndex`.
 const APPLY_GAP_MAX: u64 = 5_000;
-/// Most forwarded messages that wait for a leader. Each has at most 256 KiB, or one large proposal.
-const FORWARDED_MAX: usize = 1024;
+/// Most forwarded messages that wait for a leader, or for room in the backlog.
+const FORWARDED_MAX: usize = 16_384;
 
 #[derive(Debug)]
 pub(super) struct Stalled {
@@ -59,10 +60,8 @@ impl Replica {
         effects: &mut Vec<Effect>,
     ) {
         let gap = self.raft_state.committed.saturating_sub(self.applied);
-        let held_max = self.config.held_bytes_max;
         let is_full = self.pending.len() >= PENDING_MAX
-            || self.stalled_bytes > held_max
-            || self.core.exceeds_held_bytes(held_max);
+            || self.stalled_bytes + self.core.held_bytes() > self.config.held_bytes_max;
         if gap > APPLY_GAP_MAX || is_full {
             effects.push(Effect::Reply(ticket, Err(&error::TOO_MANY_REQUESTS)));
             return;
@@ -83,13 +82,10 @@ impl Replica {
         });
     }
 
-    /// Passes a proposal to raft, or queues it while there is no leader, a checkpoint is behind, or
+    /// Passes a proposal to raft, or queues it while there is no leader, the backlog is full, or
     /// others are queued.
     fn offer(&mut self, proposal: Stalled) {
-        let is_still = self.installing.is_some()
-            || !self.core.accepts_proposals()
-            || self.is_checkpoint_behind();
-        if !self.stalled.is_empty() || is_still {
+        if self.installing.is_some() || self.must_queue() {
             self.stalled_bytes += proposal.data.len() as u64;
             self.stalled.push_back(proposal);
             return;
@@ -97,7 +93,51 @@ impl Replica {
         self.hand_to_raft(proposal);
     }
 
-    pub(super) fn hand_to_raft(&mut self, proposal: Stalled) {
+    /// False during a leadership transfer too, when raft would drop a proposal.
+    fn can_propose(&self) -> bool {
+        self.core.accepts_proposals() && !self.is_backlog_full()
+    }
+
+    fn must_queue(&self) -> bool {
+        !(self.stalled.is_empty() && self.forwarded.is_empty() && self.can_propose())
+    }
+
+    /// Passes queued proposals to raft, oldest first, while the backlog has room.
+    pub(super) fn release_proposals(&mut self) {
+        while self.can_propose() {
+            let forwarded_us = self
+                .forwarded
+                .front()
+                .map_or(u64::MAX, |(_, deadline_us)| *deadline_us);
+            if self
+                .stalled
+                .front()
+                .is_some_and(|own| own.deadline_us <= forwarded_us)
+                && let Some(proposal) = self.stalled.pop_front()
+            {
+                self.stalled_bytes -= proposal.data.len() as u64;
+                self.hand_to_raft(proposal);
+            } else if let Some((message, _)) = self.forwarded.pop_front() {
+                self.forwarded_bytes -= message_bytes(&message);
+                let received = self.core.receive(&message);
+                assert_eq!(received, Ok(()), "only a heartbeat reveals a lost log");
+            } else {
+                assert_eq!((self.stalled_bytes, self.forwarded_bytes), (0, 0));
+                return;
+            }
+        }
+    }
+
+    /// Drops the queued proposals whose deadline has passed.
+    pub(super) fn expire_proposals(&mut self, now: Now) {
+        self.stalled.retain(|p| p.deadline_us > now.monotonic_us);
+        self.stalled_bytes = self.stalled.iter().map(|p| p.data.len() as u64).sum();
+        self.forwarded
+            .retain(|(_, deadline_us)| *deadline_us > now.monotonic_us);
+        self.forwarded_bytes = self.forwarded.iter().map(|(m, _)| message_bytes(m)).sum();
+    }
+
+    fn hand_to_raft(&mut self, proposal: Stalled) {
         let Stalled { data, kind, .. } = proposal;
         // If raft drops the proposal because the leader has just gone, `orphans` answers the call.
         match kind {
@@ -145,28 +185,26 @@ impl Replica {
     }
 
     /// Whether this is a forwarded proposal that raft would drop, because this member has no leader
-    /// or hands over its leadership. Its client would wait until the timeout. It also waits for a
-    /// checkpoint that is behind.
+    /// or hands over its leadership. Its client would wait until the timeout. It also waits for
+    /// room in the backlog.
     pub(super) fn must_wait(&self, message: &raftpb::Message) -> bool {
-        message.r#type() == raftpb::MessageType::MsgProp
-            && (!self.core.accepts_proposals() || self.is_checkpoint_behind())
-    }
-
-    /// Whether entries of a leader must be dropped, because a checkpoint is behind. The leader sends
-    /// them again, at the pace of this member's disk.
-    pub(super) fn must_drop(&self, message: &raftpb::Message) -> bool {
-        message.r#type() == raftpb::MessageType::MsgApp
-            && !message.entries.is_empty()
-            && self.is_checkpoint_behind()
+        message.r#type() == raftpb::MessageType::MsgProp && self.must_queue()
     }
 
     /// Drops the message if too many wait, as if the network had lost it.
     pub(super) fn keep_forwarded(&mut self, now: Now, message: Box<raftpb::Message>) {
-        if self.forwarded.len() < FORWARDED_MAX {
+        if self.forwarded.len() < FORWARDED_MAX
+            && self.forwarded_bytes <= self.config.held_bytes_max
+        {
+            self.forwarded_bytes += message_bytes(&message);
             let deadline_us = now.monotonic_us + self.config.request_timeout_us;
             self.forwarded.push_back((message, deadline_us));
         }
     }
+}
+
+fn message_bytes(message: &raftpb::Message) -> u64 {
+    message.entries.iter().map(entry_bytes).sum()
 }
 
 /// The id that the proposer gave to an entry, read without decoding the whole request.

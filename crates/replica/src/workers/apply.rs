@@ -166,7 +166,7 @@ impl ApplyWorker {
                 entry.index(),
                 "the state applied another entry than it was given"
             );
-            done.bytes += entry.data.as_ref().map_or(0, |data| data.len() as u64) + ENTRY_OVERHEAD;
+            done.bytes += entry_bytes(&entry);
             done.operations.add(&applied.tally, ticket.is_some());
             changes += applied.changes as usize;
             events.append(&mut applied.events);
@@ -444,6 +444,11 @@ impl ApplyWorker {
 const EVENTS_MAX: usize = 16_384;
 /// Estimated bytes of an entry besides its data.
 const ENTRY_OVERHEAD: u64 = 32;
+
+/// The size of an entry in [`ApplyDone::bytes`].
+pub(crate) fn entry_bytes(entry: &raftpb::Entry) -> u64 {
+    entry.data().len() as u64 + ENTRY_OVERHEAD
+}
 
 #[cfg(test)]
 mod tests {

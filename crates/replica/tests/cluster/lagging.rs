@@ -145,9 +145,11 @@ fn a_leader_without_a_disk_that_follows_stays_and_holds_so_much() {
     cluster.hang(&others);
     let value = "v".repeat(1 << 20);
     let mut refused = 0;
-    for _ in 0..300 {
+    for count in 0..300 {
         let put = cluster.begin_put(leader, "a", &value);
-        cluster.tick(1);
+        // Six election timeouts in all, which is less than the timeout of a queued request.
+        cluster.tick(u64::from(count % 5 == 0));
+        cluster.settle();
         refused += usize::from(matches!(
             cluster.answer(leader, put),
             Some(Err(&proto::error::TOO_MANY_REQUESTS))
@@ -159,6 +161,61 @@ fn a_leader_without_a_disk_that_follows_stays_and_holds_so_much() {
         cluster.ask(leader, Request::ReadBarrier),
         Ok(Reply::ReadReady)
     ));
+}
+
+/// Limits a member's backlog to ten values, and returns such a value.
+fn limit_backlog(cluster: &mut Cluster, id: u64) -> String {
+    cluster
+        .nodes
+        .get_mut(&id)
+        .unwrap()
+        .replica
+        .limit_backlog(100_000);
+    "v".repeat(10_000)
+}
+
+fn unapplied(cluster: &Cluster, id: u64) -> u64 {
+    let status = cluster.nodes[&id].replica.status();
+    status.committed - status.applied
+}
+
+#[test]
+fn a_follower_that_applies_slowly_bounds_its_backlog_and_catches_up() {
+    let (mut cluster, leader) = led(3);
+    let slow = leader % 3 + 1;
+    let value = limit_backlog(&mut cluster, slow);
+    cluster.halted = vec![(slow, Worker::Apply)];
+    for _ in 0..30 {
+        cluster.put(leader, "a", &value, 0);
+    }
+    assert_eq!(unapplied(&cluster, slow), 10);
+    cluster.wake();
+    cluster.tick(3);
+    let applied = |id: u64| cluster.nodes[&id].view.applied();
+    assert_eq!(applied(slow), applied(leader));
+}
+
+#[test]
+fn a_leader_releases_own_and_forwarded_proposals_as_its_backlog_drains() {
+    let (mut cluster, leader) = led(3);
+    let value = limit_backlog(&mut cluster, leader);
+    cluster.halted = vec![(leader, Worker::Apply)];
+    let mut puts = Vec::new();
+    for id in (1..=3).cycle().take(30) {
+        puts.push((id, cluster.begin_put(id, "a", &value)));
+        cluster.tick(1);
+    }
+    assert_eq!(unapplied(&cluster, leader), 10);
+    cluster.release(1);
+    assert_eq!(unapplied(&cluster, leader), 10);
+    cluster.wake();
+    cluster.tick(3);
+    for (id, put) in puts {
+        assert!(matches!(
+            cluster.answer(id, put),
+            Some(Ok(Reply::Applied(_)))
+        ));
+    }
 }
 
 /// Before the grant the lease does not exist. After it the lease has its whole time (etcd PR

@@ -348,7 +348,7 @@ impl World {
                     lacked: plan.log_keep_bytes,
                     recovering: plan.log_keep_bytes.saturating_mul(8),
                 },
-                checkpoint_lag_bytes: plan.log_keep_bytes.saturating_mul(4),
+                backlog_bytes_max: plan.log_keep_bytes.saturating_mul(4),
                 checkpoint_every_us: plan.checkpoint_every_us,
                 checkpoint_bytes: 1 << 20,
                 // Fixed, so that recorded seeds survive a tuning of the default.

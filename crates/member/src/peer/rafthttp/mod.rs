@@ -17,6 +17,7 @@
 mod body;
 mod connection;
 mod error;
+mod flow_control;
 mod handlers;
 mod headers;
 mod membership;

@@ -18,6 +18,7 @@ use transport::timed::Timed;
 use transport::url::Url;
 
 use super::error::{NO_ANSWER, PeerError, precondition};
+use super::flow_control::FlowControl;
 use super::headers::{CLUSTER_ID, PreconditionError, RAFT_TO, hex};
 use super::report;
 use super::running::{Peer, reject_unsupported};
@@ -179,6 +180,7 @@ async fn read(
     kind: Kind,
     mut body: BodyReader,
 ) -> Option<PeerError> {
+    let mut flow_control = FlowControl::default();
     let mut decoder = Decoder::new(kind, member.member_id, peer);
     let metrics = member.links.metrics(peer);
     loop {
@@ -206,6 +208,9 @@ async fn read(
         if !messages.is_empty() {
             if kind == Kind::MsgApp {
                 metrics.appends_received.add(messages.len(), bytes);
+                flow_control
+                    .pause_until(|| member.has_room_for(&messages))
+                    .await;
             }
             hand_over(&member, peer, messages);
         }

@@ -1,0 +1,34 @@
+//! Bounds the backlog: the entries between their acceptance and the start of their checkpoint.
+//!
+//! Each entry is in memory several times until that checkpoint ends. One limit covers all stages, so
+//! it holds whether the WAL, the quorum, the apply worker or the checkpoint is slow. At the limit,
+//! proposals wait and a leader's entries are dropped. The backlog drains without any new entry.
+
+use proto::raftpb::{Message, MessageType};
+
+use super::Replica;
+
+impl Replica {
+    /// Lowers [`super::Config::backlog_bytes_max`] to `bytes`, until the next call.
+    pub fn limit_backlog(&mut self, bytes: u64) {
+        self.backlog_limit = bytes.min(self.config.backlog_bytes_max);
+    }
+
+    /// Bytes left in the backlog. While there are any, it takes a message of any size.
+    pub fn backlog_room(&self) -> u64 {
+        let bytes = self.core.held_bytes() + self.unapplied_bytes + self.checkpoint.lag_bytes();
+        self.backlog_limit.saturating_sub(bytes)
+    }
+
+    pub(super) fn is_backlog_full(&self) -> bool {
+        self.backlog_room() == 0
+    }
+
+    /// Whether to drop an append, as if the network had lost it. The leader sends it again. Even an
+    /// empty one costs memory if its response has to wait for the disk.
+    pub(super) fn must_drop(&self, message: &Message) -> bool {
+        message.r#type() == MessageType::MsgApp
+            && self.is_backlog_full()
+            && (!message.entries.is_empty() || self.core.has_unwritten_entries())
+    }
+}
