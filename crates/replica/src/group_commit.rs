@@ -10,8 +10,11 @@
 //!   time limit ends the group. The limit is a multiple of the commit latency, so a faster cluster
 //!   waits less.
 //! - The limit counts from the previous group, so a proposal after a pause is not delayed.
+//!
+//! A *congested* leader has many proposals outstanding and slow rounds. Another round would mostly
+//! queue behind the current one, so the largest target and the time limit double.
 
-/// Larger groups save little, and form without waiting when the member is saturated.
+/// While rounds are fast, overlapping two groups gains more than joining them.
 const TARGET_MAX: u64 = 32;
 /// The time limit, in commit latencies of the previous group.
 const LATENCIES_MAX: u64 = 6;
@@ -23,8 +26,9 @@ pub(crate) struct GroupCommit {
     peaks: [u64; 2],
     /// The time limit of this group.
     deadline_us: u64,
-    /// The time at which the previous group was replicated, until it commits.
+    /// The time at which the previous group was replicated, and its commit latency once known.
     sent_us: Option<u64>,
+    latency_us: Option<u64>,
     is_waiting: bool,
 }
 
@@ -38,25 +42,37 @@ impl GroupCommit {
         uncommitted: u64,
     ) -> bool {
         self.is_waiting = false;
-        if let Some(sent_us) = self.sent_us.take_if(|_| uncommitted == 0) {
-            let latency_us = now_us.saturating_sub(sent_us);
-            self.deadline_us = self.deadline_us.min(sent_us + LATENCIES_MAX * latency_us);
+        let age_us = self
+            .sent_us
+            .map_or(0, |sent_us| now_us.saturating_sub(sent_us));
+        if uncommitted == 0 {
+            self.latency_us.get_or_insert(age_us);
         }
         if gathered == 0 {
             return false;
         }
         self.peaks[0] = self.peaks[0].max(gathered + uncommitted);
-        let target = match self.peaks[0].max(self.peaks[1]) {
-            peak @ ..4 => peak - 1,
-            peak => (peak - peak / 8).min(TARGET_MAX),
+        let peak = self.peaks[0].max(self.peaks[1]);
+        let is_congested = peak > TARGET_MAX && 2 * self.latency_us.unwrap_or(age_us) >= limit_us;
+        let latency_us = self.latency_us.unwrap_or(limit_us);
+        let (target_max, wait_us) = match is_congested {
+            true => (2 * TARGET_MAX, 2 * latency_us.min(limit_us)),
+            false => (TARGET_MAX, (LATENCIES_MAX * latency_us).min(limit_us)),
         };
+        let target = match peak {
+            ..4 => peak - 1,
+            _ => (peak - peak / 8).min(target_max),
+        };
+        self.deadline_us = self.sent_us.map_or(0, |sent_us| sent_us + wait_us);
+        assert!(
+            self.deadline_us <= now_us + 2 * limit_us,
+            "the wait is bounded"
+        );
         self.is_waiting = gathered < target && now_us < self.deadline_us;
         if !self.is_waiting {
             self.peaks = [0, self.peaks[0]];
-            self.deadline_us = now_us + limit_us;
-            self.sent_us = Some(now_us);
+            (self.sent_us, self.latency_us) = (Some(now_us), None);
         }
-        assert!(self.deadline_us <= now_us + limit_us, "the wait is bounded");
         self.is_waiting
     }
 
@@ -101,6 +117,22 @@ mod tests {
             assert!(!group.should_wait(0, LIMIT_US, 6, 0));
             assert!(group.should_wait(latency_us, LIMIT_US, 1, 0));
             assert_eq!(group.deadline_us(), Some(deadline_us));
+        }
+    }
+
+    #[test]
+    fn the_limits_double_only_with_many_proposals_and_slow_rounds() {
+        for (earlier, now_us, gathered, uncommitted, deadline_us) in [
+            (60, 2_000, 40, 0, Some(4_000)),
+            (60, 2_000, 40, 60, Some(2 * LIMIT_US)),
+            (60, 2_000, 64, 60, None),
+            (60, 1_000, 40, 0, None),
+            (20, 2_000, 1, 20, Some(LIMIT_US)),
+        ] {
+            let mut group = GroupCommit::default();
+            assert!(!group.should_wait(0, LIMIT_US, earlier, 0));
+            group.should_wait(now_us, LIMIT_US, gathered, uncommitted);
+            assert_eq!(group.deadline_us(), deadline_us);
         }
     }
 

@@ -56,6 +56,7 @@ pub struct Config {
     /// Longest time that a call may wait. etcd: 5 s plus two election timeouts.
     pub request_timeout_us: u64,
     /// Longest time for which a busy leader gathers proposals into one round of replication.
+    /// Congestion doubles it.
     pub group_commit_us: u64,
     /// Log entries kept behind a checkpoint for followers that lag.
     pub log_keep_entries: u64,

@@ -6,7 +6,7 @@ use super::translate::wrap_change;
 use super::{MESSAGE_BYTES_MAX, RaftCore};
 
 /// Most bytes of entries proposed at once. They must fit into one message.
-const PROPOSED_BYTES_MAX: u64 = MESSAGE_BYTES_MAX / 2;
+const PROPOSED_BYTES_MAX: u64 = MESSAGE_BYTES_MAX / 8 * 7;
 /// More bytes than this gain nothing from waiting for further proposals.
 const DEFERRED_BYTES_MAX: u64 = PROPOSED_BYTES_MAX * 3 / 4;
 
