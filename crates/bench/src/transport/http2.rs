@@ -485,6 +485,7 @@ impl Conn {
     fn finish(&mut self, id: u32, token: u32, outcome: Outcome, events: &mut impl Events) {
         if !self.blocked.is_empty() {
             self.blocked.retain(|b| b.stream != id);
+            self.send_blocked();
         }
         events.end(self, token, outcome);
         self.start_waiting();

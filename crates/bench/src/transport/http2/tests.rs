@@ -123,6 +123,19 @@ fn a_request_waits_for_the_windows_and_is_cut_into_frames() {
 }
 
 #[test]
+fn a_call_that_ends_early_unblocks_the_next_request() {
+    let mut conn = ready(&[0, 4, 0, 0, 0, 100]);
+    for bytes in [200, 1] {
+        conn.call(Method::Put, 1, Body::Count, |o| {
+            o.resize(o.len() + bytes, 9)
+        });
+    }
+    conn.out.clear();
+    conn.feed(&answer(1, b""), &mut Seen::default()).unwrap();
+    assert!(written(&mut conn).iter().any(|f| (f.0, f.2) == (DATA, 3)));
+}
+
+#[test]
 fn calls_beyond_the_peers_stream_limit_wait_their_turn() {
     let mut conn = ready(&[0, 3, 0, 0, 0, 2]);
     let mut seen = Seen::default();
