@@ -36,9 +36,9 @@ pub struct Common {
     /// Clients, each waiting for its answer before it asks again (closed loop)
     #[arg(long, default_value_t = 100)]
     pub clients: u32,
-    /// Connections the clients share
-    #[arg(long, default_value_t = 10)]
-    pub connections: u32,
+    /// Connections the clients share [default: 10, or one per client if that is fewer]
+    #[arg(long)]
+    pub connections: Option<u32>,
     /// Send this many requests per second, whatever the answers do (open loop); latency then counts
     /// from the moment a request was due
     #[arg(long)]
@@ -90,7 +90,7 @@ impl Common {
                 token: None,
             },
             clients: self.clients,
-            connections: self.connections,
+            connections: self.connections.unwrap_or(self.clients.min(10)),
             threads: self.threads,
             rate: self.rate,
             warmup: self.warmup,
