@@ -37,6 +37,7 @@ for part in "$@"; do
         overload)
             for _ in {1..20}; do QUORATE_SEED=$RANDOM QUORATE_ROUNDS=10 suite serial overload::random_mixes; done
             suite serial overload::a_member_starts_again --ignored
+            suite serial overload::concurrent_large_writes --ignored
             QUORATE_KEYS=3000000 suite serial overload::large_effects
             ;;
         accounting)

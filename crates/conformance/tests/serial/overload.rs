@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use conformance::cluster::admin;
+use conformance::cluster::{Cluster, admin};
 use conformance::ctl::Ctl;
 use conformance::grpc::{self, Grpc};
 use conformance::server::{Launch, http_get, metric};
@@ -90,6 +90,31 @@ fn a_member_starts_again_with_1_200_000_keys() {
             metric(member, "etcd_debugging_mvcc_keys_total") == 1_200_000
         });
         capped.check();
+    }
+}
+
+#[test]
+#[ignore = "long: scripts/long-tests.sh"]
+fn concurrent_large_writes_keep_a_cluster_within_its_limit() {
+    let mut cluster = Cluster::unstarted(&need!(SUITE, programs::quorate()), 3);
+    let repository = tempfile::tempdir().expect("a directory");
+    let backups = format!("--backup-url=file://{}", repository.path().display());
+    cluster.bootstrap(&["--memory-limit=256MiB", &backups]);
+    thread::scope(|scope| {
+        for client in 0..64 {
+            let member = cluster.address(client % 3);
+            scope.spawn(move || {
+                for _ in 0..4 {
+                    admin::persist(TIMEOUT, || put(member, &client.to_string(), 1_400_000))
+                        .expect("a put");
+                }
+            });
+        }
+    });
+    cluster.compare_hashes(&[0, 1, 2]).expect("equal data");
+    for member in 0..3 {
+        let peak_mib = cluster.peak_kib(member) >> 10;
+        assert!(peak_mib < 256, "member {member}: {peak_mib} MiB");
     }
 }
 
