@@ -280,7 +280,10 @@ impl Member {
             metrics: Metrics::default(),
             long_calls: LongCalls::default(),
             credentials: Credentials::new(&parts.settings.auth),
-            links: Arc::new(PeerQueues::new(parts.member_id, &parts.settings.memory)),
+            links: Arc::new(PeerQueues::new(
+                parts.member_id,
+                parts.settings.memory.limit(),
+            )),
             programs: Programs::load(parts.settings.member_dir.clone()),
             placement: Placement::default(),
             witness: WitnessState::new(parts.settings.witness_access.clone()),

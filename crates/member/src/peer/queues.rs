@@ -25,7 +25,6 @@ use tokio::sync::Notify;
 
 use super::codec::{self, Kind};
 use super::metrics::PeerMetrics;
-use crate::memory::Memory;
 
 /// Messages that may wait for one stream. Source: upstream `streamBufSize`.
 const STREAM_MESSAGES_MAX: usize = 4_096;
@@ -136,10 +135,10 @@ pub enum Taken {
 
 impl PeerQueues {
     /// Starts without peers.
-    pub fn new(local: u64, memory: &Memory) -> PeerQueues {
+    pub fn new(local: u64, memory_limit: u64) -> PeerQueues {
         PeerQueues {
             local,
-            append_bytes_max: memory.share(8, QUEUE_BYTES_MAX as u64) as usize,
+            append_bytes_max: (memory_limit / 8).min(QUEUE_BYTES_MAX as u64) as usize,
             links: Mutex::default(),
             members_changed: Notify::new(),
         }
@@ -494,7 +493,7 @@ mod tests {
     const PEER: u64 = 2;
 
     fn links() -> PeerQueues {
-        let links = PeerQueues::new(1, &Memory::default());
+        let links = PeerQueues::new(1, u64::MAX);
         links.open(PEER);
         links
     }
