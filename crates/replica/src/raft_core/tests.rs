@@ -294,7 +294,7 @@ fn deferred_proposals_leave_at_a_tick_or_with_an_urgent_one() {
         RaftCore::expedite_proposals,
         |core| core.defer_proposals(false),
         |core| core.propose_change(Vec::new()),
-        |core| core.propose(vec![0; 200 << 10]),
+        |core| core.propose(vec![0; 350 << 10]),
     ];
     for end in ends {
         let mut core = core(1);
