@@ -146,6 +146,8 @@ pub enum Effect {
     /// This leader's disk completes no writes while the other members commit. So it transfers the
     /// leadership to this member. This is for the server's log; nothing needs to be done.
     HandsOver(MemberId),
+    /// This many forwarded proposals found no room since the last tick. Only for the server's log.
+    ProposalsDropped(usize),
     /// The state of this leader's followers has changed. It is an input of leader placement.
     Followers(crate::placement::Followers),
     /// The raft status has changed. Show readers the new one from now on.

@@ -70,6 +70,7 @@ pub struct Config {
     /// checkpoint. At the limit, proposals wait, and entries of a leader are dropped.
     pub backlog_bytes_max: u64,
     /// Proposals are rejected while more bytes than this wait for the disk, a quorum or a leader.
+    /// Twice as many bytes of forwarded proposals may wait.
     pub held_bytes_max: u64,
     pub duties: duties::Config,
     pub witness: witness::Config,
@@ -156,6 +157,8 @@ pub struct Replica {
     /// Proposals forwarded by other members that wait for a leader, each with its deadline.
     forwarded: VecDeque<(Box<raftpb::Message>, u64)>,
     forwarded_bytes: u64,
+    /// Forwarded proposals that found no room since the last tick.
+    forwarded_dropped: usize,
     /// The transfer that a caller waits for: its ticket, the target, and the deadline.
     transfer: Option<(Ticket, MemberId, u64)>,
     disk_lag: DiskLag,
@@ -216,6 +219,7 @@ impl Replica {
             stalled_bytes: 0,
             forwarded: VecDeque::new(),
             forwarded_bytes: 0,
+            forwarded_dropped: 0,
             transfer: None,
             disk_lag: DiskLag::default(),
             followers: Tracker::default(),
@@ -466,7 +470,7 @@ impl Replica {
             effects.push(Effect::Reply(ticket, Err(&error::TIMEOUT)));
         }
         self.renewals_expired(now, effects);
-        self.expire_proposals(now);
+        self.expire_proposals(now, effects);
         if self
             .transfer
             .is_some_and(|(_, _, deadline)| deadline <= now.monotonic_us)

@@ -399,6 +399,10 @@ impl ReplicaDriver {
                     self.member.raft.set(status);
                 }
                 Effect::Followers(followers) => self.member.placement.set_followers(followers),
+                Effect::ProposalsDropped(dropped) => tracing::warn!(
+                    dropped,
+                    "too many forwarded writes are waiting, so some will time out. Raise this member's memory limit, or send fewer large writes at once"
+                ),
                 // Only for the log: raft has already begun the transfer.
                 Effect::HandsOver(successor) => tracing::warn!(
                     "transferee-member-id" = id_to_hex(successor.0),

@@ -16,6 +16,9 @@ const PENDING_MAX: usize = 20_000;
 const APPLY_GAP_MAX: u64 = 5_000;
 /// Most forwarded messages that wait for a leader, or for room in the backlog.
 const FORWARDED_MAX: usize = 16_384;
+/// Forwarded messages up to this size may exceed the byte limit of their queue by the reserve.
+const SMALL_BYTES_MAX: u64 = 64 << 10;
+const SMALL_RESERVE_BYTES: u64 = 4 << 20;
 
 #[derive(Debug)]
 pub(super) struct Stalled {
@@ -128,8 +131,11 @@ impl Replica {
         }
     }
 
-    /// Drops the queued proposals whose deadline has passed.
-    pub(super) fn expire_proposals(&mut self, now: Now) {
+    /// Drops the queued proposals whose deadline has passed, and reports those that found no room.
+    pub(super) fn expire_proposals(&mut self, now: Now, effects: &mut Vec<Effect>) {
+        if let count @ 1.. = std::mem::take(&mut self.forwarded_dropped) {
+            effects.push(Effect::ProposalsDropped(count));
+        }
         self.stalled.retain(|p| p.deadline_us > now.monotonic_us);
         self.stalled_bytes = self.stalled.iter().map(|p| p.data.len() as u64).sum();
         self.forwarded
@@ -191,14 +197,23 @@ impl Replica {
         message.r#type() == raftpb::MessageType::MsgProp && self.must_queue()
     }
 
-    /// Drops the message if too many wait, as if the network had lost it.
+    /// Queues a forwarded message, or drops it if too many wait: raft has no way to refuse one, so
+    /// its clients time out. Large messages cannot take the last of the room from small ones.
     pub(super) fn keep_forwarded(&mut self, now: Now, message: Box<raftpb::Message>) {
+        let bytes = message_bytes(&message);
+        let reserve = if bytes <= SMALL_BYTES_MAX {
+            SMALL_RESERVE_BYTES
+        } else {
+            0
+        };
         if self.forwarded.len() < FORWARDED_MAX
-            && self.forwarded_bytes <= self.config.held_bytes_max
+            && self.forwarded_bytes <= 2 * self.config.held_bytes_max + reserve
         {
-            self.forwarded_bytes += message_bytes(&message);
+            self.forwarded_bytes += bytes;
             let deadline_us = now.monotonic_us + self.config.request_timeout_us;
             self.forwarded.push_back((message, deadline_us));
+        } else {
+            self.forwarded_dropped += message.entries.len();
         }
     }
 }

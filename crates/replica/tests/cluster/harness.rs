@@ -324,7 +324,7 @@ impl Cluster {
             Effect::InstallSnapshot => node.must_own(housekeeping::Input::Install),
             Effect::DropSnapshot => node.must_own(housekeeping::Input::DropReceived),
             Effect::MembersChanged | Effect::HandsOver(_) => {}
-            Effect::Followers(_) => {}
+            Effect::Followers(_) | Effect::ProposalsDropped(_) => {}
             Effect::AskPast => self.asked_past.push(id),
             Effect::Witness(call) => panic!("these clusters have no witness: {call:?}"),
             Effect::Removed => node.is_removed = true,

@@ -218,6 +218,31 @@ fn a_leader_releases_own_and_forwarded_proposals_as_its_backlog_drains() {
     }
 }
 
+#[test]
+fn large_forwarded_proposals_are_dropped_before_small_ones() {
+    let disks = [(); 2].map(|()| storage::disk::MemDisk::new());
+    let mut cluster = Cluster::new(&disks, 1);
+    let mut params = params(1, 2, 2);
+    params.config.held_bytes_max = 75_000;
+    cluster.nodes.remove(&1);
+    cluster.nodes.insert(1, open_with(&disks[0], params));
+    let first = cluster.elect();
+    let target = replica::MemberId(1);
+    cluster
+        .ask(first, Request::MoveLeader { target })
+        .expect("member 1 leads");
+    let large = limit_backlog(&mut cluster, 1).repeat(10);
+    cluster.halted = vec![(1, Worker::Apply)];
+    let puts = [&large, &large, &large, &large, "small"].map(|value| {
+        let put = cluster.begin_put(2, "a", value);
+        cluster.tick(1);
+        put
+    });
+    cluster.wake();
+    let answered = puts.map(|put| cluster.answer(2, put).is_some());
+    assert_eq!(answered, [true, true, true, false, true]);
+}
+
 /// Before the grant the lease does not exist. After it the lease has its whole time (etcd PR
 /// 13932).
 #[test]

@@ -547,7 +547,7 @@ impl World {
                 self.witness_observes(member, &status);
                 self.life(member).status = status;
             }
-            Effect::Followers(_) => {}
+            Effect::Followers(_) | Effect::ProposalsDropped(_) => {}
             Effect::HandsOver(successor) => {
                 self.links.count("leader gave way");
                 self.note(member, "gives way", successor.0, 0);
