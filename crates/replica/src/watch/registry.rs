@@ -452,7 +452,14 @@ impl Registry {
         watcher.quiet &= chunks.is_empty();
         for chunk in chunks {
             if !self.has_credit(self.streams.get(stream)) || !self.fits(chunk.extent.bytes) {
-                planted!(EventsAreRepeated: chunk = &chunks[0]);
+                planted!(EventsAreRepeated: chunk = {
+                    // Repeats one revision, but never the first, which could loop forever.
+                    let previous = chunk.extent.first.main - 1;
+                    if previous > chunks[0].extent.first.main {
+                        return Some(previous);
+                    }
+                    chunk
+                });
                 return Some(chunk.extent.first.main);
             }
             let mut message = Message {
