@@ -138,7 +138,11 @@ struct Busy;
 
 impl Busy {
     fn begin() -> Option<Self> {
-        (!IS_BUSY.replace(true)).then_some(Busy)
+        // Not `then_some`: it would create and drop a guard, and so clear the outer one's flag.
+        if IS_BUSY.replace(true) {
+            return None;
+        }
+        Some(Busy)
     }
 }
 
@@ -257,8 +261,12 @@ fn call_stack(frames: &mut [usize; DEPTH_MAX]) -> &[usize] {
         depth += 1;
         depth < DEPTH_MAX
     };
-    // SAFETY: only the libraries of Windows need the lock that this function does without.
-    unsafe { backtrace::trace_unsynchronized(visit) };
+    // The CPU profiler unwinds in its signal handler. In a static binary that is not
+    // position-independent, libgcc's unwinder takes a mutex, so reentering it would deadlock.
+    machine::signals::without_sigprof(|| {
+        // SAFETY: only the libraries of Windows need the lock that this function does without.
+        unsafe { backtrace::trace_unsynchronized(visit) };
+    });
     &frames[..depth]
 }
 
@@ -326,6 +334,19 @@ mod tests {
         let after = of_the_test();
         assert_eq!((after.live_count, after.live_bytes), (0, 0));
         assert_eq!(after.count, sampled.count);
+    }
+
+    #[test]
+    fn nested_allocations_leave_the_reentrancy_guard_in_place() {
+        start();
+        let outer = Busy::begin().expect("not nested");
+        for _ in 0..3 {
+            LEFT.set(0);
+            drop(black_box(vec![1_u8; 64]));
+            assert!(IS_BUSY.get(), "the next sample would deadlock");
+        }
+        drop(outer);
+        assert!(!IS_BUSY.get());
     }
 
     #[test]
