@@ -122,6 +122,12 @@ fn prove(
             }
             locked += base.locked;
         }
+        for pair in history.spans().windows(2) {
+            let (after, until) = (pair[0].to.text(&show), pair[1].from.text(&show));
+            say!(
+                "  GAP     from {after}\n          to   {until}; no point in between can be restored"
+            );
+        }
         for problem in &report.problems {
             say!("  CORRUPT {}", problem.text(&show));
         }

@@ -45,7 +45,8 @@ fn a_member_that_starts_empty_warns_and_the_original_keeps_its_timeline() {
     until_logged(&first, "the backups have a gap");
     until_stored(first.socket());
     assert_eq!(place.restored_keys(&["--line", "1"]), "a 1 b 2");
-    place.ok(&["verify"]);
+    let report = place.ok(&["verify"]);
+    assert_eq!(report.matches("GAP").count(), 1, "{report}");
 }
 
 #[test]
