@@ -64,7 +64,7 @@ pub struct Config {
     pub log_limits: LogLimits,
     /// A checkpoint is due after this time, if anything changed, ...
     pub checkpoint_every_us: u64,
-    /// ... or after this many bytes of applied entries.
+    /// ... or after this many bytes of applied entries; a quarter suffices after a tenth of the time.
     pub checkpoint_bytes: u64,
     /// Limit on the entries that wait for the WAL, a quorum, the apply worker or the end of a
     /// checkpoint. At the limit, proposals wait, and entries of a leader are dropped.

@@ -2,7 +2,7 @@
 
 use storage::wal::Marker;
 
-use super::Replica;
+use super::{Config, Replica};
 use crate::workers::LogJob;
 use crate::{Effect, Now};
 
@@ -22,6 +22,17 @@ pub(super) struct CheckpointClock {
 }
 
 impl CheckpointClock {
+    /// A moderate load gets smaller checkpoints, because WAL syncs queue behind their writes.
+    /// A heavy load reaches the full size first, and so needs no additional syncs.
+    fn is_due(&self, now_us: u64, config: &Config) -> bool {
+        let elapsed_us = now_us.saturating_sub(self.started_us);
+        let bytes_max = match elapsed_us < config.checkpoint_every_us / 10 {
+            true => config.checkpoint_bytes,
+            false => config.checkpoint_bytes / 4,
+        };
+        self.is_urgent || elapsed_us >= config.checkpoint_every_us || self.bytes >= bytes_max
+    }
+
     /// Bytes applied during the running checkpoint. They stay in memory until the next one ends.
     ///
     /// They do not count on a full disk: the WAL soon has no room either, and a leader then transfers
@@ -38,10 +49,7 @@ impl CheckpointClock {
 impl Replica {
     pub(super) fn start_checkpoint_if_due(&mut self, now: Now, effects: &mut Vec<Effect>) {
         let clock = &mut self.checkpoint;
-        let elapsed = now.monotonic_us.saturating_sub(clock.started_us);
-        let due = clock.is_urgent
-            || elapsed >= self.config.checkpoint_every_us
-            || clock.bytes >= self.config.checkpoint_bytes;
+        let due = clock.is_due(now.monotonic_us, &self.config);
         if clock.running || clock.index == self.applied || !due || self.installing.is_some() {
             return;
         }
@@ -70,5 +78,26 @@ impl Replica {
             release: Some(Box::new((marker, release))),
             ..LogJob::default()
         }));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::MemberId;
+
+    #[test]
+    fn the_size_of_a_checkpoint_follows_the_write_rate() {
+        let config = Config::new(MemberId(1));
+        for (kib_per_s, due_ms) in [(10, 5_000), (512, 2_000), (4_096, 500), (40_960, 100)] {
+            let is_due = |ms: &u64| {
+                let clock = CheckpointClock {
+                    bytes: kib_per_s * 1024 * ms / 1000,
+                    ..CheckpointClock::default()
+                };
+                clock.is_due(ms * 1000, &config)
+            };
+            assert_eq!((0..10_000).find(is_due), Some(due_ms), "{kib_per_s} KiB/s");
+        }
     }
 }
