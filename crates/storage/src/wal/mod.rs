@@ -95,7 +95,7 @@ pub struct Options {
     /// Size of the first segment, and of the steps in which a segment grows while a spare is written.
     /// 4 KiB to `segment_bytes`.
     pub head_bytes: u64,
-    /// When segments are released, at most this many are kept as spares; the others are removed.
+    /// When segments are released, up to this many times `segment_bytes` are kept as spares.
     /// One spare is always prepared, even if this is 0.
     pub spares_max: usize,
 }
@@ -103,10 +103,10 @@ pub struct Options {
 impl Default for Options {
     fn default() -> Options {
         // Each new file is written twice, first with zeros. Small files are recycled sooner, and
-        // their number follows the load.
+        // their number and size follow the load.
         Options {
-            spares_max: 16,
-            ..Options::with_segment_bytes(4 << 20, 1 << 20)
+            spares_max: 32,
+            ..Options::with_segment_bytes(2 << 20, 1 << 20)
         }
     }
 }
@@ -128,6 +128,13 @@ impl Options {
             head_bytes,
             spares_max: 2,
         }
+    }
+
+    /// Whether a released file becomes a spare, in addition to `kept_bytes` of existing ones.
+    /// A file that has grown qualifies, so that large batches do not allocate space every time.
+    fn should_recycle(&self, file_bytes: u64, kept_bytes: u64) -> bool {
+        (self.segment_bytes..=4 * self.segment_bytes).contains(&file_bytes)
+            && kept_bytes + file_bytes <= self.spares_max as u64 * self.segment_bytes
     }
 }
 

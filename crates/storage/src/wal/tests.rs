@@ -308,6 +308,25 @@ fn no_crash_brings_back_the_old_entries_of_a_recycled_segment() {
 }
 
 #[test]
+fn grown_segments_are_recycled_up_to_the_byte_limit() {
+    let disk = MemDisk::new();
+    let mut wal = create(&disk);
+    fill(&mut wal, 1, 3, 10_000);
+    wal.append(&Batch {
+        marker: Some(&marker(3, 1)),
+        ..Batch::default()
+    })
+    .unwrap();
+    assert_eq!(wal.release(3).unwrap(), 2);
+    let before = wal.space();
+    assert_eq!(before.spares, 1, "two files of 12 KiB exceed 16 KiB");
+    fill(&mut wal, 4, 5, 5_000);
+    assert_eq!(wal.space().total_bytes, before.total_bytes, "no new space");
+    power_cut(&disk);
+    assert_eq!(indexes(&open(&disk).unwrap().1), [3, 4, 5]);
+}
+
+#[test]
 fn no_crash_while_a_segment_grows_loses_an_entry() {
     let disk = MemDisk::new();
     let options = Options::with_segment_bytes(64 << 10, 4096);

@@ -707,10 +707,9 @@ impl Wal {
             old.name
         );
         let path = self.dir.join(&old.name);
-        let keep = self.spares.len() < self.options.spares_max
-            && old.file_bytes == self.options.segment_bytes;
-        let retired = if keep {
-            self.recycle(&path)
+        let kept: u64 = self.spares.iter().map(|spare| spare.bytes).sum();
+        let retired = if self.options.should_recycle(old.file_bytes, kept) {
+            self.recycle(&path, old.file_bytes)
         } else {
             remove(&*self.disk, &path)
         };
@@ -723,7 +722,7 @@ impl Wal {
     }
 
     /// Makes a spare of a released segment. After an error the segment still has its name.
-    fn recycle(&mut self, path: &Path) -> Result<(), Fault> {
+    fn recycle(&mut self, path: &Path, bytes: u64) -> Result<(), Fault> {
         let failed = |error| Fault::write_failed(path.display(), &error);
         let name = segment::spare_name(self.next_spare_number());
         let file = self.disk.open(path, Open::Write).map_err(failed)?;
@@ -732,7 +731,7 @@ impl Wal {
         self.spares.push(Spare {
             file,
             name,
-            bytes: self.options.segment_bytes,
+            bytes,
             zeroed: false,
         });
         Ok(())
