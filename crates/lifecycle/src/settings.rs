@@ -64,6 +64,8 @@ pub(super) fn boot_params(
                 recovering: memory.share(4, usual.log_limits.recovering),
             },
             checkpoint_bytes: memory.share(24, usual.checkpoint_bytes),
+            // After a crash, entries before the last checkpoint cannot be uploaded.
+            early_checkpoints: config.backups.url.is_empty(),
             held_bytes_max: memory.share(8, usual.held_bytes_max),
             duties: duties::Config {
                 member,
