@@ -58,7 +58,7 @@ pub(crate) async fn answer(exchange: Exchange<'_>) -> Response<Body> {
             name @ ("profile" | "heap" | "allocs") => {
                 let query = Query::of(request);
                 match need_known(&query) {
-                    Ok(()) if name == "profile" => take_profile(&query).await,
+                    Ok(()) if name == "profile" => take_profile(&shard.member, &query).await,
                     Ok(()) if name == "heap" => memory("inuse_space", &query).await,
                     Ok(()) => memory("alloc_space", &query).await,
                     Err(why) => error(StatusCode::BAD_REQUEST, &why),
@@ -92,7 +92,7 @@ fn need_known(query: &Query) -> Result<(), String> {
 }
 
 /// Takes a profile of the processor time. If the client goes away, it ends.
-async fn take_profile(query: &Query) -> Response<Body> {
+async fn take_profile(member: &Member, query: &Query) -> Response<Body> {
     let seconds = match query.get("seconds") {
         "" => Some(SECONDS),
         text => text.parse().ok(),
@@ -105,6 +105,13 @@ async fn take_profile(query: &Query) -> Response<Body> {
         let text = format!("Could not enable CPU profiling: {why}");
         error(StatusCode::INTERNAL_SERVER_ERROR, &text)
     };
+    let (memory, needed) = (&member.settings().memory, profile::needed_bytes());
+    if memory.used() + needed > memory.limit() {
+        let needed = needed >> 20;
+        return failed(&format!(
+            "it needs {needed} MiB of free memory; raise the memory limit"
+        ));
+    }
     let guard = match profile::begin() {
         Ok(guard) => guard,
         Err(why) => return failed(&why),

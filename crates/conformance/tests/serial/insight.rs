@@ -211,6 +211,11 @@ fn profiles_and_the_log_level_are_there_if_asked_for() {
     assert_eq!(get(&closed, "/debug/pprof/heap").status, 404);
     assert_eq!(level(&closed, "PUT", r#"{"Level":"DEBUG"}"#).status, 404);
 
+    let small = start(&program, &["--enable-pprof", "--memory-limit=160MiB"]);
+    let refused = profile(&small);
+    assert_eq!(refused.status, 500);
+    assert!(refused.body.contains("raise the memory limit"));
+
     let server = start(&program, &["--enable-pprof"]);
     let has_debug = || server.log().contains(r#""level":"debug""#);
     assert!(!has_debug());

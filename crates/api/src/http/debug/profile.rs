@@ -3,6 +3,7 @@
 //! Source of the format: `proto/profile.proto` of github.com/google/pprof.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use pprof::{ProfilerGuard, ProfilerGuardBuilder, UnresolvedReport};
@@ -16,6 +17,20 @@ const RATE: i32 = 100;
 const ALLOCATORS: &str = "(__rustc::)?__rust_(alloc|alloc_zeroed|realloc)";
 const PERIOD_NS: i64 = 1_000_000_000 / RATE as i64;
 
+/// The size of `pprof`'s sample table, with a margin for symbols.
+const TABLE_BYTES: u64 = 84 << 20;
+
+static HAS_TABLE: AtomicBool = AtomicBool::new(false);
+
+/// Additional memory for the next CPU profile. `pprof` keeps a table from its first use on, and
+/// allocates the replacement at the end of each profile before it frees the old one.
+pub(crate) fn needed_bytes() -> u64 {
+    match HAS_TABLE.load(Ordering::Relaxed) {
+        true => TABLE_BYTES,
+        false => 2 * TABLE_BYTES,
+    }
+}
+
 /// Begins to take samples. They end when the guard is dropped.
 ///
 /// # Errors
@@ -23,7 +38,9 @@ const PERIOD_NS: i64 = 1_000_000_000 / RATE as i64;
 pub(crate) fn begin() -> Result<ProfilerGuard<'static>, pprof::Error> {
     // The tables of this pseudo library are wrong in some systems, and following them could crash.
     let builder = ProfilerGuardBuilder::default().blocklist(&["vdso"]);
-    builder.frequency(RATE).build()
+    let guard = builder.frequency(RATE).build()?;
+    HAS_TABLE.store(true, Ordering::Relaxed);
+    Ok(guard)
 }
 
 /// Ends a profile and encodes it. Takes up to seconds if the program has debug information.
