@@ -31,6 +31,7 @@ pub const MEMBER_ADD: &str = "/etcdserverpb.Cluster/MemberAdd";
 pub const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
 pub const MEMBER_PROMOTE: &str = "/etcdserverpb.Cluster/MemberPromote";
 pub const MEMBER_REMOVE: &str = "/etcdserverpb.Cluster/MemberRemove";
+pub const MEMBER_UPDATE: &str = "/etcdserverpb.Cluster/MemberUpdate";
 pub const MOVE_LEADER: &str = "/etcdserverpb.Maintenance/MoveLeader";
 pub const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
 pub const DOWNGRADE: &str = "/etcdserverpb.Maintenance/Downgrade";

@@ -24,6 +24,7 @@ use crate::raft_log::RaftLog;
 
 mod back_pressure;
 mod cutting;
+mod held_change;
 mod joining;
 mod proposing;
 mod translate;
@@ -31,6 +32,7 @@ mod witnessing;
 
 pub use back_pressure::HELD_BYTES_MAX;
 pub use cutting::LogLimits;
+use held_change::HeldChange;
 use joining::joined;
 use translate::{change_in, conf_state_out, entry_out, hard_state_out, message_in};
 pub(crate) use translate::{conf_state_in, entry_in, hard_state_in};
@@ -131,6 +133,7 @@ pub(crate) struct RaftCore {
     proposed_bytes: u64,
     are_proposals_deferred: bool,
     are_proposals_urgent: bool,
+    held_change: Option<HeldChange>,
     /// The current term, and the number of the ready that first wrote it.
     term_from: (u64, u64),
     /// Number of the last durable ready.
@@ -187,6 +190,7 @@ impl RaftCore {
             proposed_bytes: 0,
             are_proposals_deferred: false,
             are_proposals_urgent: false,
+            held_change: None,
             term_from: (0, 0),
             written: 0,
             unsaved: None,
@@ -200,6 +204,7 @@ impl RaftCore {
 
     pub fn tick(&mut self) {
         self.propose_all();
+        self.tick_held_change();
         self.tick_witness();
         if self.may_stand() {
             self.node.tick();
@@ -518,6 +523,7 @@ impl RaftCore {
     pub fn applied(&mut self, index: u64, term: u64) {
         self.node.advance_apply_to(index);
         self.node.mut_store().set_applied(index, term);
+        self.retry_held_change();
     }
 
     /// Term of the last durable entry.

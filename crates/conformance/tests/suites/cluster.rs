@@ -1,7 +1,7 @@
 //! Clusters of several members, ours and real etcd's side by side: adding and removing members,
 //! leadership, and requests that a member answers for the others.
 
-use conformance::cluster::{Cluster, TIMEOUT, joining};
+use conformance::cluster::{Cluster, TIMEOUT, admin, joining};
 use conformance::grpc::{self, Grpc};
 use conformance::need;
 use conformance::programs::{self, Program};
@@ -603,4 +603,22 @@ fn a_downgrade_lowers_the_clusters_version_by_one() {
     assert_eq!(downgrade(&cluster, ENABLE, "3.5"), busy);
     assert_eq!(downgrade(&cluster, CANCEL, ""), "3.6");
     wait(&cluster, "3.7.0");
+}
+
+/// A follower may respond to a change before the leader has applied it.
+#[test]
+fn consecutive_membership_changes_through_a_follower_all_succeed() {
+    let mut cluster = Cluster::unstarted(&need!(SUITE, programs::quorate()), 2);
+    cluster.bootstrap(&[]);
+    let follower = cluster.address(1 - cluster.leader().expect("a leader"));
+    let member = admin::member_list(follower).expect("members").remove(0);
+    let request = pb::MemberUpdateRequest {
+        id: member.id,
+        peer_ur_ls: member.peer_ur_ls,
+    };
+    for round in 0..200 {
+        let response: Result<pb::MemberUpdateResponse, _> =
+            admin::call(follower, grpc::MEMBER_UPDATE, &request);
+        assert!(response.is_ok(), "change {round}: {response:?}");
+    }
 }

@@ -49,7 +49,7 @@ impl RaftCore {
     }
 
     pub(super) fn add_proposal(&mut self, entry: eraftpb::Entry) {
-        let Some(entry) = self.hold_unsafe_removal(entry) else {
+        let Some(entry) = self.hold_change(entry) else {
             return;
         };
         let bytes = entry.data.len() as u64 + 64;

@@ -327,3 +327,61 @@ fn only_the_commit_of_a_membership_change_is_written_at_once() {
         );
     }
 }
+
+/// Persists all readies. Returns the number of membership changes that they commit.
+fn commit_changes(core: &mut RaftCore) -> usize {
+    let mut committed = Vec::new();
+    while let Some(ready) = core.ready() {
+        core.persisted(ready.number);
+        committed.extend(ready.committed);
+    }
+    committed.retain(|entry| entry.r#type() == raftpb::EntryType::EntryConfChange);
+    committed.len()
+}
+
+fn apply_committed(core: &mut RaftCore) {
+    let (index, term) = core.committed();
+    core.applied(index, term);
+}
+
+#[test]
+fn a_change_waits_a_limited_time_for_the_leader_to_apply_the_previous_one() {
+    for (ticks, expected) in [(0, 1), (39, 1), (40, 0)] {
+        let mut core = core(1);
+        core.campaign();
+        core.propose_change(Vec::new());
+        assert_eq!(commit_changes(&mut core), 1);
+        core.propose_change(Vec::new());
+        (0..ticks).for_each(|_| core.tick());
+        assert_eq!(commit_changes(&mut core), 0);
+        apply_committed(&mut core);
+        assert_eq!(commit_changes(&mut core), expected, "after {ticks} ticks");
+        apply_committed(&mut core);
+        assert_eq!(commit_changes(&mut core), 0, "proposed twice");
+    }
+}
+
+#[test]
+fn a_change_waits_for_a_new_leader_to_apply_the_log_of_its_predecessor() {
+    let mut core = core(1);
+    let entry = (1, raftpb::EntryType::EntryNormal, Bytes::from_static(b"x"));
+    let written = append(&mut core, entry, 0).expect("an entry to write");
+    core.persisted(written.number);
+    core.campaign();
+    core.propose_change(Vec::new());
+    assert_eq!(commit_changes(&mut core), 0);
+    apply_committed(&mut core);
+    assert_eq!(commit_changes(&mut core), 1);
+}
+
+#[test]
+fn a_change_is_dropped_while_another_is_uncommitted() {
+    let mut core = core(1);
+    core.campaign();
+    core.propose_change(Vec::new());
+    core.ready().expect("the first change to persist");
+    core.propose_change(Vec::new());
+    assert_eq!(commit_changes(&mut core), 1);
+    apply_committed(&mut core);
+    assert_eq!(commit_changes(&mut core), 0);
+}

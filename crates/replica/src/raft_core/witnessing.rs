@@ -1,7 +1,7 @@
 //! Plays the witness's part in Raft, as [`Protocol`] decides. Messages to it never leave the member.
 
 use raft::StateRole;
-use raft::eraftpb::{Entry, Message, MessageType};
+use raft::eraftpb::{Message, MessageType};
 use state::membership::Witness;
 
 use super::RaftCore;
@@ -31,8 +31,6 @@ pub(super) struct Witnessing {
     barrier_prefix: Vec<u8>,
     barrier_ticks: u64,
     barrier: Option<u64>,
-    /// A proposed removal that is not safe yet, and the ticks for which it may still wait.
-    held_removal: Option<(Entry, usize)>,
 }
 
 impl Witnessing {
@@ -68,7 +66,6 @@ impl RaftCore {
                 barrier_prefix: [witness.id, me, setup.nonce].map(u64::to_be_bytes).concat(),
                 barrier_ticks: 0,
                 barrier: None,
-                held_removal: None,
             })
         });
     }
@@ -153,7 +150,6 @@ impl RaftCore {
 
     /// Advances the timers. Call it before Raft's own tick.
     pub(super) fn tick_witness(&mut self) {
-        self.retry_held_removal();
         self.with_witness(|core, state, context| {
             state.timers.tick(context);
             let is_holder = state.protocol.observe(context);

@@ -7,39 +7,14 @@
 
 use prost::Message as _;
 use proto::raftpb::{ConfChange, ConfChangeType};
+use raft::StateRole;
 use raft::eraftpb::{Entry, EntryType};
-use raft::{GetEntriesContext, StateRole};
 
 use crate::raft_core::RaftCore;
 use crate::raft_core::translate::entry_out;
 
-/// Election timeouts after which a held removal is dropped.
-const HOLD_TIMEOUTS: usize = 4;
-
 impl RaftCore {
-    /// Returns the entry if it may be proposed now. Otherwise holds it, in place of an earlier one.
-    pub(in crate::raft_core) fn hold_unsafe_removal(&mut self, entry: Entry) -> Option<Entry> {
-        if self.witnessing.is_none() || !self.is_unsafe_removal(&entry) {
-            return Some(entry);
-        }
-        self.witnessing.as_mut()?.held_removal = Some((entry, HOLD_TIMEOUTS * self.election_ticks));
-        None
-    }
-
-    pub(super) fn retry_held_removal(&mut self) {
-        let state = self.witnessing.as_mut();
-        let Some((entry, ticks @ 1..)) = state.and_then(|state| state.held_removal.take()) else {
-            return;
-        };
-        if !self.is_unsafe_removal(&entry) {
-            self.add_proposal(entry);
-            self.propose_all();
-        } else if let Some(state) = &mut self.witnessing {
-            state.held_removal = Some((entry, ticks - 1));
-        }
-    }
-
-    fn is_unsafe_removal(&self, entry: &Entry) -> bool {
+    pub(in crate::raft_core) fn is_unsafe_removal(&self, entry: &Entry) -> bool {
         let raft = &self.node.raft;
         let (Some(id), Some(state)) = (removed_by(entry), &self.witnessing) else {
             return false;
@@ -57,15 +32,13 @@ impl RaftCore {
     pub(super) fn is_own_removal_pending(&self) -> bool {
         let (raft, log) = (&self.node.raft, &self.node.raft.raft_log);
         let last = match raft.state {
-            StateRole::Leader => raft.pending_conf_index.min(log.last_index()),
+            StateRole::Leader => raft.pending_conf_index,
             StateRole::Candidate => log.last_index(),
             StateRole::Follower | StateRole::PreCandidate => return false,
         };
-        let is_own = |entry: &Entry| removed_by(entry) == Some(raft.id);
-        let context = GetEntriesContext::empty(false);
-        last > log.applied
-            && (log.slice(log.applied + 1, last + 1, None, context))
-                .is_ok_and(|entries| entries.iter().any(is_own))
+        self.has_entry(log.applied, last, |entry| {
+            removed_by(entry) == Some(raft.id)
+        })
     }
 }
 
