@@ -297,9 +297,12 @@ mod tests {
     #[global_allocator]
     static ALLOCATOR: Allocator<System> = Allocator(System);
 
+    /// The caller provides the list, so that all allocations here have the same size.
     #[inline(never)]
-    fn allocate_for_the_test(count: usize) -> Vec<Vec<u8>> {
-        (0..count).map(|_| black_box(vec![1; 16 << 10])).collect()
+    fn allocate_for_the_test(blocks: &mut [Vec<u8>]) {
+        for block in blocks {
+            *block = black_box(vec![1; 16 << 10]);
+        }
     }
 
     /// Samples of stacks that contain the function above.
@@ -326,7 +329,8 @@ mod tests {
     fn samples_show_who_holds_memory_and_how_much() {
         start();
         // 64 MiB are 128 samples on average, and a third of that or less is out of the question.
-        let held = allocate_for_the_test(4 << 10);
+        let mut held = vec![Vec::new(); 4 << 10];
+        allocate_for_the_test(&mut held);
         let sampled = of_the_test();
         assert!((50..300).contains(&sampled.live_count), "{sampled:?}");
         assert_eq!(sampled.live_bytes, sampled.live_count * (16 << 10));
