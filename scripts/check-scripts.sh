@@ -10,7 +10,7 @@ tools=${QUORATE_PEERS:-$PWD/target/peers}/actionlint
 
 linters=${tools%/*}/python-linters
 [[ -x $linters/bin/ruff ]] || scripts/install-peers.sh "${tools%/*}" python-linters
-cd crates/conformance/chart
+cd crates/testing/conformance/chart
 "$linters/bin/ruff" check --no-cache
 "$linters/bin/ruff" format --check --no-cache
 PYTHONPATH=$linters python3 -m mypy --strict --cache-dir /dev/null .

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Fuzzes the decoders with libFuzzer, and adds the inputs that reach new code to crates/fuzz/corpus. It needs a C++ compiler.
+# Fuzzes the decoders with libFuzzer, and adds the inputs that reach new code to crates/testing/fuzz/corpus. It needs a C++ compiler.
 #
 #   scripts/fuzz.sh [SECONDS [TARGET...]]      (default: 60 seconds for each file of the corpus)
 #
@@ -8,7 +8,7 @@ set -euo pipefail
 shopt -s nullglob
 cd "$(dirname "$0")/.."
 
-corpus=crates/fuzz/corpus seconds=${1:-60} failed=0
+corpus=crates/testing/fuzz/corpus seconds=${1:-60} failed=0
 targets=${*:2}
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT

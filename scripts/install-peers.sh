@@ -196,18 +196,18 @@ etcd3gw() {
 }
 
 node_etcd3() {
-    cp "$root/crates/conformance/clients/node/package.json" . &&
+    cp "$root/crates/testing/conformance/clients/node/package.json" . &&
         npm install --no-package-lock --no-audit --no-fund --ignore-scripts && NODE_PATH=node_modules node -e 'require("etcd3")'
 }
 
-# The versions are those of crates/console/package.json. After a change there, remove the folder.
+# The versions are those of crates/features/console/package.json. After a change there, remove the folder.
 console_tools() {
-    cp "$root/crates/console/package.json" . && npm install --no-package-lock --no-audit --no-fund --ignore-scripts && node_modules/.bin/tsc --version
+    cp "$root/crates/features/console/package.json" . && npm install --no-package-lock --no-audit --no-fund --ignore-scripts && node_modules/.bin/tsc --version
 }
 
 # Java compiles the program that uses it at each start.
 jetcd() {
-    javac -version && mvn -q -B -f "$root/crates/conformance/clients/java/pom.xml" dependency:copy-dependencies \
+    javac -version && mvn -q -B -f "$root/crates/testing/conformance/clients/java/pom.xml" dependency:copy-dependencies \
         -DoutputDirectory="$1/lib" -DincludeScope=runtime -Dmdep.stripVersion=true
 }
 
@@ -421,7 +421,7 @@ oldest_rust() {
 go_client() {
     local go
     go=$(command -v go || echo /usr/local/go/bin/go)
-    ( cd "$root/crates/conformance/clients/go" && "$go" build -mod=readonly -modfile="${2:-go.mod}" -trimpath -o "$1/client" main.go services.go )
+    ( cd "$root/crates/testing/conformance/clients/go" && "$go" build -mod=readonly -modfile="${2:-go.mod}" -trimpath -o "$1/client" main.go services.go )
 }
 
 go_client_3_5() { go_client "$1" etcd-3.5.mod; }
@@ -434,7 +434,7 @@ confd() {
     go=$(command -v go || echo /usr/local/go/bin/go)
     module=github.com/kelseyhightower/confd@v0.16.0
     "$go" mod download "$module" && cp -r "$("$go" env GOMODCACHE)/$module" source && chmod -R u+w source &&
-        cp -r "$root/crates/conformance/clients/confd/." source &&
+        cp -r "$root/crates/testing/conformance/clients/confd/." source &&
         ( cd source && "$go" build -mod=readonly -trimpath -o "$1/confd" . ) && rm -rf source && ./confd -version
 }
 
@@ -442,7 +442,7 @@ confd() {
 h2spec() {
     local go
     go=$(command -v go || echo /usr/local/go/bin/go)
-    ( cd "$root/crates/conformance/clients/h2spec" &&
+    ( cd "$root/crates/testing/conformance/clients/h2spec" &&
         "$go" build -mod=readonly -trimpath -o "$1/h2spec" github.com/summerwind/h2spec/cmd/h2spec ) && ./h2spec --version
 }
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Lets a released binary write the data that every later version must open, as crates/conformance/tests/fixtures/COMMIT.tar.gz:
+# Lets a released binary write the data that every later version must open, as crates/testing/conformance/tests/fixtures/COMMIT.tar.gz:
 #
 #   scripts/make-fixture.sh BINARY COMMIT
 #
@@ -8,7 +8,7 @@
 #   agent/                 the cache of an agent
 #   member.txt, agent.txt  what the binary served: a line `METHOD PATH BODY`, then a line with the response, and so on
 #
-# Then add COMMIT to `RELEASES` in crates/conformance/tests/suites/data_dir/released.rs. It needs curl, ip and util-linux.
+# Then add COMMIT to `RELEASES` in crates/testing/conformance/tests/suites/data_dir/released.rs. It needs curl, ip and util-linux.
 set -euo pipefail
 [[ $# == 2 ]] || { echo 'usage: scripts/make-fixture.sh BINARY COMMIT' >&2; exit 2; }
 
@@ -19,7 +19,7 @@ fi
 ip link set lo up
 
 binary=$(realpath "$1")
-fixture=$(realpath "$(dirname "$0")/..")/crates/conformance/tests/fixtures/$2.tar.gz
+fixture=$(realpath "$(dirname "$0")/..")/crates/testing/conformance/tests/fixtures/$2.tar.gz
 [[ ! -e $fixture ]] || { echo "make-fixture.sh: $fixture exists, and the fixture of a release never changes" >&2; exit 1; }
 work=$(mktemp -d)
 trap 'jobs -p | xargs -r kill -9; wait; rm -rf "$work"' EXIT

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Writes crates/conformance/tests/fixtures/managed-N.tar.gz, which every later version must open:
+# Writes crates/testing/conformance/tests/fixtures/managed-N.tar.gz, which every later version must open:
 #
 #   scripts/make-managed-fixture.sh BINARY N
 #
@@ -16,7 +16,7 @@ fi
 ip link set lo up
 
 binary=$(realpath "$1")
-fixture=$(realpath "$(dirname "$0")/..")/crates/conformance/tests/fixtures/managed-$2.tar.gz
+fixture=$(realpath "$(dirname "$0")/..")/crates/testing/conformance/tests/fixtures/managed-$2.tar.gz
 [[ ! -e $fixture ]] || { echo "$fixture exists, and a fixture never changes" >&2; exit 1; }
 work=$(realpath "$(mktemp -d)")
 trap 'jobs -p | xargs -r kill -9; wait; rm -rf "$work"' EXIT

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Plants known defects, one after the other, in the code that the simulator runs, and fails unless it notices each of them.
-# With names, only these. With --search, it looks for their seeds anew. The defects: crates/storage/src/planted.rs.
+# With names, only these. With --search, it looks for their seeds anew. The defects: crates/core/storage/src/planted.rs.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

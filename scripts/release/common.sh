@@ -21,7 +21,7 @@ workspace_version() { sed -n '/^version = /{s/.*"\(.*\)"/\1/p;q}' "$repository/C
 # Prints the compiler's version and a hash of the manifests, which determine the symbol names.
 pgo_inputs() {
     rustc --version
-    cat "$repository"/Cargo.{toml,lock} "$repository"/crates/*/Cargo.toml | sha256sum | cut -c 1-64
+    cat "$repository"/Cargo.{toml,lock} "$repository"/crates/{quorate,*/*}/Cargo.toml | sha256sum | cut -c 1-64
 }
 
 # peer NAME/FILE: prints the path of a tool from install-peers.sh, and installs it if necessary.

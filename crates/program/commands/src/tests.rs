@@ -1,0 +1,166 @@
+//! Checks every row of the table against everything that is derived from it.
+
+use std::ffi::OsString;
+use std::path::Path;
+
+use cli::line::{Line, Syntax};
+
+use crate::help::{Page, overview};
+use crate::parse::{Parsed, Parser};
+use crate::table::{self, Action};
+
+/// Splits an example as a shell does, up to a redirection.
+fn words(line: &str) -> Vec<String> {
+    let line = line.replace("\\\n", "");
+    let parts = line
+        .split('"')
+        .enumerate()
+        .flat_map(|(index, part)| match index % 2 {
+            0 => part.split_whitespace().collect(),
+            _ => vec![part],
+        });
+    parts
+        .take_while(|word| ![">", "|", "||", "&&"].contains(word))
+        .map(str::to_owned)
+        .collect()
+}
+
+fn parser(line: &str) -> Parser {
+    let words = words(line);
+    let args: Vec<_> = words[2..].iter().map(OsString::from).collect();
+    Parser::new(table::find(&words[1]).expect(line), &args, false)
+}
+
+#[test]
+fn the_overview_fits_one_screen() {
+    let text = overview();
+    assert!(text.lines().count() <= 30, "{text}");
+    assert!(text.lines().all(|line| line.len() <= 80), "{text}");
+}
+
+#[test]
+fn every_row_has_complete_help_within_100_columns() {
+    for (name, row) in table::all() {
+        let text = Page::of(&name, row).text();
+        assert!(
+            !row.summary.is_empty() && !row.description.is_empty(),
+            "{text}"
+        );
+        assert!(text.contains("\nExamples:\n  # "), "{text}");
+        let top = table::find(&words(&name)[1]).expect("a row");
+        assert!(
+            row.exit_statuses
+                .iter()
+                .any(|(code, _)| *code == top.usage_status),
+            "{text}"
+        );
+        for line in text.lines() {
+            assert!(line.chars().count() <= 100, "{name}: {line}");
+            let term = line
+                .trim()
+                .split("  ")
+                .next()
+                .filter(|_| line.starts_with("  -"));
+            let is_type = |word: &str| word.starts_with(char::is_lowercase);
+            assert!(
+                !term.unwrap_or_default().split(' ').any(is_type),
+                "{name}: {line}"
+            );
+        }
+    }
+}
+
+#[test]
+fn every_example_parses() {
+    for (name, row) in table::all() {
+        for (_, example) in row.examples {
+            assert!(example.starts_with(&name), "{example}");
+            let args = &words(example)[2..];
+            match row.action {
+                Action::Tool(table, _) => {
+                    let args: Vec<_> = args.iter().map(OsString::from).collect();
+                    Line::read(table(), Syntax::Cobra, &args)
+                        .matches()
+                        .expect(example);
+                }
+                Action::Server => {
+                    let read_file = &|_: &str| Ok(b"name: default".to_vec());
+                    let env = config::Env {
+                        read_file,
+                        ..config::Env::without_variables()
+                    };
+                    assert!(
+                        matches!(config::read(args, &env), config::Outcome::Run(..)),
+                        "{example}"
+                    );
+                }
+                _ => assert!(matches!(
+                    parser(example).parse().expect(example),
+                    Parsed::Run(_)
+                )),
+            }
+        }
+    }
+}
+
+#[test]
+fn the_completion_tables_are_consistent() {
+    for program in ["quorate", "etcd", "etcdctl", "etcdutl"] {
+        crate::completion::table_of(program)
+            .expect(program)
+            .debug_assert();
+    }
+}
+
+#[test]
+fn server_options_pass_through_unchanged() {
+    let mixed = parser(
+        "quorate rejoin --name user --user root:x -key=k --set-aside --key-file f -endpoints a,b",
+    );
+    assert_eq!(mixed.server_args.join(" "), "--name user --key-file f");
+    for (flag, value) in [
+        ("user", "root:x"),
+        ("key", "k"),
+        ("set-aside", "true"),
+        ("endpoints", "a,b"),
+    ] {
+        assert_eq!(mixed.line.values(flag), [value]);
+    }
+    for row in table::rows().filter(|row| row.syntax == table::Syntax::WithServerOptions) {
+        for (option, ..) in config::current_options() {
+            let line = format!("quorate {} --{option}", row.name);
+            assert_eq!(parser(&line).server_args.len(), 1, "{line}");
+        }
+    }
+}
+
+const REFERENCE_HEAD: &str = "# Command reference
+
+<!-- Generated from the rows in crates/program/commands/src/table.rs. To update it, run
+     UPDATE_DOCS=1 cargo test -p commands the_reference_is_current -->
+
+`quorate help COMMAND` and `man quorate-COMMAND` show the same text. The server's flags are in
+[configuration.md](configuration.md), and the defaults for connection flags in [etcdctl.md](etcdctl.md).
+
+| Command | Purpose |
+|---|---|
+";
+
+#[test]
+fn the_reference_is_current() {
+    let mut text = REFERENCE_HEAD.to_owned();
+    for row in table::rows() {
+        text += &format!("| [`{0}`](#quorate-{0}) | {1} |\n", row.name, row.summary);
+    }
+    for (name, row) in table::all() {
+        text += &Page::without_server_options(&name, row).markdown();
+    }
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/cli.md");
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        std::fs::write(&path, &text).expect("written");
+    }
+    assert!(
+        std::fs::read_to_string(path).is_ok_and(|stored| stored == text),
+        "run UPDATE_DOCS=1 cargo test -p commands the_reference_is_current"
+    );
+}

@@ -1,0 +1,259 @@
+//! Writes `--help`, `--version` and `docs/configuration.md`, all from the table.
+
+use super::gates::{GATES, Stage};
+#[cfg(test)]
+use super::table::Row;
+use super::table::{self, SECTIONS, Section, Status};
+use super::value::Kind;
+use std::fmt::Write;
+use std::sync::OnceLock;
+
+/// Release of etcd that this program implements. Clients and scripts depend on it.
+pub const VERSION_ETCD: &str = "3.7.1";
+
+/// The options without their old names: each one's name, its help, and whether it takes a value.
+pub fn current_options() -> impl Iterator<Item = (&'static str, &'static str, bool)> {
+    let current = table::rows().filter(|row| is_current(row));
+    current.map(|row| (row.name, row.help, row.kind != Kind::Bool))
+}
+
+/// Printed after a bad flag, and at the start of the help.
+pub(super) const USAGE: &str = "Usage:
+
+  quorate [flags]
+    Start a member.
+
+  quorate --version
+    Show the version.
+
+  quorate help server
+    Show all flags.
+
+  quorate --config-file FILE
+    Start a member with the options of a YAML file. With it, every other flag and variable is ignored.
+
+  quorate help
+    List the other commands.
+
+Every flag can be given as a variable instead: --data-dir is ETCD_DATA_DIR.
+";
+
+/// The options by section, for `quorate help server`: each flag with its description.
+pub fn option_sections() -> impl Iterator<Item = (&'static str, Vec<(String, String)>)> {
+    let describe = |row: &table::Row| {
+        let mut text = vec![row.help.to_owned()];
+        text.extend(notes(row));
+        if !["", "false"].contains(&row.default) {
+            text.push(format!("(default: {})", row.default));
+        }
+        let value = if row.kind.is_switch() { "" } else { " VALUE" };
+        (format!("--{}{value}", row.name), text.join(" "))
+    };
+    let sections = SECTIONS.iter().filter(|section| listed(section));
+    sections.map(move |section| (section.title, section.rows.iter().map(describe).collect()))
+}
+
+/// The lines that follow an option's help.
+fn notes(row: &table::Row) -> impl Iterator<Item = String> {
+    let gates = GATES.iter().filter(|_| row.name == "feature-gates");
+    remark(row.status)
+        .into_iter()
+        .chain(gates.map(|gate| gate_line(gate.name, gate.stage)))
+}
+
+/// Text of `etcd --help`.
+pub(super) fn help() -> String {
+    let mut out = format!("{USAGE}\n");
+    for section in SECTIONS.iter().filter(|section| listed(section)) {
+        let _ = writeln!(out, "{}:", section.title);
+        for row in section.rows {
+            let _ = writeln!(out, "  --{} '{}'\n    {}", row.name, row.default, row.help);
+            for note in notes(row) {
+                let _ = writeln!(out, "    {note}");
+            }
+        }
+        out.push('\n');
+    }
+    out.push_str(
+        "CAUTIOUS with unsafe flag! It may break the guarantees given by the consensus protocol!\n",
+    );
+    out
+}
+
+static COMMIT: OnceLock<&str> = OnceLock::new();
+
+/// Sets the commit that [`version`] reports. The program passes it at startup, because a constant
+/// here would rebuild most crates after every commit.
+pub fn set_commit(commit: &'static str) {
+    COMMIT.get_or_init(|| commit);
+}
+
+/// Text of `--version`: the four lines of etcd, then our own.
+pub fn version() -> String {
+    format!(
+        "etcd Version: {VERSION_ETCD}\nGit SHA: {}\nGo Version: none (written in Rust)\nGo OS/Arch: {}/{}\nQuorate Version: {}\n",
+        COMMIT.get().unwrap_or(&"Not provided"),
+        std::env::consts::OS,
+        go_arch(std::env::consts::ARCH),
+        env!("CARGO_PKG_VERSION"),
+    )
+}
+
+/// Text of `docs/configuration.md`.
+#[cfg(test)]
+pub(super) fn document() -> String {
+    let doors = super::doors::DOORS.iter().map(|name| format!("`{name}`"));
+    let doors: Vec<_> = doors.collect();
+    let mut out = DOCUMENT_HEAD.replace("DOORS", &doors.join(", "));
+    for section in SECTIONS {
+        let _ = writeln!(
+            out,
+            "\n### {}\n\n| Option | Type | Default | etcd | YAML key | Description |\n|---|---|---|---|---|---|",
+            section.title
+        );
+        for row in section.rows {
+            out.push_str(&document_row(row));
+        }
+    }
+    out.push_str("\n## Feature gates\n\n| Gate | Stage, default | In Quorate |\n|---|---|---|\n");
+    for gate in GATES {
+        use super::gates::Effect;
+        let here = match gate.effect {
+            Effect::Works => "supported".to_owned(),
+            Effect::ByDefault(how) => format!("on by default: {how}"),
+            Effect::NotYet(why) | Effect::None(why) => format!("no effect: {why}"),
+        };
+        let line = gate_line(gate.name, gate.stage);
+        let state = line
+            .split_once(" (")
+            .map_or("", |(_, state)| state.trim_end_matches(')'));
+        let _ = writeln!(out, "| `{}` | {state} | {here} |", gate.name);
+    }
+    out
+}
+
+#[cfg(test)]
+const DOCUMENT_HEAD: &str = "# Configuration
+
+<!-- Generated from crates/server/config/src/table/. After changing the table, run
+     UPDATE_DOCS=1 cargo test -p config the_document_is_current -->
+
+Set an option with a flag (`--data-dir /x`, `-data-dir=/x`), an environment variable
+(`ETCD_DATA_DIR=/x`), or a YAML file (`--config-file` or `ETCD_CONFIG_FILE`). With a file, all other
+flags and variables are ignored. A flag overrides its variable, with a warning if they differ.
+[Compatibility](compat.md) lists the differences from etcd.
+
+YAML is parsed as in etcd: YAML 1.1 with anchors and merge keys, in UTF-8 or UTF-16. Only the first
+document is read, keys are case-insensitive, and the last duplicate wins. Durations are integer
+nanoseconds or strings such as `10m`.
+
+## Check a file
+
+```
+quorate check-config      # $QUORATE_ENV_FILE, the file of etcd.service, or /etc/etcd/etcd.conf
+quorate check-config /etc/etcd/etcd.yml
+```
+
+The command parses environment files as systemd does, and YAML as `--config-file` does. It then
+loads certificates and token keys, tests the listen addresses, and inspects the data directory and
+log files. It changes nothing on disk and is safe while the member runs. Errors give line and column.
+
+| Last line | Exit status | Meaning |
+|---|---|---|
+| `a member would start with it` | 0 | valid, possibly with warnings |
+| `a member would start with it, but not as meant` | 1 | a line has no effect, or a value contains a comment, `$NAME` or an invisible character |
+| `no member would start with it` | 1 | invalid |
+
+If `etcd.service` reads the file, the check runs in the service's working directory and, when run by
+root, as the service's user. It does not cover flags in `ExecStart`, paths that the unit makes
+read-only, data corruption, or other members. While the member runs, an address that is in use is
+assumed to be its own.
+
+## Unknown and ignored settings
+
+An unknown key or variable causes a warning. Startup fails if the setting would have restricted
+access: it is a misspelled or misplaced form of an option below, its value is not the default, and
+the option is not set elsewhere. The same applies to a key overridden by a later one, a key in a
+second document, an `etcd.conf` line that systemd ignores, and a variable overridden by a flag. If
+`etcd.conf` sets a variable twice, the last value wins without a warning.
+
+DOORS
+
+## Options
+
+The *etcd* column gives the releases that have the flag, and is empty for Quorate's own options.
+Patch releases can differ, because etcd backports flags. A dot in a *YAML key* means nesting:
+`client-transport-security.cert-file` is `cert-file` under `client-transport-security`.
+";
+
+#[cfg(test)]
+fn document_row(row: &Row) -> String {
+    let releases = match row.releases.chars().collect::<Vec<_>>()[..] {
+        [] => String::new(),
+        [only] => format!("3.{only}"),
+        [first, .., last] => format!("3.{first}–3.{last}"),
+    };
+    let code = |text: &str| {
+        if text.is_empty() {
+            String::new()
+        } else {
+            format!("`{text}`")
+        }
+    };
+    let yaml = match row.yaml {
+        "" => "-".to_owned(),
+        same if same == row.name => "same".to_owned(),
+        other => code(other),
+    };
+    let remark = remark(row.status)
+        .map(|remark| format!(" *{remark}*"))
+        .unwrap_or_default();
+    format!(
+        "| `{}` | {} | {} | {releases} | {yaml} | {}{remark} |\n",
+        row.name,
+        row.kind.title(),
+        code(row.default),
+        row.help.replace('|', "\\|"),
+    )
+}
+
+/// Whether the help contains a section. Sections that only exist for old configurations are only in
+/// the documentation.
+fn listed(section: &Section) -> bool {
+    section
+        .rows
+        .iter()
+        .any(|row| is_current(row) && !matches!(row.status, Status::Ignored(_)))
+}
+
+/// Whether etcd 3.7 has the option, or it is our own.
+fn is_current(row: &table::Row) -> bool {
+    row.releases.contains('7') || row.releases.is_empty()
+}
+
+fn remark(status: Status) -> Option<String> {
+    match status {
+        Status::Works => None,
+        Status::NotYet(why) => Some(format!("No effect yet: {why}.")),
+        Status::Ignored(why) => Some(format!("Ignored: {why}.")),
+        Status::Renamed(name) => Some(format!("Use --{name}.")),
+        Status::Gate(gate) => Some(format!("Use --feature-gates={gate}=true.")),
+    }
+}
+
+fn gate_line(name: &str, stage: Stage) -> String {
+    match stage {
+        Stage::Alpha => format!("{name}=true|false (ALPHA - default=false)"),
+        Stage::Beta => format!("{name}=true|false (BETA - default=true)"),
+    }
+}
+
+/// Go's name of a processor architecture.
+fn go_arch(arch: &str) -> &str {
+    match arch {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        "powerpc64" => "ppc64le",
+        other => other,
+    }
+}

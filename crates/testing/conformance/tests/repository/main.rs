@@ -1,0 +1,722 @@
+//! The rules of the repository: permitted dependencies between crates, forbidden calls in core
+//! crates, and requirements for every file.
+//!
+//! These tests scan the sources as text. They run on any machine, and name the file and line that
+//! breaks a rule. The `clippy.toml` of each core crate forbids the same calls, checked by the
+//! compiler.
+
+mod sources;
+
+use conformance::programs::repository;
+use sources::{RustFile, all_rust_files, crates, in_crate, names, read, rust_files, without_text};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+/// The crates that each crate may use (normal and build dependencies). Core crates first.
+const ARROWS: &[(&str, &[&str])] = &[
+    ("go", &[]),
+    ("machine", &[]),
+    ("protobuf-build", &[]),
+    ("contain", &[]),
+    ("proto", &[]),
+    ("protojson", &["go", "proto"]),
+    ("pki", &["go"]),
+    ("ca", &["pki"]),
+    ("health", &["proto"]),
+    ("storage", &["proto"]),
+    ("state", &["go", "proto", "storage"]),
+    ("replica", &["proto", "storage", "state"]),
+    ("migrate", &["proto", "storage", "state"]),
+    ("backup", &["proto", "storage", "state"]),
+    ("archive", &["backup", "contain", "machine", "transport"]),
+    ("witness", WITNESS),
+    ("http2", &[]),
+    ("logging", &["go"]),
+    (
+        "transport",
+        &[
+            "go",
+            "proto",
+            "protojson",
+            "pki",
+            "logging",
+            "http2",
+            "machine",
+        ],
+    ),
+    ("client", &["go", "proto", "transport"]),
+    (
+        "services",
+        &["go", "client", "contain", "machine", "proto", "transport"],
+    ),
+    (
+        "console",
+        &[
+            "health",
+            "go",
+            "client",
+            "proto",
+            "protojson",
+            "services",
+            "transport",
+        ],
+    ),
+    ("discovery", &["go", "client", "proto", "transport"]),
+    (
+        "proxy",
+        &[
+            "go",
+            "client",
+            "discovery",
+            "machine",
+            "proto",
+            "protojson",
+            "transport",
+            "logging",
+        ],
+    ),
+    (
+        "config",
+        &["go", "machine", "state", "logging", "transport"],
+    ),
+    ("member", MEMBER),
+    ("api", API),
+    ("cli", &["client", "go", "machine", "storage", "transport"]),
+    (
+        "ctl",
+        &[
+            "health",
+            "cli",
+            "client",
+            "config",
+            "discovery",
+            "go",
+            "machine",
+            "migrate",
+            "proto",
+            "state",
+            "storage",
+        ],
+    ),
+    (
+        "commands",
+        &[
+            "witness",
+            "ca",
+            "health",
+            "pki",
+            "archive",
+            "backup",
+            "cli",
+            "client",
+            "config",
+            "console",
+            "ctl",
+            "go",
+            "lifecycle",
+            "logging",
+            "machine",
+            "member",
+            "migrate",
+            "proto",
+            "proxy",
+            "services",
+            "state",
+            "storage",
+            "transport",
+        ],
+    ),
+    ("lifecycle", LIFECYCLE),
+    ("quorate", QUORATE),
+    ("sim", &["proto", "storage", "state", "replica", "backup"]),
+    // `sim` for its checker, which also judges what real clients saw.
+    ("conformance", &["proto", "sim"]),
+    ("bench", &["http2", "proto"]),
+    ("fuzz", &[]),
+    ("model-check", &[]),
+];
+
+const WITNESS: &[&str] = &["archive", "client", "contain", "proto", "replica"];
+const MEMBER: &[&str] = &[
+    "witness",
+    "ca",
+    "health",
+    "contain",
+    "go",
+    "machine",
+    "archive",
+    "backup",
+    "config",
+    "client",
+    "discovery",
+    "proto",
+    "storage",
+    "state",
+    "replica",
+    "logging",
+    "transport",
+];
+const API: &[&str] = &[
+    "witness",
+    "machine",
+    "ca",
+    "protojson",
+    "contain",
+    "go",
+    "member",
+    "config",
+    "console",
+    "services",
+    "client",
+    "proto",
+    "state",
+    "replica",
+    "logging",
+    "transport",
+];
+const LIFECYCLE: &[&str] = &[
+    "witness",
+    "machine",
+    "ca",
+    "go",
+    "api",
+    "archive",
+    "backup",
+    "client",
+    "services",
+    "member",
+    "migrate",
+    "config",
+    "proto",
+    "storage",
+    "state",
+    "replica",
+    "logging",
+    "transport",
+];
+const QUORATE: &[&str] = &[
+    "machine",
+    "contain",
+    "lifecycle",
+    "api",
+    "member",
+    "config",
+    "commands",
+    "client",
+    "proto",
+    "logging",
+    "transport",
+];
+
+/// The modules of `member` from top to bottom. A module names only modules of lower storeys.
+/// Those of `peer` count one by one: the member holds some, and the others use the member.
+const STOREYS: &[&[&str]] = &[
+    &["peer::thread", "testing"],
+    &["peer::server"],
+    &["peer::repair::serve", "peer::repair::fetch"],
+    &["peer::handlers", "peer::rafthttp"],
+    &["cluster"],
+    &["threads"],
+    &["backend_file", "defragment", "events", "overview", "reads"],
+    &["verdict"],
+    &["member"],
+    &["backups", "witness_state"],
+    &[
+        "audit", "auth", "managed", "marks", "memory", "programs", "stages", "traces",
+    ],
+    &["peer::client", "peer::dial", "peer::queues"],
+    &[
+        "peer::codec",
+        "peer::repair::protocol",
+        "peer::metrics",
+        "peer::response",
+    ],
+    &["calls", "metrics", "placement"],
+    &["allocator_trim", "error", "roster"],
+];
+
+/// Crates whose results depend only on their inputs.
+const CORE: &[&str] = &[
+    "go",
+    "proto",
+    "storage",
+    "state",
+    "replica",
+    "migrate",
+    "backup",
+    "http2",
+    "pki",
+    "protojson",
+    "health",
+];
+
+/// Names that core crates must not use, with the reason. Only the file in `OS_DISK` may.
+const FORBIDDEN_IN_CORE: &[(&str, &str)] = &[
+    ("Instant::now", "time comes in as an argument"),
+    ("SystemTime", "time comes in as an argument"),
+    ("time::Instant", "time comes in as an argument"),
+    ("thread::spawn", "the server owns the threads"),
+    ("thread::sleep", "nothing waits in a core crate"),
+    ("thread::Builder", "the server owns the threads"),
+    ("thread_rng", "randomness comes in as an argument"),
+    ("rand::rng", "randomness comes in as an argument"),
+    ("rand::random", "randomness comes in as an argument"),
+    ("getrandom", "randomness comes in as an argument"),
+    ("OsRng", "randomness comes in as an argument"),
+    ("RandomState", "iteration order is behaviour"),
+    (
+        "HashMap",
+        "iteration order is behaviour: BTreeMap or a sorted Vec",
+    ),
+    (
+        "HashSet",
+        "iteration order is behaviour: BTreeSet or a sorted Vec",
+    ),
+    ("std::net", "the server owns the sockets"),
+    ("std::process", "a core crate starts and ends nothing"),
+    ("std::env", "configuration comes in as an argument"),
+    ("tokio", "core crates are synchronous"),
+    ("std::fs", "bytes go down through trait Disk"),
+    ("fs::File", "bytes go down through trait Disk"),
+];
+
+/// The disk of the operating system: the only core file that opens, reads or writes files.
+const OS_DISK: &[&str] = &["crates/core/storage/src/disk/os.rs"];
+
+/// Code that a generator writes. The rules for the head and the length of a file do not apply to it.
+const GENERATED: &str = "crates/core/proto/src/generated/";
+
+/// Longest file, in lines. Tables have no exception, because they can be split.
+const LINES_MAX: usize = 900;
+
+#[test]
+fn crates_depend_only_along_the_allowed_arrows() {
+    let allowed: BTreeMap<&str, &[&str]> = ARROWS.iter().copied().collect();
+    let crates = crates();
+    let known: BTreeSet<&str> = allowed.keys().copied().collect();
+    let found: BTreeSet<&str> = crates.keys().map(String::as_str).collect();
+    assert_eq!(
+        found, known,
+        "a crate of the workspace without arrows, or arrows without a crate"
+    );
+    let mut wrong = Vec::new();
+    for (name, manifest) in &crates {
+        for dependency in manifest
+            .dependencies
+            .iter()
+            .filter(|d| known.contains(d.as_str()))
+        {
+            if !allowed[name.as_str()].contains(&dependency.as_str()) {
+                wrong.push(format!("{name} -> {dependency}"));
+            }
+        }
+    }
+    assert!(
+        wrong.is_empty(),
+        "arrows that the architecture does not have: {}",
+        wrong.join(", ")
+    );
+}
+
+/// The module of `member` that a path begins with, as [`STOREYS`] names it.
+fn module_of(path: &str) -> &str {
+    let rest = path.strip_prefix("peer::").unwrap_or(path);
+    let rest = rest.strip_prefix("repair::").unwrap_or(rest);
+    let rest = rest.trim_start_matches(|c: char| c.is_alphanumeric() || c == '_');
+    &path[..path.len() - rest.len()]
+}
+
+#[test]
+fn modules_of_the_member_name_only_lower_storeys() {
+    let storey_of = |module: &str| STOREYS.iter().position(|storey| storey.contains(&module));
+    let mut wrong = Vec::new();
+    for file in rust_files("crates/server/member/src") {
+        let path = file.name.strip_prefix("crates/server/member/src/");
+        let path = path.expect("a file of the crate").trim_end_matches(".rs");
+        let path = path.trim_end_matches("/mod").replace('/', "::");
+        let module = module_of(&path);
+        // These only declare and export.
+        if ["lib", "peer", "peer::repair"].contains(&module) || file.is_test() {
+            continue;
+        }
+        let Some(own) = storey_of(module) else {
+            wrong.push(format!("{module} has no storey"));
+            continue;
+        };
+        for (number, line) in file.code_lines() {
+            let line = if module.starts_with("peer::") {
+                let up_to_peer = "super::".repeat(path.matches("::").count());
+                line.replace(&up_to_peer, "crate::peer::")
+            } else {
+                line
+            };
+            for (at, prefix) in line.match_indices("crate::") {
+                let named = module_of(&line[at + prefix.len()..]);
+                // `lib.rs` exports the types of `member`.
+                let is_type = named.is_empty() || named.starts_with(char::is_uppercase);
+                let named = if is_type { "member" } else { named };
+                let is_below = storey_of(named).is_some_and(|storey| storey > own);
+                if named != module && !is_below {
+                    wrong.push(format!("{}:{number}: {named}", file.name));
+                }
+            }
+        }
+    }
+    assert!(
+        wrong.is_empty(),
+        "imports that do not lead down:\n{}",
+        wrong.join("\n")
+    );
+}
+
+#[test]
+fn core_crates_name_no_clock_thread_socket_file_or_random_order() {
+    let mut wrong = Vec::new();
+    for name in CORE {
+        for file in rust_files(&in_crate(name, "src")) {
+            if OS_DISK.contains(&file.name.as_str()) || file.is_test() {
+                continue;
+            }
+            for (number, line) in file.code_lines() {
+                for (word, why) in FORBIDDEN_IN_CORE {
+                    if names(&line, word) {
+                        wrong.push(format!("{}:{number}: {word} ({why})", file.name));
+                    }
+                }
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "in core crates:\n{}", wrong.join("\n"));
+}
+
+/// In the static binary that could crash: decision 0012.
+#[test]
+fn no_name_is_looked_up_by_the_c_library() {
+    let outside = ["crates/testing/conformance/", "crates/testing/bench/"];
+    let mut wrong = Vec::new();
+    for file in all_rust_files() {
+        if file.is_test() || outside.iter().any(|path| file.name.starts_with(path)) {
+            continue;
+        }
+        for (number, line) in file.code_lines() {
+            // Given a slice of addresses, `connect` looks nothing up.
+            let connects = names(&line, "TcpStream::connect") && !line.contains("[..]");
+            let looks_up = line.contains("net::") && names(&line, "lookup_host");
+            if connects || looks_up || names(&line, "to_socket_addrs") {
+                wrong.push(format!("{}:{number}", file.name));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "use transport::dns in {wrong:?}");
+}
+
+#[test]
+fn core_crates_forbid_unsafe_code_and_carry_the_lint_list() {
+    for name in CORE {
+        let library = read(&in_crate(name, "src/lib.rs"));
+        assert!(
+            library.contains("#![forbid(unsafe_code)]"),
+            "{name}/src/lib.rs does not forbid unsafe code"
+        );
+        let lints = read(&in_crate(name, "clippy.toml"));
+        for word in [
+            "std::time::Instant",
+            "std::collections::HashMap",
+            "std::thread::spawn",
+            "std::net::TcpStream",
+            "std::fs::File",
+        ] {
+            assert!(
+                lints.contains(word),
+                "{name}/clippy.toml does not name {word}"
+            );
+        }
+    }
+}
+
+#[test]
+fn every_source_file_opens_with_what_it_is() {
+    let mut wrong = Vec::new();
+    for file in all_rust_files() {
+        let is_exempt = file.is_unit_test() || file.name.starts_with(GENERATED);
+        if !is_exempt && !file.text.trim_start().starts_with("//!") {
+            wrong.push(file.name);
+        }
+    }
+    assert!(
+        wrong.is_empty(),
+        "files that do not open with //! documentation: {}",
+        wrong.join(", ")
+    );
+}
+
+#[test]
+fn no_source_file_is_longer_than_one_can_read() {
+    let long: Vec<String> = all_rust_files()
+        .into_iter()
+        .filter(|file| !file.name.starts_with(GENERATED))
+        .filter(|file| file.text.lines().count() > LINES_MAX)
+        .map(|file| format!("{} ({} lines)", file.name, file.text.lines().count()))
+        .collect();
+    assert!(
+        long.is_empty(),
+        "longer than {LINES_MAX} lines: {}",
+        long.join(", ")
+    );
+}
+
+/// Elsewhere a method is a value, `proto::methods::Method`.
+#[test]
+fn paths_of_grpc_methods_stand_in_one_table() {
+    // Programs that know the server only from outside.
+    let outside = ["crates/testing/conformance/", "crates/testing/bench/"];
+    let mut found = BTreeSet::new();
+    for file in all_rust_files() {
+        let product = file.text.split("#[cfg(test)]\nmod tests {").next();
+        let is_product = !file.is_test() && !outside.iter().any(|path| file.name.starts_with(path));
+        if is_product && product.is_some_and(|text| text.contains("\"/etcdserverpb")) {
+            found.insert(file.name);
+        }
+    }
+    let table = "crates/core/proto/src/methods.rs";
+    found.remove(table);
+    assert!(
+        found.is_empty(),
+        "paths of methods outside of {table}: {found:?}"
+    );
+}
+
+#[test]
+fn nothing_is_left_to_do_without_a_condition() {
+    // Spelt in pieces, so that the test does not find this file.
+    let marks = [
+        ["TO", "DO"].concat(),
+        ["FIX", "ME"].concat(),
+        ["XX", "X"].concat(),
+    ];
+    let left = ["todo", "unimplemented"].map(|name| format!("{name}!("));
+    let mut wrong = Vec::new();
+    for file in all_rust_files() {
+        for (number, line) in file.text.lines().enumerate() {
+            let marked = marks
+                .iter()
+                .any(|mark| names(line, mark) && !line.contains(&format!("{mark}(when ")));
+            if marked || left.iter().any(|word| line.contains(word.as_str())) {
+                wrong.push(format!("{}:{}: {}", file.name, number + 1, line.trim()));
+            }
+        }
+    }
+    assert!(
+        wrong.is_empty(),
+        "say when it is to be done, as in `{}(when …)`, or do it:\n{}",
+        marks[0],
+        wrong.join("\n")
+    );
+}
+
+#[test]
+fn every_dependency_has_its_sentence() {
+    let text = read("docs/dependencies.md");
+    let mut sentences: BTreeMap<String, usize> = BTreeMap::new();
+    for line in text.lines().filter_map(|line| line.strip_prefix("- `")) {
+        let (name, sentence) = line
+            .split_once("`: ")
+            .unwrap_or_else(|| panic!("docs/dependencies.md: not `name`: sentence: {line}"));
+        assert!(
+            sentence.ends_with('.') && sentence.len() > 20,
+            "docs/dependencies.md: {name} has no sentence: {sentence}"
+        );
+        *sentences.entry(name.to_string()).or_default() += 1;
+    }
+    let ours: BTreeSet<String> = crates().into_keys().collect();
+    let used: BTreeSet<String> = crates()
+        .into_values()
+        .flat_map(|manifest| manifest.all())
+        .filter(|name| !ours.contains(name))
+        .collect();
+    let told: BTreeSet<String> = sentences.keys().cloned().collect();
+    let missing: Vec<_> = used.difference(&told).collect();
+    let stale: Vec<_> = told.difference(&used).collect();
+    assert!(
+        missing.is_empty(),
+        "docs/dependencies.md has no sentence for {missing:?}"
+    );
+    assert!(
+        stale.is_empty(),
+        "docs/dependencies.md speaks of {stale:?}, which nothing uses"
+    );
+    let twice: Vec<_> = sentences.iter().filter(|(_, count)| **count > 1).collect();
+    assert!(
+        twice.is_empty(),
+        "docs/dependencies.md names {twice:?} more than once"
+    );
+}
+
+/// A sentence in the documents proves nothing: the sources must name the crate.
+#[test]
+fn every_test_that_the_advisories_name_exists() {
+    let files = all_rust_files();
+    let document = read("docs/advisories.md");
+    let rows: Vec<&str> = document
+        .lines()
+        .filter(|line| line.contains("-20"))
+        .collect();
+    assert!(rows.len() >= 10, "the table has its rows");
+    for row in rows {
+        let test = row.rsplit('`').nth(1).expect(row);
+        let start = format!("fn {test}(");
+        let exists = |file: &RustFile| file.text.contains(&start);
+        assert!(files.iter().any(exists), "no test {test}");
+    }
+}
+
+#[test]
+fn the_manual_names_every_planted_defect() {
+    let document = read("docs/testing.md");
+    let seeds = read("crates/testing/sim/tests/planted_seeds.txt");
+    let names = seeds.lines().filter_map(|line| line.split(' ').next());
+    let missing: Vec<_> = names
+        .filter(|name| !document.contains(&format!("| `{name}`")))
+        .collect();
+    assert!(missing.is_empty(), "not in docs/testing.md: {missing:?}");
+}
+
+/// Every link between documents leads to a file, and to one of its headings.
+#[test]
+fn links_between_documents_lead_somewhere() {
+    let mut wrong = Vec::new();
+    for folder in ["", "docs", "docs/decisions", "docs/formats"] {
+        let folder = repository().join(folder);
+        for entry in std::fs::read_dir(&folder).expect("a folder") {
+            let page = entry.expect("an entry").path();
+            if page.extension().is_none_or(|extension| extension != "md") {
+                continue;
+            }
+            let text = std::fs::read_to_string(&page).expect("UTF-8");
+            let links = text.split("](").skip(1);
+            let links = links.filter_map(|rest| rest.split(')').next());
+            for link in links.filter(|link| !link.contains("://")) {
+                let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+                let target = match file {
+                    "" => page.clone(),
+                    file => folder.join(file),
+                };
+                if !target.exists() || !(anchor.is_empty() || has_heading(&target, anchor)) {
+                    wrong.push(format!("{}: {link}", page.display()));
+                }
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "dead links:\n{}", wrong.join("\n"));
+}
+
+fn has_heading(page: &Path, anchor: &str) -> bool {
+    let text = std::fs::read_to_string(page).expect("UTF-8");
+    let mut headings = text.lines().filter(|line| line.starts_with('#'));
+    headings.any(|heading| {
+        let words = heading.trim_start_matches(['#', ' ']).to_lowercase();
+        let is_kept = |c: &char| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_');
+        let words: String = words.chars().filter(is_kept).collect();
+        words.replace(' ', "-") == anchor
+    })
+}
+
+#[test]
+fn every_dependency_is_used() {
+    let mut unused = Vec::new();
+    for (name, manifest) in crates() {
+        let sources = rust_files(&in_crate(&name, ""));
+        for dependency in manifest.all() {
+            let word = dependency.replace('-', "_");
+            let is_used = |file: &RustFile| {
+                let mut lines = file.text.lines().map(without_text);
+                lines.any(|line| names(&line, &word))
+            };
+            if !sources.iter().any(is_used) {
+                unused.push(format!("{name}: {dependency}"));
+            }
+        }
+    }
+    assert!(
+        unused.is_empty(),
+        "dependencies that no code names: {}",
+        unused.join(", ")
+    );
+}
+
+/// A target without tests is switched off, because building and starting it takes time.
+#[test]
+fn no_test_is_switched_off_by_a_manifest() {
+    let mut wrong = Vec::new();
+    for name in crates().keys() {
+        let manifest = read(&in_crate(name, "Cargo.toml"));
+        let is_off = |section: &str, key: &str| {
+            let mut sections = manifest.split("\n\n");
+            sections
+                .any(|text| text.starts_with(section) && text.contains(&format!("\n{key} = false")))
+        };
+        for file in rust_files(&in_crate(name, "src")) {
+            let is_program = file.name.ends_with("/main.rs") || file.name.contains("/bin/");
+            let section = if is_program { "[[bin]]" } else { "[lib]" };
+            let has_test = file.text.contains("#[test]") || file.text.contains("#[tokio::test");
+            let comments = file.text.lines().map(str::trim_start);
+            let comments =
+                comments.filter_map(|line| line.strip_prefix("///").or(line.strip_prefix("//!")));
+            let fences = comments.filter_map(|text| text.trim().strip_prefix("```"));
+            let has_example = fences.step_by(2).any(|language| language != "text");
+            if has_test && is_off(section, "test") || has_example && is_off(section, "doctest") {
+                wrong.push(file.name);
+            }
+        }
+    }
+    assert!(
+        wrong.is_empty(),
+        "tests or examples that never run: {wrong:?}"
+    );
+}
+
+/// Cargo does not notice a file in the folder of a test program that its `main.rs` does not name.
+#[test]
+fn every_suite_is_a_module_of_its_program() {
+    let mut wrong = Vec::new();
+    for file in all_rust_files() {
+        if let Some((program, suite)) = file.name.rsplit_once('/')
+            && program.rsplit('/').nth(1) == Some("tests")
+        {
+            let main = repository().join(program).join("main.rs");
+            let line = format!("\nmod {};", suite.trim_end_matches(".rs"));
+            let lacks_it = std::fs::read_to_string(main).is_ok_and(|text| !text.contains(&line));
+            if suite != "main.rs" && lacks_it {
+                wrong.push(file.name);
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "suites that never run: {wrong:?}");
+}
+
+#[test]
+fn the_licence_is_there_and_every_crate_names_it() {
+    let text = read("LICENSE");
+    assert!(text.contains("Apache License") && text.contains("Version 2.0"));
+    for name in crates().keys() {
+        assert!(
+            read(&in_crate(name, "Cargo.toml")).contains("license.workspace = true"),
+            "{name} names no licence"
+        );
+    }
+}
+
+#[test]
+fn the_rules_see_what_they_forbid() {
+    let file = RustFile { name: "x.rs".into(), text: "use std::fs; // std::net\nlet s = \"HashMap\";\n#[cfg(test)]\nmod tests {\n HashMap\n}\n".into() };
+    let code: Vec<String> = file.code_lines().map(|(_, line)| line).collect();
+    assert_eq!(code.len(), 2);
+    assert!(
+        names(&code[0], "std::fs") && !names(&code[0], "std::net") && !names(&code[1], "HashMap")
+    );
+    assert!(
+        names("HashMap<u8>", "HashMap")
+            && !names("MyHashMap", "HashMap")
+            && !names("HashMapper", "HashMap")
+    );
+}

@@ -1,0 +1,66 @@
+//! The console in a real browser. The steps are in `crates/features/console/tests`, and start their own servers.
+
+use std::process::Command;
+
+use conformance::certs::Ask;
+use conformance::need;
+use conformance::programs::{self, repository};
+use conformance::server::free_ports;
+use conformance::tls::World;
+
+const SUITE: &str = "console";
+
+/// Runs one file of tests. `QUORATE_SHOTS` names a folder for its screenshots.
+fn run(file: &str, variables: &[(&str, String)]) {
+    let browser = need!(SUITE, programs::peer("chromium", "bin/chromium"));
+    let tools = need!(SUITE, programs::peer("console", "package.json"));
+    let quorate = need!(SUITE, programs::quorate());
+    let ports = free_ports::<24>().map(|port| port.to_string());
+    let mut node = Command::new("node");
+    node.arg("--test-reporter=spec")
+        .arg(repository().join(format!("crates/features/console/tests/{file}.test.js")))
+        .env("CHROMIUM", browser.path)
+        .env("TOOLS", tools.path)
+        .env("QUORATE", quorate.path)
+        .env("PORTS", ports.join(","))
+        .envs(variables.iter().cloned());
+    let output = node.output().expect("Node starts");
+    let [out, err] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
+    assert!(output.status.success(), "{out}\n{err}");
+}
+
+#[test]
+fn its_modules_convert_and_judge() {
+    run("modules", &[]);
+}
+
+#[test]
+fn keys_are_found_changed_and_watched() {
+    run("keys", &[]);
+}
+
+#[test]
+fn a_cluster_is_judged_and_changed() {
+    run("cluster", &[]);
+}
+
+#[test]
+fn users_get_what_they_may_and_other_sites_nothing() {
+    run("access", &[]);
+}
+
+#[test]
+fn certificates_work_in_the_browser_and_in_front_of_etcd() {
+    let etcd = need!(SUITE, programs::etcd_reference());
+    let world = World::default();
+    let ask = Ask {
+        common_name: "root",
+        ..Ask::default()
+    };
+    world.folder.put_pair("root", &world.authority.issue(&ask));
+    let variables = [
+        ("ETCD", etcd.path.display().to_string()),
+        ("AUTHORITY", world.folder.text("ca.pem")),
+    ];
+    run("certificates", &variables);
+}
