@@ -5,8 +5,6 @@
 use std::process::ExitCode;
 
 mod allocator;
-#[cfg(any(bundled_aws_lc, test))]
-mod entropy;
 
 #[global_allocator]
 static ALLOCATOR: api::heap::Allocator<allocator::Mimalloc> =
@@ -18,8 +16,6 @@ fn main() -> ExitCode {
     contain::abort_on_other_panics();
     machine::open_files::raise_limit();
     commands::ignore_unused_signals();
-    #[cfg(bundled_aws_lc)]
-    entropy::use_kernel();
     if let Some(commit) = option_env!("QUORATE_COMMIT") {
         config::set_commit(commit);
     }

@@ -621,6 +621,24 @@ fn has_heading(page: &Path, anchor: &str) -> bool {
     })
 }
 
+/// An exact version blocks security updates, also for users of the library.
+#[test]
+fn no_dependency_is_pinned_or_called_by_a_private_symbol() {
+    let manifests = crates()
+        .into_keys()
+        .map(|name| in_crate(&name, "Cargo.toml"));
+    for manifest in manifests.chain(["Cargo.toml".to_string()]) {
+        assert!(
+            !read(&manifest).contains("\"="),
+            "{manifest} pins a version"
+        );
+    }
+    for file in all_rust_files() {
+        let links = file.code_lines().any(|(_, line)| names(&line, "link_name"));
+        assert!(!links, "{} links to a symbol by name", file.name);
+    }
+}
+
 #[test]
 fn every_dependency_is_used() {
     let mut unused = Vec::new();
