@@ -80,9 +80,7 @@ pub(crate) fn use_small_pages() {
     machine::memory::disable_huge_pages();
 }
 
-/// `mi_option_purge_delay` in `mimalloc.h`, in milliseconds.
-const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
-/// Its usual value here, and that during [`Churn`].
+/// The usual purge delay, and that during [`Churn`].
 const SOON_MS: c_long = 10;
 const LATE_MS: c_long = 10_000;
 
@@ -99,7 +97,7 @@ fn return_memory_after(delay_ms: c_long) {
     // SAFETY: this stores a number that the allocator reads when it frees memory.
     #[allow(unsafe_code)]
     unsafe {
-        libmimalloc_sys::mi_option_set(PURGE_DELAY, delay_ms);
+        libmimalloc_sys::mi_option_set(libmimalloc_sys::mi_option_purge_delay, delay_ms);
     }
 }
 
@@ -140,19 +138,5 @@ fn return_memory(all: bool) {
     #[allow(unsafe_code)]
     unsafe {
         libmimalloc_sys::mi_collect(all);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Another version of the allocator could number its options in another way.
-    #[test]
-    #[allow(unsafe_code)]
-    fn the_number_is_that_of_the_option_whose_default_is_a_second() {
-        // SAFETY: this only reads a number.
-        let default = unsafe { libmimalloc_sys::mi_option_get(PURGE_DELAY) };
-        assert_eq!(default, 1_000);
     }
 }

@@ -10,7 +10,7 @@ use std::mem::MaybeUninit;
 
 // Each call through the short name still stands in an `unsafe` block.
 #[allow(clippy::unsafe_removed_from_name)]
-use unsafe_libyaml as sys;
+use libyaml_rs as sys;
 
 use crate::finding::Position;
 
