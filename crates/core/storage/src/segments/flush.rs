@@ -9,15 +9,16 @@
 //!
 //! If step 2 never happens, the files have bytes beyond the valid ends. The next open cuts them.
 
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use prost::Message;
 
 use super::files::Files;
-use super::footer::PartialFooter;
-use super::format::{HEADER_BYTES, KeyMeta, SegmentId};
+use super::format::{FooterWriter, HEADER_BYTES, KeyMeta, SegmentId};
 use super::ledger::{self, Ledger};
+use super::repair::OnDamage;
 use super::segment::Segment;
 use super::{SegmentEnd, Segments};
 use crate::catalog::{Op, Table};
@@ -43,7 +44,8 @@ pub struct FlushJob {
 /// One segment's part of a flush.
 struct Write {
     segment: Arc<Segment>,
-    ledger: Ledger,
+    /// Set if the footer is due.
+    seal: Option<Ledger>,
 }
 
 /// A flush that was written and synced. Pass it to [`Segments::flushed`] after the catalog has
@@ -56,7 +58,6 @@ struct Done {
     id: SegmentId,
     end: u64,
     footer: Option<u64>,
-    partial_footer: Option<Arc<PartialFooter>>,
 }
 
 impl Segments {
@@ -161,10 +162,9 @@ impl Segments {
         self.settled = None;
         let frozen = Arc::make_mut(&mut self.frozen);
         for done in done {
-            let (segment, ledger) = frozen
+            let segment = frozen
                 .iter_mut()
-                .zip(&mut self.ledgers)
-                .find(|(segment, _)| segment.header.id == done.id)
+                .find(|segment| segment.header.id == done.id)
                 .expect("what is being flushed is not rewritten or dropped");
             let segment = Arc::make_mut(segment);
             assert!(
@@ -176,7 +176,6 @@ impl Segments {
                 "records would overwrite the footer"
             );
             (segment.flushed, segment.footer) = (done.end, done.footer);
-            ledger.footer = done.partial_footer;
         }
         self.file_bytes = self.count_files();
         self.cool();
@@ -307,10 +306,10 @@ fn write_all(files: &Files, dir: &Path, writes: &[Write]) -> Result<Vec<Done>, F
 impl Write {
     /// `None` if the file has everything.
     fn of(segment: &Arc<Segment>, ledger: &Ledger) -> Option<Write> {
-        let lacks_footer = ledger.sealed && segment.footer.is_none();
-        (lacks_footer || segment.flushed < segment.end()).then(|| Write {
+        let seal = (ledger.sealed && segment.footer.is_none()).then(|| ledger.clone());
+        (seal.is_some() || segment.flushed < segment.end()).then(|| Write {
             segment: segment.clone(),
-            ledger: ledger.clone(),
+            seal,
         })
     }
 
@@ -343,20 +342,18 @@ impl Write {
             written += data.len() as u64 - skip;
         }
         assert_eq!(written, segment.end(), "the commit names this end");
-        let partial = PartialFooter::advance(segment, &self.ledger)?;
-        let (footer, partial_footer) = if self.ledger.sealed {
-            let footer = partial.finish(segment, &self.ledger)?;
+        let footer = if let Some(ledger) = &self.seal {
+            let footer = build_footer(segment, ledger)?;
             file.write_at(segment.end(), &footer)?;
-            (Some(footer.len() as u64), None)
+            Some(footer.len() as u64)
         } else {
-            (None, Some(Arc::new(partial)))
+            None
         };
         file.finish()?;
         Ok(Done {
             id: segment.header.id,
             end: segment.end(),
             footer,
-            partial_footer,
         })
     }
 }
@@ -379,6 +376,26 @@ pub(super) fn poisoned(poison: &OnceLock<Fault>, fault: Fault) -> Fault {
         let _ = poison.set(fault.clone());
     }
     fault
+}
+
+/// The footer of a segment that is being sealed. Live records that have left memory are read again.
+/// Dead ones get no key: no start looks at them, and if they are damaged, no member may have a copy.
+fn build_footer(segment: &Segment, ledger: &Ledger) -> Result<Vec<u8>, Fault> {
+    let mut footer = FooterWriter::new(segment.header);
+    for block in &segment.blocks {
+        let is_live = |at: &usize| !ledger.is_dead(block.ordinal + *at as u32);
+        let live: Vec<usize> = (0..block.len()).filter(is_live).collect();
+        let mut metas = vec![KeyMeta::default(); block.len()];
+        let _ = segment.read(block, &live, OnDamage::Wait, &mut |at, record| {
+            metas[at] = decode_meta(segment, block.offset + block.span(at).0 as u64, &record)?;
+            Ok(ControlFlow::Continue(()))
+        })?;
+        for (at, meta) in metas.iter().enumerate() {
+            let (revision, tombstone) = block.revision(at);
+            footer.push(&meta.as_meta(revision, tombstone), block.payload(at));
+        }
+    }
+    Ok(footer.finish(&[]))
 }
 
 /// Decodes the parts of a record's payload that the key index needs.

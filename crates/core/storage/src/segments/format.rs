@@ -292,7 +292,6 @@ pub(super) fn payload_of(kv: &[u8]) -> Payload {
 }
 
 /// Writes the entries of a footer, one for each record, in order.
-#[derive(Clone, Debug)]
 pub(super) struct FooterWriter {
     header: Header,
     body: Vec<u8>,
@@ -310,14 +309,6 @@ impl FooterWriter {
             main: 0,
             records: 0,
         }
-    }
-
-    pub(super) fn bytes(&self) -> usize {
-        self.body.len()
-    }
-
-    pub(super) fn records(&self) -> u32 {
-        self.records
     }
 
     /// Adds the next record: flags, difference to the previous revision, payload size, the key

@@ -3,9 +3,6 @@
 //! Each checkpoint stores the marks that have changed, in the catalog. A start leaves the marked
 //! records out. So a rewrite may drop a dead tombstone although older files have versions of its key.
 
-use std::sync::Arc;
-
-use super::footer::PartialFooter;
 use super::format::SegmentId;
 
 /// The writer's data about one segment.
@@ -17,8 +14,6 @@ pub(super) struct Ledger {
     /// Whether the catalog lacks some of the marks.
     pub is_unsaved: bool,
     pub sealed: bool,
-    /// Set from the first flush until the footer is written.
-    pub footer: Option<Arc<PartialFooter>>,
     /// Whether compression was tried.
     pub is_packed: bool,
     /// Calls of [`super::Segments::tend`] until it may be rewritten again.

@@ -22,7 +22,6 @@ mod block;
 mod cache;
 mod files;
 mod flush;
-mod footer;
 mod format;
 mod frames;
 mod ledger;
