@@ -148,6 +148,8 @@ pub enum Effect {
     HandsOver(MemberId),
     /// This many forwarded proposals found no room since the last tick. Only for the server's log.
     ProposalsDropped(usize),
+    /// This follower acknowledged entries that the leader never had. Only for the server's log.
+    FollowerDiverged(MemberId),
     /// The state of this leader's followers has changed. It is an input of leader placement.
     Followers(crate::placement::Followers),
     /// The raft status has changed. Show readers the new one from now on.

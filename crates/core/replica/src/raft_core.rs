@@ -24,6 +24,7 @@ use crate::raft_log::RaftLog;
 
 mod back_pressure;
 mod cutting;
+mod divergence;
 mod held_change;
 mod joining;
 mod proposing;
@@ -32,6 +33,7 @@ mod witnessing;
 
 pub use back_pressure::HELD_BYTES_MAX;
 pub use cutting::LogLimits;
+use divergence::Divergence;
 use held_change::HeldChange;
 use joining::joined;
 use translate::{change_in, conf_state_out, entry_out, hard_state_out, message_in};
@@ -134,6 +136,7 @@ pub(crate) struct RaftCore {
     are_proposals_deferred: bool,
     are_proposals_urgent: bool,
     held_change: Option<HeldChange>,
+    divergence: Divergence,
     /// The current term, and the number of the ready that first wrote it.
     term_from: (u64, u64),
     /// Number of the last durable ready.
@@ -149,6 +152,11 @@ pub(crate) struct RaftCore {
 
 /// Most read index requests that are kept. Senders repeat those that are dropped.
 const EARLY_READS_MAX: usize = 1_024;
+
+/// Whether the entry changes the membership.
+fn is_change(entry: &eraftpb::Entry) -> bool {
+    entry.get_entry_type() != eraftpb::EntryType::EntryNormal
+}
 
 impl RaftCore {
     pub fn new(config: &CoreConfig, log: RaftLog) -> Result<Self, raft::Error> {
@@ -191,6 +199,7 @@ impl RaftCore {
             are_proposals_deferred: false,
             are_proposals_urgent: false,
             held_change: None,
+            divergence: Divergence::default(),
             term_from: (0, 0),
             written: 0,
             unsaved: None,
@@ -237,6 +246,7 @@ impl RaftCore {
     }
 
     pub fn read_index(&mut self, context: Vec<u8>) {
+        self.divergence.read_floor = self.node.raft.raft_log.committed;
         let mut message = eraftpb::Message::default();
         message.set_msg_type(eraftpb::MessageType::MsgReadIndex);
         message.entries = vec![eraftpb::Entry {
@@ -303,6 +313,9 @@ impl RaftCore {
         if self.witness_id() == Some(message.from) || self.is_fenced() {
             return Ok(());
         }
+        if self.rejects_as_diverged(&message) {
+            return Ok(());
+        }
         self.note_for_witness(&message);
         use eraftpb::MessageType as T;
         let (raft, promised) = (&self.node.raft, message.commit);
@@ -311,9 +324,6 @@ impl RaftCore {
             T::MsgHeartbeat if message.term >= raft.term && promised > last => {
                 return Err(LogLost { promised, last });
             }
-            // The sender has another history, as after a restore that it missed. Its
-            // acknowledgement would count for entries that it does not have.
-            T::MsgAppendResponse if !message.reject && message.index > last => {}
             T::MsgTimeoutNow if !self.may_stand() => {}
             T::MsgPropose => {
                 let entries = message.entries.into_iter();
@@ -352,19 +362,6 @@ impl RaftCore {
             && append.log_term == raft.term
             && append.commit.min(append.index) > raft.raft_log.committed
             && raft.raft_log.match_term(append.index, append.log_term)
-    }
-
-    /// Whether the message of a current leader has another term for an entry that this member has
-    /// committed. That is impossible within one history.
-    pub fn contradicts(&self, message: &raftpb::Message) -> bool {
-        let (raft, index) = (&self.node.raft, message.index());
-        let differs = |term| term != 0 && term != message.log_term();
-        message.r#type() == raftpb::MessageType::MsgApp
-            && message.to() == raft.id
-            && message.term() >= raft.term
-            && message.log_term() != 0
-            && index <= raft.raft_log.committed
-            && raft.raft_log.term(index).is_ok_and(differs)
     }
 
     /// Index and term of the last entry known to be committed.
@@ -464,13 +461,8 @@ impl RaftCore {
             (metadata.index, metadata.term, conf_state)
         });
         // A restart that forgets a committed removal may wait for the vote of a member that is gone.
-        let mut kinds = rd
-            .committed_entries()
-            .iter()
-            .map(eraftpb::Entry::get_entry_type);
         let must_sync = rd.must_sync()
-            || (self.unsaved.is_some()
-                && kinds.any(|kind| kind != eraftpb::EntryType::EntryNormal));
+            || (self.unsaved.is_some() && rd.committed_entries().iter().any(is_change));
         let ready = Ready {
             number: rd.number(),
             must_sync,

@@ -313,16 +313,7 @@ impl Replica {
             Input::Peer(message) if self.is_doubtful(&message) => self.ask_past(now, effects),
             Input::Peer(message) if self.must_wait(&message) => self.keep_forwarded(now, message),
             Input::Peer(message) if self.must_drop(&message) => {}
-            Input::Peer(message) if self.core.contradicts(&message) => {
-                let fault = lost_log::diverged(self.config.member, message.index());
-                self.stop(fault, effects);
-            }
-            Input::Peer(message) => {
-                self.followers.receive(&message);
-                if let Err(lost) = self.core.receive(&message) {
-                    self.log_is_lost(lost, effects);
-                }
-            }
+            Input::Peer(message) => self.receive(&message, effects),
             Input::PeerUnreachable(peer) => self.core.report_unreachable(peer.0),
             Input::PeerGone(peer) => self.core.report_gone(peer.0),
             Input::Persisted { number } => {
@@ -344,6 +335,9 @@ impl Replica {
                 effects.push(Effect::DropSnapshot);
             }
             Input::SnapshotReceived(message) => {
+                if let Some(index) = self.core.conflict_with(&message) {
+                    return self.stop(lost_log::diverged(self.config.member, index), effects);
+                }
                 // The next snapshot may arrive while the log restarts behind the one before, but
                 // not a third.
                 assert!(
@@ -355,6 +349,19 @@ impl Replica {
             Input::Installed(installed) => self.installed(&installed, effects),
             Input::PriorMembership(past) => self.past_is(past, effects),
             Input::Witness(id, response) => self.core.witness_responded(id, *response),
+        }
+    }
+
+    fn receive(&mut self, message: &raftpb::Message, effects: &mut Vec<Effect>) {
+        if let Some(index) = self.core.conflict_with(message) {
+            return self.stop(lost_log::diverged(self.config.member, index), effects);
+        }
+        self.followers.receive(message);
+        if let Err(lost) = self.core.receive(message) {
+            self.log_is_lost(lost, effects);
+        }
+        if let Some(follower) = self.core.take_diverged_follower() {
+            effects.push(Effect::FollowerDiverged(MemberId(follower)));
         }
     }
 

@@ -157,6 +157,10 @@ defects! {
     WitnessReleasedEarly,
     /// The witness keeps acknowledging until a release is confirmed.
     WitnessAcksDuringRelease,
+    /// A follower compares only the entry before an append with its committed entries.
+    AppendedEntriesNotCompared,
+    /// A follower accepts a read index from a leader that lacks its committed entries.
+    ReadIndexNotCompared,
     /// An append to the log returns `Ok` without a sync.
     AckBeforeSync,
     /// A torn tail of the log is cut in memory only: its bytes stay in the file.

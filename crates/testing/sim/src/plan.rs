@@ -43,6 +43,8 @@ pub enum Theme {
     Rot,
     /// Two members and a witness. A tenth of the seeds without a theme have this one.
     Witness,
+    /// All members but one return to an earlier state.
+    Rollback,
 }
 
 /// The witness of a two-member cluster.
@@ -405,6 +407,15 @@ impl Plan {
                 };
                 self.segment_bytes = self.segment_bytes.min(8 << 10);
                 self.fault_gap_us = 700_000;
+                3
+            }
+            Theme::Rollback => {
+                // Any further election could make the survivor lead, which is outside the checks.
+                self.faults = Faults::default();
+                self.network.loss = 0;
+                self.pre_vote = true;
+                self.transfer_us = 0;
+                self.change_us = 0;
                 3
             }
             Theme::Members => {

@@ -6,17 +6,14 @@
 //! `--search` forgets the seeds, searches, and writes the file anew.
 //!
 //! This is a program, not a list of tests. `scripts/planted-defects.sh [--search | NAME..]` builds it with
-//! `--cfg planted` and runs it. Without that option, as in `cargo test`, it prints that it is
-//! skipped.
+//! `--cfg planted` and runs it.
 //!
 //! It fails if `SEEDS_MAX` seeds do not reveal a defect, if they reveal something other than the
 //! defect must cause, or if a seed finds a fault without any defect.
 
 #[cfg(not(planted))]
 fn main() {
-    println!(
-        "planted defects: skipped, nothing is planted in this build; run scripts/planted-defects.sh"
-    );
+    panic!("nothing is planted in this build; run scripts/planted-defects.sh");
 }
 
 #[cfg(planted)]
@@ -139,6 +136,8 @@ mod hunt {
             | Defect::WitnessAcksUnsynced
             | Defect::WitnessReleasedEarly
             | Defect::WitnessAcksDuringRelease => &["lacks a committed entry"],
+            Defect::AppendedEntriesNotCompared => &["a diverged member keeps running"],
+            Defect::ReadIndexNotCompared => &["stale read on a diverged member"],
             // The crash tests of `storage` notice these, in every build.
             Defect::AckBeforeSync
             | Defect::NoTailWipe
@@ -176,6 +175,7 @@ mod hunt {
             | Defect::WitnessAcksUnsynced
             | Defect::WitnessReleasedEarly
             | Defect::WitnessAcksDuringRelease => Theme::Witness,
+            Defect::AppendedEntriesNotCompared | Defect::ReadIndexNotCompared => Theme::Rollback,
             _ => Theme::Any,
         }
     }

@@ -7,10 +7,10 @@
 //! A change that arrives while another is uncommitted is still dropped, because it was checked
 //! against a membership that is about to be replaced.
 
-use raft::eraftpb::{Entry, EntryType};
+use raft::eraftpb::Entry;
 use raft::{GetEntriesContext, StateRole};
 
-use super::RaftCore;
+use super::{RaftCore, is_change};
 
 /// Election timeouts after which a held change is dropped.
 const HOLD_TIMEOUTS: usize = 4;
@@ -72,8 +72,4 @@ impl RaftCore {
             && (log.slice(after + 1, last + 1, None, context))
                 .is_ok_and(|entries| entries.iter().any(matches))
     }
-}
-
-fn is_change(entry: &Entry) -> bool {
-    entry.get_entry_type() != EntryType::EntryNormal
 }

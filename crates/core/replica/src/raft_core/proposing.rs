@@ -57,8 +57,8 @@ impl RaftCore {
             self.propose_all();
         }
         self.proposed_bytes += bytes;
-        self.are_proposals_urgent |= entry.get_entry_type() != eraftpb::EntryType::EntryNormal
-            || self.proposed_bytes > DEFERRED_BYTES_MAX;
+        self.are_proposals_urgent |=
+            super::is_change(&entry) || self.proposed_bytes > DEFERRED_BYTES_MAX;
         self.proposed.push(entry);
     }
 

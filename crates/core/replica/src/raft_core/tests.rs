@@ -7,11 +7,11 @@ fn core(seed: u64) -> RaftCore {
     core_of(&[1], seed)
 }
 
-fn core_of(voters: &[u64], seed: u64) -> RaftCore {
+pub(super) fn core_of(voters: &[u64], seed: u64) -> RaftCore {
     core_with_learners(voters, &[], seed)
 }
 
-fn core_with_learners(voters: &[u64], learners: &[u64], seed: u64) -> RaftCore {
+pub(super) fn core_with_learners(voters: &[u64], learners: &[u64], seed: u64) -> RaftCore {
     let config = CoreConfig {
         witness: WitnessSetup::default(),
         id: 1,

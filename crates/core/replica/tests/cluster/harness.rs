@@ -325,6 +325,7 @@ impl Cluster {
             Effect::DropSnapshot => node.must_own(housekeeping::Input::DropReceived),
             Effect::MembersChanged | Effect::HandsOver(_) => {}
             Effect::Followers(_) | Effect::ProposalsDropped(_) => {}
+            Effect::FollowerDiverged(follower) => panic!("{follower:?} has diverged"),
             Effect::AskPast => self.asked_past.push(id),
             Effect::Witness(call) => panic!("these clusters have no witness: {call:?}"),
             Effect::Removed => node.is_removed = true,

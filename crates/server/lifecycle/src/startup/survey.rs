@@ -131,12 +131,10 @@ pub(super) async fn history(
     };
     let mut replies: FuturesUnordered<_> = others.map(ask).collect();
     let (asked, mut silent) = (replies.len(), Vec::new());
-    let (mut reached, mut lacking) = (1, 0);
+    let mut coverages = Vec::new();
     while let Some((reply, urls)) = replies.next().await {
         match reply {
-            Ok(Coverage::Missing) => return Ok(History::Foreign),
-            Ok(Coverage::Reached) => reached += 1,
-            Ok(Coverage::Unconfirmed) => lacking += 1,
+            Ok(coverage) => coverages.push(coverage),
             // No evidence for a fence: that member may be behind, or in the wrong cluster itself.
             Err(why) if why.is_unknown_sender() => tracing::warn!(
                 "peer-urls" = urls.join(","),
@@ -149,13 +147,55 @@ pub(super) async fn history(
             Err(why @ RequestError::Refused { .. }) if !why.is_starting(me.cluster_id) => {}
             Err(why) => silent.push(format!("{}: {why}", urls.join(","))),
         }
-        if reached > 1 && 2 * reached > all {
-            return Ok(History::Shared);
+        if is_confirmed(&coverages, all) {
+            break;
         }
     }
-    match () {
-        () if asked > 0 && silent.len() == asked => Err(silent),
-        () if 2 * lacking > all => Ok(History::Doubtful),
-        () => Ok(History::Shared),
+    if asked > 0 && silent.len() == asked {
+        return Err(silent);
+    }
+    Ok(judge(&coverages, all))
+}
+
+fn count(coverages: &[Coverage], wanted: Coverage) -> usize {
+    coverages.iter().filter(|found| **found == wanted).count()
+}
+
+/// Whether this member and others that have its entry form a majority.
+fn is_confirmed(coverages: &[Coverage], voters: usize) -> bool {
+    let others = count(coverages, Coverage::Reached);
+    others > 0 && 2 * (others + 1) > voters
+}
+
+/// A majority outweighs a member that lacks the entry, because that member may have diverged itself.
+fn judge(coverages: &[Coverage], voters: usize) -> History {
+    if is_confirmed(coverages, voters) {
+        History::Shared
+    } else if coverages.contains(&Coverage::Missing) {
+        History::Foreign
+    } else if 2 * count(coverages, Coverage::Unconfirmed) > voters {
+        History::Doubtful
+    } else {
+        History::Shared
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_member_cannot_fence_another_against_a_majority() {
+        use Coverage::{Missing, Reached, Unconfirmed};
+        for (coverages, voters, expected) in [
+            (&[Missing, Reached][..], 3, History::Shared),
+            (&[Missing, Reached, Reached], 5, History::Shared),
+            (&[Missing], 3, History::Foreign),
+            (&[Reached, Missing, Missing, Missing], 5, History::Foreign),
+            (&[Unconfirmed, Unconfirmed], 3, History::Doubtful),
+            (&[Unconfirmed], 3, History::Shared),
+        ] {
+            assert_eq!(judge(coverages, voters), expected, "{coverages:?}");
+        }
     }
 }

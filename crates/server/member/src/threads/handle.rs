@@ -403,6 +403,10 @@ impl ReplicaDriver {
                     dropped,
                     "too many forwarded writes are waiting, so some will time out. Raise this member's memory limit, or send fewer large writes at once"
                 ),
+                Effect::FollowerDiverged(follower) => tracing::error!(
+                    "remote-peer-id" = id_to_hex(follower.0),
+                    "a member has committed entries that this leader lacks, as after a restore of older files; it gets no linearizable reads. Stop it, and run `quorate rejoin --set-aside` with its options"
+                ),
                 // Only for the log: raft has already begun the transfer.
                 Effect::HandsOver(successor) => tracing::warn!(
                     "transferee-member-id" = id_to_hex(successor.0),

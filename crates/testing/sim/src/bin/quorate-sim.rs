@@ -91,13 +91,14 @@ const REGRESSIONS: [(Theme, u64); 27] = [
 ];
 /// Worlds of `--ci`. With the regressions they simulate [`CI_DAYS`]. New seeds belong to `--fresh`,
 /// so that a change is judged by itself and not by bugs that a new seed finds elsewhere.
-const CI_SEEDS: [(Theme, u64); 6] = [
+const CI_SEEDS: [(Theme, u64); 7] = [
     (Theme::Any, 2_100),
     (Theme::Rot, 300),
     (Theme::Etcd, 150),
     (Theme::Members, 800),
     (Theme::Snapshots, 600),
     (Theme::Leases, 300),
+    (Theme::Rollback, 300),
 ];
 const CI_DAYS: u64 = 10;
 /// Seeds run twice, and seeds run again in another process, to compare their traces.

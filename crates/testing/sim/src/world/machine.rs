@@ -464,7 +464,11 @@ impl World {
 
     pub(super) fn deliver(&mut self, member: usize, bytes: Vec<u8>) {
         let machine = &self.machines[member];
-        if machine.life.is_none() {
+        let is_survivor = self
+            .survivor
+            .as_ref()
+            .is_some_and(|survivor| survivor.member == member);
+        if machine.life.is_none() && !is_survivor {
             return;
         }
         if machine.paused_until_us > self.now_us {
@@ -473,6 +477,7 @@ impl World {
             return;
         }
         match raftpb::Message::decode(bytes.as_slice()) {
+            Ok(message) if is_survivor => self.step_survivor(Input::Peer(Box::new(message))),
             Ok(message) => self.input(member, Input::Peer(Box::new(message))),
             Err(error) => self.fail(format!(
                 "a message between members does not decode: {error}"
@@ -548,6 +553,14 @@ impl World {
                 self.life(member).status = status;
             }
             Effect::Followers(_) | Effect::ProposalsDropped(_) => {}
+            Effect::FollowerDiverged(MemberId(id)) => {
+                self.links.count("diverged follower ignored");
+                if !self.machines[id as usize - 1].is_lost {
+                    self.fail(format!(
+                        "member {id} is reported as diverged without a cause"
+                    ));
+                }
+            }
             Effect::HandsOver(successor) => {
                 self.links.count("leader gave way");
                 self.note(member, "gives way", successor.0, 0);

@@ -21,6 +21,7 @@
 //! | `members` | members that are added, promoted, removed |
 //! | `witness` | two members and a witness: its store, the operator, and the checks |
 //! | `faults`, `rot` | faults, and when they happen |
+//! | `rollback` | a member that outlives a rollback of the others |
 //! | `repair` | the scrub, and copies for damaged members |
 //! | `reports` | reports to members that others are gone, true or false |
 //! | `ledger` | invariants checked at every step |
@@ -37,6 +38,7 @@ mod machine;
 mod members;
 mod repair;
 mod reports;
+mod rollback;
 mod rot;
 mod snapshots;
 mod v2;
@@ -53,7 +55,7 @@ use storage::disk::MemDisk;
 
 use crate::checker::history::{History, Outcome};
 use crate::dice::Dice;
-use crate::plan::{Options, Plan, RATE};
+use crate::plan::{Options, Plan, RATE, Theme};
 use crate::trace::{Step, Trace};
 use clients::{Client, Workload};
 use faults::Links;
@@ -204,6 +206,7 @@ pub struct World {
     snapshots: Streams,
     repairs: repair::Repairs,
     witnesses: witness::Witnesses,
+    survivor: Option<rollback::Survivor>,
     /// Members whose removal (true) or promotion (false) was requested and may still happen.
     changes_asked: BTreeMap<u64, bool>,
     /// Ids whose removal a member has applied. After a power cut, no other member may have done so
@@ -251,7 +254,10 @@ pub struct Run {
 pub fn run(options: &Options) -> Run {
     let mut world = World::new(Plan::draw(options));
     world.start();
-    world.safety_phase();
+    match options.theme {
+        Theme::Rollback => world.rollback_phase(),
+        _ => world.safety_phase(),
+    }
     if world.failure.is_none() && !world.is_over {
         world.liveness_phase();
     }
@@ -323,6 +329,7 @@ impl World {
             snapshots: Streams::default(),
             repairs: repair::Repairs::default(),
             witnesses: witness::Witnesses::default(),
+            survivor: None,
             changes_asked: BTreeMap::new(),
             ids_removed: BTreeSet::new(),
             promotions: BTreeMap::new(),
