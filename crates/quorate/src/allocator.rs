@@ -101,9 +101,8 @@ fn return_memory_after(delay_ms: c_long) {
     }
 }
 
-/// Interval at which all threads return their free memory. Under a steady load it accumulates too
-/// slowly to count as a burst: about 8 MiB in half an hour.
-const TRIM_INTERVAL: Duration = Duration::from_secs(60);
+/// Interval at which all threads return their free memory.
+const TRIM_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The allocator returns memory only when something else is freed. A member at rest would keep what a
 /// large compaction has freed, so a thread asks for it. The same thread notices [`Churn`].
@@ -119,7 +118,7 @@ pub(crate) fn return_memory_at_rest(configured_limit: Option<u64>) {
             return_memory_after(if holds { LATE_MS } else { SOON_MS });
             // What was held has a late deadline, which a shorter delay does not move.
             return_memory(std::mem::replace(&mut held, holds) && !holds);
-            if churn.is_over() || (!holds && trimmed.elapsed() >= TRIM_INTERVAL) {
+            if !holds && trimmed.elapsed() >= TRIM_INTERVAL {
                 trimmed = Instant::now();
                 member::allocator_trim::ask();
             }

@@ -4,7 +4,7 @@
 //! little memory can't spare: it would reject puts even after all keys are deleted. So while
 //! memory is short, each thread returns its reserve when it has no work, once a second.
 //!
-//! They also do so after a [`Burst`]. Memory that one thread has taken and another one has freed stays
+//! They also do so on a timer. Memory that one thread has taken and another one has freed stays
 //! with the first one until it works again: 10 to 20 MiB on a member at rest.
 //!
 //! The opposite is wanted during [`Churn`]: memory that is returned is then taken again at once.
@@ -12,7 +12,7 @@
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 use tokio::sync::Notify;
@@ -80,37 +80,6 @@ pub fn give() {
     }
 }
 
-/// Growth of the used memory that counts as a burst.
-const BURST_BYTES: u64 = 8 << 20;
-/// Times after its end at which the threads are asked. Before the second one, a checkpoint has freed
-/// the last records.
-const ASKED_AFTER: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(7)];
-
-/// Notices when the used memory has grown, and grows no more. Returning reserves takes time on a
-/// large heap, so it is otherwise done only once a minute.
-#[derive(Default)]
-pub struct Burst {
-    /// The use when it last grew by [`BURST_BYTES`], or a lower one since.
-    level: u64,
-    grown: Option<Instant>,
-    /// How often the threads were asked since then.
-    asked: usize,
-}
-
-impl Burst {
-    /// Notes the bytes in use. Returns whether to [`ask`] now.
-    pub fn is_over(&mut self, used: u64, now: Instant) -> bool {
-        self.level = self.level.min(used);
-        if used >= self.level + BURST_BYTES {
-            (self.level, self.grown, self.asked) = (used, Some(now), 0);
-        }
-        let due = self.grown.zip(ASKED_AFTER.get(self.asked));
-        let is_due = due.is_some_and(|(grown, after)| now >= grown + *after);
-        self.asked += usize::from(is_due);
-        is_due
-    }
-}
-
 /// Churn begins when so many bytes are returned and taken again in each of [`CHURN_SECONDS`] seconds.
 const CHURN_BYTES: u64 = 16 << 20;
 const CHURN_SECONDS: u32 = 3;
@@ -150,8 +119,6 @@ pub struct Churn {
     seconds: u32,
     /// The resident bytes when the holding began.
     held_from: Option<u64>,
-    /// Time since memory was last held; `None` if it never was.
-    since_held: Option<Duration>,
 }
 
 /// The counters of this process.
@@ -206,17 +173,7 @@ impl Churn {
                 && now.resident <= from + HELD_BYTES_MAX
                 && limit() / 2 >= now.resident.max(ROOM_BYTES)
         });
-        self.since_held = match self.held_from {
-            Some(_) => Some(Duration::ZERO),
-            None => self.since_held.map(|time| time + Duration::from_secs(1)),
-        };
         self.held_from.is_some()
-    }
-
-    /// Whether to [`ask`] now. Held memory does not grow, so the end of its load is no [`Burst`].
-    pub fn is_over(&self) -> bool {
-        self.since_held
-            .is_some_and(|time| ASKED_AFTER.contains(&time))
     }
 }
 
@@ -224,28 +181,11 @@ impl Churn {
 mod tests {
     use super::*;
 
-    #[test]
-    fn threads_are_asked_twice_after_a_burst_and_not_for_small_changes() {
-        let (mut burst, start) = (Burst::default(), Instant::now());
-        let used_mib = |second| match second {
-            0..5 => 20 * second,
-            5..30 => 40 + second % 4,
-            _ => 60,
-        };
-        let seconds = (0..60).filter(|second| {
-            burst.is_over(
-                used_mib(*second) << 20,
-                start + Duration::from_secs(*second),
-            )
-        });
-        assert_eq!(seconds.collect::<Vec<_>>(), [6, 11, 32, 37]);
-    }
-
     /// A second: MiB mapped in it, MiB resident after it, and ms of processor time.
     type Second = (u64, u64, u64);
     const CHURNING: Second = (80, 50, 500);
 
-    /// For each second, `#` if memory is held after it, and `?` if the threads are asked.
+    /// For each second, `#` if memory is held after it.
     fn churn(limit_mib: u64, seconds: &[Second]) -> String {
         churn_with_checkpoints(2, limit_mib, seconds)
     }
@@ -264,7 +204,6 @@ mod tests {
             };
             match churn.is_on(now, || limit_mib << 20) {
                 true => '#',
-                false if churn.is_over() => '?',
                 false => '.',
             }
         };
@@ -276,7 +215,7 @@ mod tests {
         let after = [(0, 90, 500), (0, 90, 10), CHURNING];
         assert_eq!(
             churn(8192, &[&[CHURNING; 4], &after[..]].concat()),
-            "...##.?"
+            "...##.."
         );
     }
 
@@ -288,18 +227,12 @@ mod tests {
     }
 
     #[test]
-    fn threads_are_asked_twice_after_memory_was_held() {
-        let seconds = [&[CHURNING; 4][..], &[(0, 50, 0); 9]].concat();
-        assert_eq!(churn(8192, &seconds), "...#.?....?..");
-    }
-
-    #[test]
     fn growth_is_no_churn_and_ends_it() {
         let growing: Vec<Second> = (1..6).map(|n| (80, 80 * n, 500)).collect();
         assert_eq!(churn(8192, &growing), ".....");
         assert_eq!(
             churn(8192, &[&[CHURNING; 4], &growing[..]].concat()),
-            "...##.?.."
+            "...##...."
         );
     }
 

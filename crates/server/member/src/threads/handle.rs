@@ -25,7 +25,7 @@ use super::apply::{ApplyHandle, ApplyInput};
 use super::witness_driver::WitnessDriver;
 use super::{Alarm, DRAIN_MAX, INBOX_MAX, LogInput, now_since};
 use crate::Member;
-use crate::allocator_trim::{self, Burst};
+use crate::allocator_trim;
 use crate::calls::inbox::{Inbox, OfferError};
 use crate::calls::internal_calls::{self, InternalCalls};
 use crate::calls::{self, Mailbox, shard_of};
@@ -169,7 +169,7 @@ impl ReplicaHandle {
         let mut next_tick = Instant::now() + tick;
         let mut inputs = Vec::new();
         let mut lease_checkpoints = LeaseCheckpoints::Keep;
-        let (mut allows_v2, mut burst) = (true, Burst::default());
+        let mut allows_v2 = true;
         let mut limit_reviewed = Instant::now();
         // In its first step, the only member of a cluster elects itself without waiting.
         let mut wake = self.turn(&mut inputs);
@@ -185,7 +185,7 @@ impl ReplicaHandle {
                 inputs.extend(self.look_at_v2(&mut allows_v2));
                 inputs.push(Input::Tick);
                 self.look_at_data(alarm);
-                self.look_at_memory(&mut burst, &mut limit_reviewed);
+                self.look_at_memory(&mut limit_reviewed);
                 // After a pause of the process, don't make up for missed ticks.
                 next_tick = Instant::now() + tick;
             }
@@ -216,7 +216,7 @@ impl ReplicaHandle {
         }
     }
 
-    fn look_at_memory(&self, burst: &mut Burst, limit_reviewed: &mut Instant) {
+    fn look_at_memory(&self, limit_reviewed: &mut Instant) {
         let driver = self.lock();
         let member = driver.as_ref().map(|driver| driver.member.clone());
         drop(driver);
@@ -228,11 +228,11 @@ impl ReplicaHandle {
         } else if memory.headroom() > AMPLE_BYTES {
             return;
         }
-        let used = memory.look();
+        memory.look();
         // Reads are not refused, so what they bring into the cache must fit as well.
         let room = (!memory.is_short()).then(|| memory.headroom() / 2);
         member.view.load().segments().fit_cache(room);
-        if used.is_some_and(|used| burst.is_over(used, Instant::now())) || memory.is_short() {
+        if memory.is_short() {
             allocator_trim::ask();
         }
     }
