@@ -248,6 +248,14 @@ pub fn abort_on_other_panics() {
 #[inline]
 pub fn failpoint(name: &str) {
     if let Some(dir) = FAILPOINTS.get() {
+        // Logged here, because the variable is read before there is a logger.
+        static WARNING: std::sync::Once = std::sync::Once::new();
+        WARNING.call_once(|| {
+            tracing::warn!(
+                directory = %dir.display(),
+                "{FAILPOINTS_VARIABLE} is set, so a file in this directory can crash the process; unset it outside tests"
+            );
+        });
         let file = dir.join(format!("{name}-failpoint"));
         assert!(!file.exists(), "the failpoint {name} is set");
     }
