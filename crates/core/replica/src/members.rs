@@ -16,12 +16,16 @@ use state::membership::{ChangeContext, Member, Membership};
 
 use crate::MemberId;
 
-/// Least time of an unbroken connection for a member to count as connected. Source: upstream
-/// `HealthInterval`.
-pub const HEALTHY_US: u64 = 5_000_000;
+/// The state of the connection to another member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Link {
+    Down,
+    /// Connected, but too briefly to rely on.
+    Recent,
+    Healthy,
+}
 
-/// Checks a change before it is proposed. `connected_us` returns for how long another member has
-/// been reached without a break, or `None` if it is not reached now.
+/// Checks a change before it is proposed.
 ///
 /// # Errors
 /// As etcd: not enough started members, or an unhealthy cluster.
@@ -29,16 +33,14 @@ pub fn may_change(
     members: &Membership,
     change: &ConfChange,
     me: MemberId,
-    connected_us: impl Fn(u64) -> Option<u64>,
+    link: impl Fn(u64) -> Link,
 ) -> Result<(), &'static RpcError> {
     let voters: Vec<&Member> = members
         .members
         .values()
         .filter(|member| !member.is_learner)
         .collect();
-    let is_healthy = |member: &&&Member| {
-        member.id == me.0 || connected_us(member.id).is_some_and(|us| us >= HEALTHY_US)
-    };
+    let is_healthy = |member: &&&Member| member.id == me.0 || link(member.id) == Link::Healthy;
     let healthy = voters.iter().filter(is_healthy).count();
     match change.r#type() {
         ConfChangeType::ConfChangeUpdateNode => Ok(()),
@@ -51,7 +53,7 @@ pub fn may_change(
             let (count, started) = counts(others.copied());
             enough_started(started, count)?;
             // A member that is down is not part of the working quorum.
-            if id != me.0 && connected_us(id).is_none() {
+            if id != me.0 && link(id) == Link::Down {
                 return Ok(());
             }
             let needed = 1 + voters.len().saturating_sub(1) / 2;
@@ -154,8 +156,14 @@ mod tests {
 
     /// Checks on member 1, which reaches all but `down`.
     fn ask(members: &Membership, change: &ConfChange, down: &[u64]) -> Result<(), &'static str> {
-        let connected_us = |id| (!down.contains(&id)).then_some(HEALTHY_US);
-        may_change(members, change, MemberId(1), connected_us).map_err(|why| why.text)
+        let link = |id| {
+            if down.contains(&id) {
+                Link::Down
+            } else {
+                Link::Healthy
+            }
+        };
+        may_change(members, change, MemberId(1), link).map_err(|why| why.text)
     }
 
     const UNSTARTED: Result<(), &str> = Err(error::NOT_ENOUGH_STARTED_MEMBERS.text);
@@ -197,7 +205,7 @@ mod tests {
     #[test]
     fn a_member_that_was_reached_only_now_is_not_yet_healthy() {
         let add = change(ConfChangeType::ConfChangeAddNode, 4, false);
-        let just_now = |_| Some(HEALTHY_US - 1);
+        let just_now = |_| Link::Recent;
         let asked = may_change(&members(3, &[], &[]), &add, MemberId(1), just_now);
         assert_eq!(asked.map_err(|why| why.text), UNHEALTHY);
     }

@@ -123,6 +123,8 @@ pub struct Config {
     pub names_bound_ports: bool,
     /// Present in a container that was set up for Bitnami's image.
     pub bitnami: Option<crate::Bitnami>,
+    /// The waits that no option changes.
+    pub waits: crate::Waits,
     given: Given,
 }
 
@@ -456,6 +458,7 @@ impl Config {
             command_line: Vec::new(),
             names_bound_ports: false,
             bitnami: None,
+            waits: crate::Waits::default(),
             given,
         };
         config.derive(default_host, notes);

@@ -34,6 +34,7 @@ mod tls;
 mod validate;
 mod value;
 mod variables;
+mod waits;
 mod witness;
 mod yaml;
 
@@ -58,6 +59,7 @@ pub use hints::command_of_a_client;
 pub use logging::{Level, Note};
 pub use shell_file::{Assignment, assignments};
 pub use tls::MANAGED_CERT_LIFETIMES;
+pub use waits::Waits;
 pub use witness::Witness;
 pub use yaml::read_documents;
 
@@ -215,6 +217,7 @@ fn load(flags: Given, env: &Env<'_>, file: &EnvFile, report: &mut Report) -> Opt
     };
     let mut config = Config::new(given, env.default_host, report)?;
     config.bitnami = bitnami;
+    config.waits = Waits::read(env, report)?;
     config.backups.variables.clone_from(&env.env);
     Some(config)
 }

@@ -160,6 +160,7 @@ pub(super) fn settings(
         election_timeout: Duration::from_millis(config.raft.election_ms),
         request_timeout: config.raft.request_timeout(),
         strict_reconfig: config.raft.strict_reconfig_check,
+        waits: config.waits,
         learners_max: usize::try_from(config.raft.learners_max).unwrap_or(0),
         preferences: member::placement::Preferences {
             leader_priority: config.raft.leader_priority,

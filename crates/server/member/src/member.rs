@@ -76,6 +76,7 @@ pub struct Settings {
     pub request_timeout: Duration,
     /// Whether to refuse membership changes that could cost the quorum.
     pub strict_reconfig: bool,
+    pub waits: config::Waits,
     /// Number of learners up to which this member adds more.
     pub learners_max: usize,
     pub preferences: Preferences,
@@ -130,6 +131,7 @@ impl Default for Settings {
             election_timeout: Duration::from_secs(1),
             request_timeout: Duration::from_secs(7),
             strict_reconfig: true,
+            waits: config::Waits::default(),
             learners_max: 1,
             preferences: Preferences::default(),
             lease_ttl_min_s: state::lease::TTL_MIN_S,

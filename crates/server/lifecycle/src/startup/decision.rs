@@ -5,17 +5,12 @@
 
 use std::time::Duration;
 
+use config::Waits;
 use replica::lost_log::PriorMembership;
 
 /// Time for which an empty founder listens for the members of a cluster that it may have lost. They
 /// dial it at least every 500 ms.
 pub(super) const LISTEN: Duration = Duration::from_secs(1);
-/// Time for which a member with a leftover `--force-new-cluster` waits for the others.
-const FORCE_GRACE: Duration = Duration::from_secs(20);
-/// The same with a new flag, if the others may just be slow.
-const NEW_FORCE_GRACE: Duration = Duration::from_secs(10);
-/// Time for a majority that lacks this member's last entry to elect a leader, which then decides.
-const ELECTION_GRACE: Duration = Duration::from_secs(5);
 /// Time after an empty start in which any former member refutes it, even one without a quorum.
 pub(super) const YOUNG: Duration = Duration::from_secs(60);
 
@@ -63,6 +58,7 @@ pub(crate) struct Options {
     pub force: Force,
     /// Whether the peer URLs are meant for other members: not on loopback, or with TLS.
     pub expects_peers: bool,
+    pub waits: Waits,
 }
 
 /// `--force-new-cluster`.
@@ -157,12 +153,12 @@ pub(crate) enum Refusal {
     FormerCluster,
 }
 
-impl Force {
+impl Options {
     /// Longest wait for the other members before they are removed.
-    pub(super) fn grace(self) -> Duration {
-        match self {
-            Force::New => NEW_FORCE_GRACE,
-            _ => FORCE_GRACE,
+    pub(super) fn force_grace(&self) -> Duration {
+        match self.force {
+            Force::New => self.waits.new_force,
+            _ => self.waits.leftover_force,
         }
     }
 }
@@ -192,13 +188,14 @@ pub(crate) fn decide(facts: &Facts) -> Decision {
         Directory::Corrupt { has_peers: true } if !replies.repair_failed => Decision::Repair,
         Directory::Corrupt { .. } => Decision::Refuse(Refusal::Corrupt),
         Directory::Member(stored) => {
-            force(stored, options.force, replies).unwrap_or_else(|| run(stored, options, replies))
+            force(stored, options, replies).unwrap_or_else(|| run(stored, options, replies))
         }
     }
 }
 
 /// `None`: the flag is off, or is ignored.
-fn force(stored: Stored, force: Force, replies: &Replies) -> Option<Decision> {
+fn force(stored: Stored, options: &Options, replies: &Replies) -> Option<Decision> {
+    let force = options.force;
     let leftover = match force {
         Force::Off => return None,
         Force::New => None,
@@ -233,7 +230,7 @@ fn force(stored: Stored, force: Force, replies: &Replies) -> Option<Decision> {
         // After a power cut, the other machines may boot much later.
         Some(is_after_reboot) if is_after_reboot || presence.is_quorum(1) => None,
         Some(_) if may_have_quorum => None,
-        _ if replies.waited < force.grace() => Some(Decision::Wait(Question::Presence)),
+        _ if replies.waited < options.force_grace() => Some(Decision::Wait(Question::Presence)),
         _ => Some(Decision::Force),
     }
 }
@@ -258,7 +255,7 @@ fn run(stored: Stored, options: &Options, replies: &Replies) -> Decision {
     match replies.history {
         _ if !stored.has_history => Decision::Run,
         None => Decision::Wait(Question::History),
-        Some(History::Doubtful) if replies.waited < ELECTION_GRACE => {
+        Some(History::Doubtful) if replies.waited < options.waits.election => {
             Decision::Wait(Question::History)
         }
         Some(History::Doubtful | History::Shared) => Decision::Run,
@@ -331,6 +328,7 @@ mod tests {
                 force: pick(has, &[("force", Force::New), ("leftover", leftover)])
                     .unwrap_or(Force::Off),
                 expects_peers: !has("loopback"),
+                waits: Waits::default(),
             },
             replies: Replies {
                 prior: pick(has, &priors),
@@ -341,7 +339,7 @@ mod tests {
                 is_partner_active: pick(has, &[("active", true), ("inactive", false)]),
                 repair_failed: has("uncopied"),
                 waited: if has("late") {
-                    FORCE_GRACE
+                    Waits::default().leftover_force
                 } else {
                     Duration::ZERO
                 },

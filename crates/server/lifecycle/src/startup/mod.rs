@@ -116,6 +116,7 @@ impl Starter<'_> {
                     Force::Off
                 },
                 expects_peers: config.urls.advertise_peer.iter().any(is_public),
+                waits: config.waits,
             },
             replies: Replies::default(),
         };
@@ -260,7 +261,7 @@ impl Starter<'_> {
                             "--force-new-cluster is set, and the other members do not \
                              respond; they are removed unless they do so within {:?}. If the flag is a \
                              leftover, stop this member now and remove it",
-                            facts.options.force.grace()
+                            facts.options.force_grace()
                         );
                     }
                 }

@@ -226,12 +226,13 @@ async fn change(
     guard::check(member, &change).await?;
     if member.settings().strict_reconfig {
         let view = member.view.load_full();
-        let connected_us = |id| {
-            let connected = member.connected_for(id)?;
-            Some(u64::try_from(connected.as_micros()).unwrap_or(u64::MAX))
+        let link = |id| match member.connected_for(id) {
+            None => members::Link::Down,
+            Some(age) if age < member.settings().waits.healthy_connection => members::Link::Recent,
+            Some(_) => members::Link::Healthy,
         };
         let me = MemberId(member.member_id);
-        members::may_change(view.members(), &change, me, connected_us).inspect_err(|why| {
+        members::may_change(view.members(), &change, me, link).inspect_err(|why| {
             tracing::warn!(
                 "local-member-id" = id_to_hex(member.member_id),
                 "requested-member-id" = id_to_hex(id),

@@ -6,7 +6,6 @@
 //! (`monitorClusterVersions`, `monitorDowngrade`).
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use proto::etcdserverpb::InternalRaftRequest;
 use proto::membershippb::DowngradeInfoSetRequest;
@@ -15,14 +14,11 @@ use state::version::Version;
 
 use crate::Member;
 
-/// Interval between two checks. Source: upstream `monitorVersionInterval`.
-const INTERVAL: Duration = Duration::from_secs(4);
 /// First version of a cluster, if not all of its members can be asked. Source:
 /// upstream `MinClusterVersion`.
 const UNDECIDED: Version = Version::new(3, 0, 0);
 
-/// Checks the versions for as long as the member runs, every [`INTERVAL`]
-/// and when the leader changes.
+/// Checks the versions for as long as the member runs, periodically and when the leader changes.
 pub async fn run(member: Arc<Member>) {
     let mut leaders = member.raft.leaders();
     loop {
@@ -30,7 +26,8 @@ pub async fn run(member: Arc<Member>) {
         if member.raft.get().is_leader {
             look(&member).await;
         }
-        let _ = tokio::time::timeout(INTERVAL, leaders.changed()).await;
+        let _ =
+            tokio::time::timeout(member.settings().waits.version_check, leaders.changed()).await;
     }
 }
 

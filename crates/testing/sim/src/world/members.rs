@@ -7,7 +7,7 @@
 
 use proto::raftpb::{ConfChange, ConfChangeType};
 use replica::lost_log::{PriorMembership, judge};
-use replica::members::{self, HEALTHY_US};
+use replica::members::{self, Link};
 use replica::{Input, MemberId, Reply, Request as Ask, Ticket};
 use state::Response;
 use state::membership::{ChangeContext, Member, Membership, learner_to_json};
@@ -51,9 +51,15 @@ impl World {
             let other = id as usize - 1;
             let is_up =
                 |machine: &Machine| machine.life.is_some() && machine.paused_until_us <= now_us;
-            let machine = self.machines.get(other)?;
+            let Some(machine) = self.machines.get(other) else {
+                return Link::Down;
+            };
             let is_open = self.links.is_open(leader, other) && self.links.is_open(other, leader);
-            (is_open && is_up(machine)).then_some(HEALTHY_US)
+            if is_open && is_up(machine) {
+                Link::Healthy
+            } else {
+                Link::Down
+            }
         };
         let me = MemberId(leader as u64 + 1);
         if members::may_change(&known, &change, me, reached).is_err() {

@@ -15,8 +15,6 @@ use crate::cluster::changes;
 use crate::peer::client::auto::Probe;
 use crate::roster::{Roster, StatefulSet};
 
-/// Interval between the leader's requests to the API server.
-const POLL: Duration = Duration::from_secs(2);
 /// Longest time for which a surplus pod delays its shutdown.
 const LINGER: Duration = Duration::from_secs(60);
 
@@ -74,7 +72,7 @@ pub(super) async fn run(member: &Arc<Member>, roster: &Roster) {
     let (mut leaders, mut log) = (member.raft.leaders(), WaitLog::default());
     loop {
         leaders.borrow_and_update();
-        let mut pause = POLL;
+        let mut pause = member.settings().waits.scale_check;
         if member.raft.get().is_leader {
             let message = "cannot scale the cluster";
             match reconcile(member, roster, set).await {
@@ -186,7 +184,7 @@ pub async fn linger(member: &Member) {
     tracing::info!("the StatefulSet was scaled down; running until this member is removed");
     let until_reverted = async {
         while set.refresh().await.map_or(true, must_stay) {
-            sleep(POLL).await;
+            sleep(member.settings().waits.scale_check).await;
         }
     };
     if timeout(LINGER, until_reverted).await.is_err() {
