@@ -19,7 +19,7 @@ ENV PATH=/usr/local/bin:/bin
 # No USER, as in etcd's image: kubeadm gives the member a directory and keys of root. On a volume of this user, the member becomes that user.
 ENV QUORATE_IMAGE_USER=10001
 WORKDIR /var/lib/etcd
-VOLUME /var/lib/etcd
+# No VOLUME: the runtime would mount an empty directory over a user's volume at a parent path.
 EXPOSE 2379 2380
 # No options here, neither as variables nor as arguments: they would conflict with those of the user.
 CMD ["/usr/local/bin/etcd"]

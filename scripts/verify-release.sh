@@ -125,6 +125,8 @@ container() {
     # The policy is about signatures, which the image lacks. Both tools verify the digests.
     "$skopeo" --insecure-policy --override-arch "$arch" copy "$image" "oci:layout:$arch"
     [[ $("$skopeo" inspect --config "oci:layout:$arch" | jq -r .architecture) == "$arch" ]]
+    # A declared volume would hide a user's volume at a parent path.
+    "$skopeo" inspect --config "oci:layout:$arch" | jq -e '.config.Volumes | length == 0'
     "$umoci" unpack --image "layout:$arch" "$bundle"
     same_contents "$bundle"/rootfs/usr/{local/bin/quorate,share/doc/quorate}
     mapfile -t process < <(jq -r '.process | .cwd, .args[0], .env[]' "$bundle/config.json")

@@ -23,7 +23,7 @@ while read -r instruction value; do
         '' | '#'* | COPY) ;;
         ENV) settings+=("${words[@]/#/--config.env=}") ;;
         EXPOSE) for port in "${words[@]}"; do settings+=("--config.exposedports=$port/tcp"); done ;;
-        VOLUME) settings+=("${words[@]/#/--config.volume=}") ;;
+        VOLUME) die "a VOLUME in the Containerfile would hide a user's volume at a parent path" ;;
         WORKDIR) settings+=("--config.workingdir=$value") ;;
         CMD)
             mapfile -t words < <(jq -r '.[]' <<<"$value")

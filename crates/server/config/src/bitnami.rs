@@ -102,7 +102,7 @@ impl Bitnami {
             set_default(&mut given, "listen-client-urls", "http://0.0.0.0:2379");
             set_default(&mut given, "advertise-client-urls", "http://127.0.0.1:2379");
         }
-        // Without a volume there, the image's own volume is the safer location.
+        // Without a volume there, keep etcd's default, which may be on another volume.
         self.uses_default_data_dir =
             self.volume.is_some() && set_default(&mut given, "data-dir", Self::DATA_DIR);
         self.snapshot = snapshot(env, report);
