@@ -71,9 +71,9 @@ bundled_library() {
             component aws-lc "$version" "$4" pkg:generic/aws-lc "$2/aws-lc/LICENSE"
             ;;
         libmimalloc-sys)
-            version=$(macro "$2/c_src/mimalloc/v3/include/mimalloc.h" MI_MALLOC_VERSION)
+            version=$(macro "$2/mimalloc/include/mimalloc.h" MI_MALLOC_VERSION)
             version=$((version / 10000)).$((version / 100 % 100)).$((version % 100))
-            component mimalloc "$version" MIT pkg:generic/mimalloc "$2/c_src/mimalloc/v3/LICENSE"
+            component mimalloc "$version" MIT pkg:generic/mimalloc "$2/mimalloc/LICENSE"
             ;;
         zstd-sys)
             component libzstd "${3#*+zstd.}" BSD-3-Clause pkg:generic/zstd "$2/zstd/LICENSE"
