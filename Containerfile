@@ -4,12 +4,14 @@
 #   docker run -p 2379:2379 -v quorate:/var/lib/etcd \
 #     -e ETCD_LISTEN_CLIENT_URLS=http://0.0.0.0:2379 -e ETCD_ADVERTISE_CLIENT_URLS=http://localhost:2379 quorate
 #
-# The Rust version must match the profile in packaging/pgo.
+# Keep the Rust version equal to that of the release workflow: a PGO profile fits only one.
 FROM rust:1.95.0-slim-bookworm AS build
 WORKDIR /quorate
 COPY . .
 # The commit for `quorate version`, because the build context has no .git.
 ARG QUORATE_GIT_SHA
+# The path of this release's PGO profile in the build context; see docs/releasing.md.
+ARG QUORATE_PGO=off
 RUN scripts/build-static.sh && scripts/image-root.sh target/static/quorate /image
 
 # scripts/release/image.sh reads the settings of the released image from this stage.

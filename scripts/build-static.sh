@@ -4,15 +4,17 @@
 #   scripts/build-static.sh                  target/static/quorate, for this machine
 #   scripts/build-static.sh amd64|arm64      target/static/quorate-ARCH
 #
-# QUORATE_PROFILE selects the Cargo profile (default: dist). QUORATE_PGO=off builds without
-# profile-guided optimization (decision 0024).
+#   QUORATE_PROFILE   Cargo profile (default: dist)
+#   QUORATE_PGO       a profile of a release or of train-pgo.sh, for profile-guided optimization
+#                     (decision 0024; default: off)
 set -euo pipefail
 # shellcheck source=scripts/release/common.sh
 source "$(dirname "$0")/release/common.sh"
+pgo=${QUORATE_PGO:-off}
+[[ $pgo == off ]] || pgo=$(realpath -m "$pgo")
 cd "$repository"
 
 [[ $# -le 1 ]] || die 'usage: scripts/build-static.sh [amd64|arm64]'
-[[ ${QUORATE_PGO:-on} =~ ^(on|off)$ ]] || die 'QUORATE_PGO must be on or off'
 profile=${QUORATE_PROFILE:-dist}
 target=$(rustc --print host-tuple)
 if [[ $# -gt 0 ]]; then
@@ -34,21 +36,15 @@ done
 read -ra flags <<<"${RUSTFLAGS:-}"
 flags+=(-Ctarget-feature=+crt-static "${prefixes[@]/#/--remap-path-prefix=}")
 
-# A PGO profile names functions by their symbols, which depend on the compiler and the manifests.
-pgo=packaging/pgo/$target
-if [[ $profile == dist && ${QUORATE_PGO:-} != off && ( -e $pgo.txt || -e $pgo.profdata.gz ) ]]; then
-    trained_with=$(head -n 1 "$pgo.txt")
-    if [[ $trained_with == "$(rustc --version)" ]]; then
-        [[ $(<"$pgo.txt") == "$(pgo_inputs)" ]] ||
-            warn 'the manifests have changed, so the PGO profile applies only in part; run scripts/train-pgo.sh'
-        # Rewriting an unchanged file would rebuild every crate.
-        counts=$PWD/target/$target.profdata
-        mkdir -p target
-        gzip -dc "$pgo.profdata.gz" | cmp -s - "$counts" || gzip -dc "$pgo.profdata.gz" >"$counts"
-        flags+=("-Cprofile-use=$counts")
-    else
-        warn "building without PGO; use $trained_with, or run scripts/train-pgo.sh"
-    fi
+if [[ $pgo != off ]]; then
+    [[ $profile == dist && $target == "$(rustc --print host-tuple)" ]] ||
+        die "QUORATE_PGO requires the Cargo profile dist and this machine's architecture"
+    check_pgo "$pgo"
+    # tar restores the file's time, so Cargo rebuilds only when the hash in the path changes.
+    unpacked=$PWD/target/pgo/$(sha256sum <"$pgo" | cut -c 1-16)
+    mkdir -p "$unpacked"
+    tar -xzf "$pgo" -C "$unpacked" counts.profdata
+    flags+=("-Cprofile-use=$unpacked/counts.profdata")
 fi
 
 # Both encodings allow spaces in paths.
@@ -60,6 +56,8 @@ export CARGO_ENCODED_RUSTFLAGS CFLAGS CC_SHELL_ESCAPED_FLAGS=1 CARGO_INCREMENTAL
 # The SBOM describes the bundled C libraries, so never link those of the system.
 export AWS_LC_SYS_USE_SYSTEM=0
 unset ZSTD_SYS_USE_PKG_CONFIG
+# The caller's value would override the one in .cargo/config.toml.
+unset AWS_LC_SYS_NO_JITTER_ENTROPY
 # mimalloc embeds __DATE__. A constant, unlike the commit's date, also holds for cached objects.
 export SOURCE_DATE_EPOCH=0
 

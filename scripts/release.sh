@@ -5,6 +5,8 @@
 #
 #   QUORATE_ARCHS              architectures (default: "amd64 arm64")
 #   QUORATE_PROFILE            Cargo profile (default: dist)
+#   QUORATE_PGO                the published PGO profile of the release to reproduce, or `off`
+#                              (default: train a new profile)
 #   QUORATE_BINARIES           directory with prebuilt `quorate-ARCH` files; nothing is compiled
 #   QUORATE_SKIP_ADVISORIES=1  skips the vulnerability check
 #   SOURCE_DATE_EPOCH          time of all packaged files (default: that of the commit)
@@ -18,15 +20,22 @@ commit=$(git -C "$repository" rev-parse HEAD)
 export QUORATE_GIT_SHA=${commit:0:12}
 out=$(realpath -m "${1:-$repository/target/artifacts/$QUORATE_GIT_SHA}")
 binaries=$(realpath -m "${QUORATE_BINARIES:-$repository/target/static}")
+pgo=${QUORATE_PGO:-train}
+[[ $pgo == train || $pgo == off ]] || pgo=$(realpath -m "$pgo")
 cd "$repository"
 read -ra archs <<<"${QUORATE_ARCHS:-amd64 arm64}"
 version=$(workspace_version)
 name=quorate-v$version
 export SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct)}
 
+# uses_pgo ARCH: training runs the binary, so only this machine's architecture has a profile.
+uses_pgo() {
+    [[ $pgo != off && -z ${QUORATE_BINARIES:-} && ${QUORATE_PROFILE:-dist} == dist ]] && is_native "$1"
+}
+
 # Finds mistakes and missing tools before the long compilation.
 preflight() {
-    local arch tool
+    local arch tool has_pgo=
     [[ ! -e $out || -z $(ls -A "$out") ]] || die "$out is not empty; remove it or name another"
     [[ -z $(git status --porcelain) ]] || die 'there are uncommitted changes; run: git status'
     grep -qxF "## $version" CHANGELOG.md || die "CHANGELOG.md has no section \"## $version\""
@@ -39,9 +48,27 @@ preflight() {
             die "Rust lacks a target; run: rustup target add $tool"
         gnu_tool "$arch" gcc >/dev/null
         emulator "$arch" >/dev/null
+        if uses_pgo "$arch"; then has_pgo=1; fi
     done
+    if [[ $pgo != train && $pgo != off ]]; then
+        [[ -n $has_pgo ]] || die "QUORATE_PGO requires a dist build for this machine's architecture"
+        check_pgo "$pgo"
+    fi
     peer umoci/umoci >/dev/null
     check_advisories
+}
+
+# compile ARCH: builds the binary from the same PGO profile that the release publishes.
+compile() {
+    local published=$stage/$name-pgo-$1.tar.gz
+    if ! uses_pgo "$1"; then
+        published=off
+    elif [[ $pgo == train ]]; then
+        scripts/train-pgo.sh "$published"
+    else
+        install -m 0644 "$pgo" "$published"
+    fi
+    QUORATE_PGO=$published scripts/build-static.sh "$1"
 }
 
 # tarball PARENT DIRECTORY
@@ -92,7 +119,7 @@ for arch in "${archs[@]}"; do
     cp "$legal/sbom.cdx.json" "$stage/$name-linux-$arch.cdx.json"
     cp "$legal/THIRD-PARTY-NOTICES" "$stage/$name-linux-$arch.notices.txt"
 
-    [[ -n ${QUORATE_BINARIES:-} ]] || scripts/build-static.sh "$arch"
+    [[ -n ${QUORATE_BINARIES:-} ]] || compile "$arch"
     [[ $(binary_arch "$binary") == "$arch" ]] || die "$binary is not a program for $arch"
     archive "$arch" "$binary" "$legal"
     QUORATE_BIN=$binary QUORATE_LEGAL=$legal QUORATE_PACKAGES=$stage scripts/package.sh >/dev/null

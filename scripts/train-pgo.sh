@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# Regenerates packaging/pgo, the input of profile-guided optimization (decision 0024), for this
-# machine's architecture. Commit the result. Removes target/static/quorate, which it outdates.
+# Trains a profile for profile-guided optimization (decision 0024) on this machine's architecture.
+# release.sh runs it, and build-static.sh takes the result in QUORATE_PGO. Removes
+# target/static/quorate.
 #
-#   scripts/train-pgo.sh
+#   scripts/train-pgo.sh FILE.tar.gz
 #
 #   LLVM_PROFDATA   llvm-profdata of the LLVM version in `rustc -vV` (default: rustup's)
 #   QUORATE_BENCH   a prebuilt quorate-bench
@@ -10,7 +11,10 @@ set -euo pipefail
 # shellcheck source=scripts/release/common.sh
 source "$(dirname "$0")/release/common.sh"
 
-[[ $# -eq 0 ]] || die 'usage: scripts/train-pgo.sh'
+[[ $# -eq 1 && $1 != -* ]] || die 'usage: scripts/train-pgo.sh FILE.tar.gz'
+out=$(realpath -m "$1")
+[[ ! -d $out ]] || die "$out is a directory"
+mkdir -p "$(dirname "$out")"
 profdata=$(command -v "${LLVM_PROFDATA:-$(rustc --print target-libdir)/../bin/llvm-profdata}") ||
     die 'llvm-profdata is missing; set LLVM_PROFDATA, or run: rustup component add llvm-tools'
 profdata=$(realpath "$profdata")
@@ -103,9 +107,7 @@ for setup in 3:http 3:https 1:https; do
 done
 
 # --sparse omits the functions that never ran, so the compiler does not optimize them as cold.
-"$profdata" merge --sparse --output "$work/counts" "$work"/*.profraw
-pgo=packaging/pgo/$(rustc --print host-tuple)
-mkdir -p packaging/pgo
-gzip --best --no-name <"$work/counts" >"$pgo.profdata.gz"
-pgo_inputs >"$pgo.txt"
-echo "Wrote $pgo.profdata.gz and $pgo.txt. Commit both."
+"$profdata" merge --sparse --output "$work/counts.profdata" "$work"/*.profraw
+pgo_inputs >"$work/inputs.txt"
+SOURCE_DATE_EPOCH=1 reproducible_tar -C "$work" counts.profdata inputs.txt | gzip --best --no-name >"$out"
+echo "Wrote $out"

@@ -3,7 +3,8 @@
 #
 #   scripts/verify-release.sh DIRECTORY [OTHER]      OTHER is a second build, which must be identical
 #
-# QUORATE_ARCHS names the expected architectures (default: "amd64 arm64").
+# QUORATE_ARCHS names the expected architectures (default: "amd64 arm64"). Set QUORATE_PGO=off for
+# a release without a PGO profile.
 
 # shellcheck disable=SC2317,SC2329 # `check` calls the functions by name.
 set -euo pipefail
@@ -57,6 +58,12 @@ checksums() {
 source_archive() {
     tar -xzOf "$release/$name-source.tar.gz" "$name/crates/quorate/archive-commit.txt" |
         grep -x "$commit"
+}
+
+pgo_profile() {
+    tar -xzf "$release/$name"-pgo-*.tar.gz counts.profdata inputs.txt
+    [[ -s counts.profdata ]]
+    grep -x "manifests $(manifests_hash)" inputs.txt
 }
 
 chart() {
@@ -160,6 +167,7 @@ notices() {
 
 check 'checksums cover every file' checksums
 check 'the source archive names its commit' source_archive
+[[ ${QUORATE_PGO:-} == off ]] || check 'the PGO profile is published, and fits the manifests' pgo_profile
 check 'the chart renders with the image of this version' chart
 check 'the image lists every architecture' image_index
 for arch in "${archs[@]}"; do

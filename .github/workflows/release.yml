@@ -15,10 +15,10 @@ defaults:
 jobs:
   build:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 180
     container:
       image: rust:1.95.0-bookworm
-      # The verification creates network and mount namespaces.
+      # The PGO training and the verification create namespaces.
       options: --privileged
     steps:
       - uses: actions/checkout@v5
@@ -29,8 +29,9 @@ jobs:
         run: |
           git config --global --add safe.directory "$PWD"
           rustup target add aarch64-unknown-linux-gnu
+          rustup component add llvm-tools
           apt-get update
-          apt-get install -y --no-install-recommends jq iproute2 python3-pip \
+          apt-get install -y --no-install-recommends jq iproute2 procps python3-pip \
             gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user-static
       - run: scripts/release.sh target/artifacts
       - run: scripts/verify-release.sh target/artifacts

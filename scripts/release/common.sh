@@ -18,10 +18,23 @@ die() {
 
 workspace_version() { sed -n '/^version = /{s/.*"\(.*\)"/\1/p;q}' "$repository/Cargo.toml"; }
 
-# Prints the compiler's version and a hash of the manifests, which determine the symbol names.
+manifests_hash() {
+    cat "$repository"/Cargo.{toml,lock} "$repository"/crates/{quorate,*/*}/Cargo.toml | sha256sum | cut -c 1-64
+}
+
+# A PGO profile names functions by their symbols. Prints the inputs that determine those.
 pgo_inputs() {
     rustc --version
-    cat "$repository"/Cargo.{toml,lock} "$repository"/crates/{quorate,*/*}/Cargo.toml | sha256sum | cut -c 1-64
+    rustc --print host-tuple
+    echo "manifests $(manifests_hash)"
+}
+
+# check_pgo FILE: stops unless FILE is a profile of train-pgo.sh that fits this build.
+check_pgo() {
+    local trained
+    trained=$(tar -xzOf "$1" inputs.txt) || die "$1 is not a profile of scripts/train-pgo.sh"
+    diff --unified --label profile --label 'this build' <(echo "$trained") <(pgo_inputs) >&2 ||
+        die "$1 does not fit; use its Rust version, architecture and commit, or train a new profile"
 }
 
 # peer NAME/FILE: prints the path of a tool from install-peers.sh, and installs it if necessary.
