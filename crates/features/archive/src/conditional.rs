@@ -1,15 +1,25 @@
 //! One small object that is replaced by compare-and-swap. The caller limits the time, and retries.
 
+use std::pin::pin;
+use std::time::Duration;
+
 use bytes::Bytes;
 use contain::Boundary;
 use object_store::path::Path;
 use object_store::{GetOptions, PutMode, PutOptions, UpdateVersion};
+use tokio::time::{sleep, timeout};
 
 use crate::client::{Client, hidden};
 use crate::failure::{Cause, Failure};
 use crate::location::Cloud;
+use crate::pause::Pause;
 use crate::wire::SmallObject;
 use crate::{Access, Location};
+
+/// Time for the store to check the condition of a paused write, before the second write starts.
+const HEAD_START: Duration = Duration::from_millis(250);
+/// Longest wait for the second write. A store with a lock blocks it until the first one resumes.
+const OVERTAKE_MAX: Duration = Duration::from_secs(1);
 
 /// The content of an object at one time.
 pub struct Versioned {
@@ -84,6 +94,57 @@ impl ConditionalObject {
     /// # Errors
     /// The request failed, but may still take effect.
     pub async fn put(&self, bytes: Bytes, expected: Option<&str>) -> Result<bool, String> {
+        let outcome = self.send(bytes, expected, None).await;
+        outcome.map_err(|failure| self.describe(failure))
+    }
+
+    /// Sends two writes with the same condition, the second while the body of the first is
+    /// incomplete. Returns how many succeeded, which is at most one if conditions are atomic.
+    ///
+    /// # Errors
+    /// As [`ConditionalObject::put`].
+    pub async fn race(
+        &self,
+        first: Bytes,
+        second: Bytes,
+        expected: Option<&str>,
+    ) -> Result<usize, String> {
+        let pause = Pause::default();
+        let paused = async {
+            let outcome = self.send(first, expected, Some(pause.clone())).await;
+            // The request may have failed before the pause.
+            pause.reached.notify_one();
+            outcome
+        };
+        let overtaking = async {
+            pause.reached.notified().await;
+            sleep(HEAD_START).await;
+            let mut write = pin!(self.send(second, expected, None));
+            let early = timeout(OVERTAKE_MAX, &mut write).await;
+            pause.resume.notify_one();
+            match early {
+                Ok(outcome) => outcome,
+                Err(_) => write.await,
+            }
+        };
+        let (paused, overtaking) = tokio::join!(paused, overtaking);
+        let mut successes = 0;
+        for outcome in [paused, overtaking] {
+            match outcome {
+                Ok(is_written) => successes += usize::from(is_written),
+                Err(failure) if failure.cause == Some(Cause::Busy) => {}
+                Err(failure) => return Err(self.describe(failure)),
+            }
+        }
+        Ok(successes)
+    }
+
+    async fn send(
+        &self,
+        bytes: Bytes,
+        expected: Option<&str>,
+        pause: Option<Pause>,
+    ) -> Result<bool, Failure> {
         let mut options = PutOptions::from(expected.map_or(PutMode::Create, |expected| {
             PutMode::Update(UpdateVersion {
                 e_tag: Some(expected.into()),
@@ -91,6 +152,9 @@ impl ConditionalObject {
             })
         }));
         options.extensions.insert(SmallObject);
+        if let Some(pause) = pause {
+            options.extensions.insert(pause);
+        }
         let outcome = self
             .client
             .store
@@ -101,10 +165,10 @@ impl ConditionalObject {
         match failure.cause {
             Some(Cause::ConditionFailed) => Ok(false),
             Some(Cause::NoSuchObject) if expected.is_some() => Ok(false),
-            Some(Cause::ChecksumRequired) => {
-                Err("the bucket requires checksums; set AWS_CHECKSUM_ALGORITHM=sha256".into())
-            }
-            _ => Err(self.describe(failure)),
+            Some(Cause::ChecksumRequired) => Err(Failure::other(
+                "the bucket requires checksums; set AWS_CHECKSUM_ALGORITHM=sha256",
+            )),
+            _ => Err(failure),
         }
     }
 

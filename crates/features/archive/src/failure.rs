@@ -57,6 +57,8 @@ pub(crate) enum Cause {
     TokenExpired,
     /// A conditional write was not applied.
     ConditionFailed,
+    /// The status with which some stores reject a write while another one is in progress.
+    Busy,
 }
 
 impl Failure {
@@ -108,6 +110,7 @@ impl Failure {
             (412, _) | (409, "ConditionalRequestConflict" | "BlobAlreadyExists") if is_object => {
                 Some(Cause::ConditionFailed)
             }
+            (409 | 423 | 429 | 503, _) if is_object => Some(Cause::Busy),
             (404, _) if is_object => Some(Cause::NoSuchObject),
             (400, _)
                 if ["content-md5", "x-amz-checksum"]

@@ -15,6 +15,7 @@ mod folder;
 mod keys;
 mod location;
 mod page;
+mod pause;
 mod s3;
 mod store;
 #[cfg(test)]

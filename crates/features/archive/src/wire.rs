@@ -20,6 +20,7 @@ use transport::url::Url;
 use crate::credentials::{Settings, parse_timeout};
 use crate::failure::Failure;
 use crate::location::Cloud;
+use crate::pause::Pause;
 use crate::{page, validate};
 
 /// The variables that name another server than the cloud's own.
@@ -167,9 +168,17 @@ impl HttpService for Wire {
             },
         };
         let asked = head.uri.clone();
+        let pause = head.extensions.remove::<Pause>();
         let request = Request::from_parts(head, body);
         let client = self.client_for(&server)?;
-        let answer = client.fetch_idempotent(&server, request, limits).await;
+        let answer = match pause {
+            Some(pause) => {
+                pause
+                    .fetch(client, &server, request, limits.bytes_max)
+                    .await
+            }
+            None => client.fetch_idempotent(&server, request, limits).await,
+        };
         let answer = answer.map_err(|why| match why {
             http_client::Error::Dial(_) | http_client::Error::Connection(_) => {
                 Failure::unreachable(why)

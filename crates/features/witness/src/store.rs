@@ -99,11 +99,22 @@ impl Store {
         decode(found).inspect_err(|_| self.client = None)
     }
 
-    /// Replaces the version `expected`. With `None`, creates the record.
+    /// Replaces the version `expected`. With `None`, creates the record, and verifies that the
+    /// store does so atomically: [`Store::probe`] cannot test that once the key exists.
     ///
     /// # Errors
     /// [`Error::Conflict`] or [`Error::Unavailable`].
     pub async fn write(&mut self, record: &Record, expected: Option<&str>) -> Result<(), Error> {
+        match expected {
+            Some(_) => self.write_once(record, expected).await,
+            None => match self.write_racing(record, None).await? {
+                true => Ok(()),
+                false => Err(Error::Unavailable(setup::not_atomic("If-None-Match"))),
+            },
+        }
+    }
+
+    async fn write_once(&mut self, record: &Record, expected: Option<&str>) -> Result<(), Error> {
         let (kept, bytes) = (self.client.take(), record::encode(record).into());
         let put = async {
             let client = self.connect(kept, self.endpoint).await?;

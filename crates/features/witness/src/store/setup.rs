@@ -3,6 +3,7 @@
 use replica::witness::{Record, Stored};
 
 use super::{Client, Error, Store, decode};
+use crate::record::encode;
 
 const RETIRE_ATTEMPTS: usize = 5;
 
@@ -50,7 +51,10 @@ impl Store {
             return Err(advise(Error::Conflict));
         }
         let next = successor(&record);
-        self.write(&next, Some(&version)).await.map_err(advise)?;
+        let is_atomic = self.write_racing(&next, Some(&version)).await;
+        if !is_atomic.map_err(advise)? {
+            return Err(not_atomic("If-Match"));
+        }
         let unsuitable = |defect| {
             format!("the store {defect}; use one with strongly consistent conditional writes")
         };
@@ -61,7 +65,7 @@ impl Store {
             ),
             (None, "created the same key twice (If-None-Match)"),
         ] {
-            match self.write(&successor(&next), expected).await {
+            match self.write_once(&successor(&next), expected).await {
                 Err(Error::Conflict) => {}
                 Err(why) => return Err(advise(why)),
                 Ok(()) => return Err(unsuitable(defect)),
@@ -71,6 +75,41 @@ impl Store {
             true => Ok(next.sequence),
             false => Err(unsuitable("did not return the last successful write")),
         }
+    }
+
+    /// Writes `record` with two overlapping requests. Returns `false` if the store accepted both.
+    pub(super) async fn write_racing(
+        &mut self,
+        record: &Record,
+        expected: Option<&str>,
+    ) -> Result<bool, Error> {
+        let kept = self.client.take();
+        let race = async {
+            let client = self.connect(kept, self.endpoint).await?;
+            // Readers ignore the extra newline. It keeps the second write from looking like a retry.
+            let first = encode(record) + "\n";
+            let second = encode(record);
+            let successes = match &client {
+                Client::Bucket(object) => {
+                    object.race(first.into(), second.into(), expected).await?
+                }
+                Client::Etcd(key) => {
+                    let (first, second) = tokio::try_join!(
+                        key.put(first.into(), expected),
+                        key.put(second.into(), expected)
+                    )?;
+                    usize::from(first) + usize::from(second)
+                }
+            };
+            Ok((client, successes))
+        };
+        let (client, successes) = self.bounded(Box::pin(race)).await?;
+        self.client = Some(client);
+        // A correct store may reject both writers of a conflict.
+        if successes == 0 {
+            self.write_once(record, expected).await?;
+        }
+        Ok(successes <= 1)
     }
 
     /// Marks the record of witness `id` as retired, unless it already is. Returns that record.
@@ -101,6 +140,13 @@ impl Store {
             .then_some(stored)
             .ok_or(Error::Foreign)
     }
+}
+
+pub(super) fn not_atomic(header: &str) -> String {
+    format!(
+        "the store accepted two concurrent writes with the same condition ({header}), so it is \
+         unsafe as a witness; upgrade or replace it (see docs/witness.md)"
+    )
 }
 
 fn successor(record: &Record) -> Record {

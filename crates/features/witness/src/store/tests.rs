@@ -7,8 +7,28 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
 
+/// How the mock handles writes that overlap.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+enum Concurrency {
+    /// Checks the condition when it applies the write.
+    #[default]
+    Atomic,
+    /// Checks the condition only before it reads the body.
+    ChecksEarly,
+    /// Holds a lock from the request's head to the response.
+    Locks,
+    /// Responds to the later write with this status.
+    RejectsSecond(u16),
+    /// Responds to both writes with 409.
+    RejectsBoth,
+}
+
 #[derive(Default)]
 struct Bucket {
+    concurrency: Concurrency,
+    write_lock: Arc<tokio::sync::Mutex<()>>,
+    /// The number of writes that began during another one.
+    overlaps: usize,
     object: Option<String>,
     version: u64,
     ignored_header: &'static str,
@@ -25,16 +45,21 @@ fn header<'a>(head: &'a str, name: &str) -> Option<&'a str> {
 }
 
 impl Bucket {
-    fn respond(&mut self, head: &str, body: String) -> String {
-        self.requests += 1;
+    /// Returns the error status if the request's condition does not hold.
+    fn check(&self, head: &str) -> Option<u16> {
         let condition = |name| header(head, name).filter(|_| name != self.ignored_header);
         let is_stale = condition("if-match").is_some_and(|tag| tag != self.version.to_string());
         let is_repeated = condition("if-none-match").is_some() && self.object.is_some();
-        let (status, body) = match (head.starts_with("GET"), self.object.clone()) {
+        (is_stale || is_repeated).then_some(412)
+    }
+
+    fn respond(&mut self, head: &str, body: String, rejection: Option<u16>) -> String {
+        self.requests += 1;
+        let (status, body) = match (head.starts_with("GET"), self.object.clone(), rejection) {
             _ if !head.contains(self.access_key) => (403, String::new()),
-            (true, Some(object)) => (200, object),
-            (true, None) => (404, String::new()),
-            _ if is_stale || is_repeated => (412, String::new()),
+            (true, Some(object), _) => (200, object),
+            (true, None, _) => (404, String::new()),
+            (false, _, Some(status)) => (status, String::new()),
             _ => {
                 (self.object, self.version) = (Some(body), self.version + 1);
                 (200, String::new())
@@ -53,6 +78,15 @@ async fn serve(stream: TcpStream, bucket: Arc<Mutex<Bucket>>, number: usize) -> 
     loop {
         let mut head = String::new();
         while stream.read_line(&mut head).await.ok().filter(|n| *n > 0)? > 2 {}
+        let concurrency = bucket.lock().unwrap().concurrency;
+        let write_lock = bucket.lock().unwrap().write_lock.clone();
+        let guard = match concurrency {
+            Concurrency::Locks => Some(write_lock.lock().await),
+            _ => write_lock.try_lock().ok(),
+        };
+        let overlaps_before = bucket.lock().unwrap().overlaps;
+        bucket.lock().unwrap().overlaps += usize::from(guard.is_none());
+        let early_check = bucket.lock().unwrap().check(&head);
         let mut body = vec![
             0;
             header(&head, "content-length")
@@ -61,11 +95,19 @@ async fn serve(stream: TcpStream, bucket: Arc<Mutex<Bucket>>, number: usize) -> 
                 .ok()?
         ];
         stream.read_exact(&mut body).await.ok()?;
+        let is_overlapped = bucket.lock().unwrap().overlaps > overlaps_before;
+        let rejection = match concurrency {
+            Concurrency::ChecksEarly | Concurrency::Locks => early_check,
+            Concurrency::RejectsSecond(status) if guard.is_none() => Some(status),
+            Concurrency::RejectsBoth if is_overlapped => Some(409),
+            _ => bucket.lock().unwrap().check(&head),
+        };
         if number > bucket.lock().unwrap().dead {
-            let response = bucket
-                .lock()
-                .unwrap()
-                .respond(&head, String::from_utf8(body).ok()?);
+            let response =
+                bucket
+                    .lock()
+                    .unwrap()
+                    .respond(&head, String::from_utf8(body).ok()?, rejection);
             stream.write_all(response.as_bytes()).await.ok()?;
         }
     }
@@ -146,12 +188,52 @@ async fn the_probe_rejects_a_store_that_ignores_either_condition() {
 }
 
 #[tokio::test]
+async fn a_store_that_checks_conditions_before_it_reads_the_body_is_rejected() {
+    let (mut store, bucket, _file) = start().await;
+    bucket.lock().unwrap().concurrency = Concurrency::ChecksEarly;
+    let why = store.probe(7).await.unwrap_err();
+    assert!(why.contains("same condition (If-Match)"), "{why}");
+
+    bucket.lock().unwrap().object = None;
+    let created = store.write(&Record::new(7), None).await;
+    let why = created.unwrap_err().to_string();
+    assert!(why.contains("same condition (If-None-Match)"), "{why}");
+    assert!(store.retire(7).await.unwrap().is_retired);
+}
+
+#[tokio::test]
+async fn a_store_that_blocks_or_rejects_concurrent_writes_is_accepted() {
+    let check = async |concurrency| {
+        let (mut store, bucket, _file) = start().await;
+        bucket.lock().unwrap().concurrency = concurrency;
+        bucket.lock().unwrap().object = None;
+        let created = store.write(&Record::new(7), None).await;
+        assert_eq!(created, Ok(()), "{concurrency:?}");
+        assert_eq!(store.probe(7).await, Ok(1), "{concurrency:?}");
+    };
+    tokio::join!(
+        check(Concurrency::Locks),
+        check(Concurrency::RejectsSecond(409)),
+        check(Concurrency::RejectsSecond(503)),
+        check(Concurrency::RejectsBoth),
+    );
+}
+
+#[tokio::test]
+async fn a_race_with_an_unknown_outcome_does_not_approve_the_store() {
+    let (mut store, bucket, _file) = start().await;
+    bucket.lock().unwrap().concurrency = Concurrency::RejectsSecond(500);
+    assert!(store.probe(7).await.unwrap_err().contains("500"));
+}
+
+#[tokio::test]
 async fn a_dead_connection_or_a_renewed_key_does_not_fail_a_read() {
     let (mut store, bucket, file) = start().await;
-    bucket.lock().unwrap().dead = 1;
+    // Creating the record took two connections and three requests.
+    bucket.lock().unwrap().dead = 2;
     store.read().await.unwrap();
-    assert_eq!(bucket.lock().unwrap().connections, 2);
-    assert_eq!(bucket.lock().unwrap().requests, 3);
+    assert_eq!(bucket.lock().unwrap().connections, 3);
+    assert_eq!(bucket.lock().unwrap().requests, 4);
     bucket.lock().unwrap().access_key = "second";
     std::fs::write(&file, "AWS_ACCESS_KEY_ID=second\nAWS_SECRET_ACCESS_KEY=s").unwrap();
     store.read().await.unwrap();
