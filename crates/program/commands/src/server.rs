@@ -72,10 +72,13 @@ pub(crate) fn serve(
     mut config: config::Config,
     notes: &[config::Note],
 ) -> ExitCode {
-    if let Err(why) = image::prepare(&mut config) {
-        eprintln!("{why}");
-        return ExitCode::FAILURE;
-    }
+    let image_notes = match image::prepare(&mut config) {
+        Ok(notes) => notes,
+        Err(why) => {
+            eprintln!("{why}");
+            return ExitCode::FAILURE;
+        }
+    };
     (allocator.return_memory_at_rest)(config.memory_limit);
     let log = match logging::Logger::open(&config.log) {
         Ok(log) => log,
@@ -85,7 +88,7 @@ pub(crate) fn serve(
         }
     };
     log.install();
-    for note in notes {
+    for note in notes.iter().chain(&image_notes) {
         log.note(note);
     }
     for line in config.not_yet() {

@@ -1,6 +1,7 @@
 //! Compose services for Bitnami's image run with ours, or stop with the setting to change.
 
 mod container;
+mod volumes;
 
 use conformance::certs::{Ask, Authority};
 use conformance::ctl::Ctl;

@@ -8,12 +8,13 @@ use std::path::{Path, PathBuf};
 use config::{Bitnami, Config};
 use rustix::process::geteuid;
 use storage::datadir::Layout;
-use storage::disk::OsDisk;
 use transport::url::show_list;
+
+use super::may_have_data;
 
 const UID: u32 = 1001;
 const GID: u32 = 0;
-const WORKING_DIR: &str = "/opt/bitnami/etcd";
+pub(super) const WORKING_DIR: &str = "/opt/bitnami/etcd";
 
 /// Bitnami's data directory, where it appears if the volume is mounted at the wrong level, and a
 /// path that many Compose files mount.
@@ -27,12 +28,6 @@ const LOCATIONS: [&str; 8] = [
     "/bitnami/etcd/data/etcd/data",
     "/opt/bitnami/etcd/data",
 ];
-
-/// An unreadable directory counts as having data.
-fn may_have_data(dir: &Path) -> bool {
-    let found = Layout::new(dir, None).has_member(&OsDisk);
-    found.unwrap_or_else(|why| why.kind() != ErrorKind::NotADirectory)
-}
 
 /// Refuses to start an empty member beside Bitnami's data, or outside its volume.
 pub(super) fn locate_data(config: &mut Config) -> Result<(), String> {
@@ -58,7 +53,14 @@ pub(super) fn locate_data(config: &mut Config) -> Result<(), String> {
         format!("Set ETCD_DATA_DIR={dir}, or data-dir if a flag or a configuration file sets it.")
     };
     let relative = [&config.data_dir, &default].map(|dir| Path::new(WORKING_DIR).join(dir));
-    let mut locations = LOCATIONS.map(PathBuf::from).into_iter().chain(relative);
+    let below_root = bitnami
+        .uses_default_data_dir
+        .then(|| Path::new("/").join(&default));
+    let mut locations = LOCATIONS
+        .map(PathBuf::from)
+        .into_iter()
+        .chain(relative)
+        .chain(below_root);
     if let Some(old) = locations.find(|dir| may_have_data(dir)) {
         return Err(format!(
             "data directory {own} is empty, but {} contains a member or is unreadable; refusing \

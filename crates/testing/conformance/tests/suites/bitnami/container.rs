@@ -79,6 +79,13 @@ impl Project {
                  mount --bind ../{from} .{to}"
             );
         }
+        // A runtime mounts an anonymous volume at each `VOLUME` that is not itself a mount point.
+        for path in instruction("VOLUME ").split_whitespace() {
+            let _ = writeln!(
+                script,
+                "mountpoint -q .{path} || mount -t tmpfs anonymous .{path}"
+            );
+        }
         let command = match service.command {
             "" => instruction("CMD ").replace(['[', ']', ','], " "),
             command => command.to_owned(),
