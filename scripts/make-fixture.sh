@@ -14,15 +14,17 @@ set -euo pipefail
 
 # In a network namespace of its own and without the caller's variables, so that no other server can receive the writes.
 if [[ -z ${QUORATE_FIXTURE_NAMESPACE:-} ]]; then
-    exec env -i PATH="$PATH" QUORATE_FIXTURE_NAMESPACE=1 unshare --map-root-user --net "$0" "$@"
+    exec env -i PATH="$PATH" QUORATE_FIXTURE_NAMESPACE=1 unshare --map-root-user --net --mount "$0" "$@"
 fi
 ip link set lo up
 
 binary=$(realpath "$1")
 fixture=$(realpath "$(dirname "$0")/..")/crates/testing/conformance/tests/fixtures/$2.tar.gz
 [[ ! -e $fixture ]] || { echo "make-fixture.sh: $fixture exists, and the fixture of a release never changes" >&2; exit 1; }
-work=$(mktemp -d)
-trap 'jobs -p | xargs -r kill -9; wait; rm -rf "$work"' EXIT
+# The member records the path of its backups, which must not depend on this machine.
+work=/srv
+mount -t tmpfs fixture "$work"
+trap 'jobs -p | xargs -r kill -9; wait' EXIT
 mkdir "$work/fixture"
 cd "$work/fixture"
 member=http://127.0.0.1:2379 catalog=http://127.0.0.1:8500

@@ -2,6 +2,7 @@
 //! must end with a message that names the problem and an exit code other than 0, and lose nothing.
 //! It must never start with less than it has acknowledged.
 
+mod markers;
 mod released;
 
 use conformance::cluster::admin;
@@ -9,10 +10,9 @@ use conformance::grpc::{self, Grpc, block_on};
 use conformance::need;
 use conformance::programs::{self, Program};
 use conformance::server::{Launch, Server, http, http_get};
-use conformance::suite::note;
 use proto::etcdserverpb as pb;
 use rustix::process::Signal;
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -90,15 +90,13 @@ fn a_folder_that_cannot_be_written_is_named() {
         );
     }
     // A folder without write permission, for a user other than root.
-    let Some(nobody) = as_nobody(&program, scratch.path()) else {
-        return;
-    };
+    let launch = unprivileged(&program, scratch.path());
     let folder = scratch.path().join("read-only");
     std::fs::create_dir(&folder).expect("a folder");
     std::fs::set_permissions(&folder, std::fs::Permissions::from_mode(0o555)).expect("its mode");
     std::fs::set_permissions(scratch.path(), std::fs::Permissions::from_mode(0o755))
         .expect("its mode");
-    let ended = nobody.data_dir(&folder).run_to_end();
+    let ended = launch.data_dir(&folder).run_to_end();
     assert_ne!(ended.shell_status(), 0, "{}", ended.output);
     assert!(
         ended.output.contains("read-only")
@@ -108,27 +106,21 @@ fn a_folder_that_cannot_be_written_is_named() {
     );
 }
 
-/// The program as user `nobody`. `None` if this is not root, or if other users cannot reach the
-/// program.
-fn as_nobody(program: &Program, scratch: &Path) -> Option<Launch> {
-    let root = std::fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0);
-    let setpriv = PathBuf::from("/usr/bin/setpriv");
-    if !root || !setpriv.is_file() {
-        note("data_dir: not root, or no setpriv: the read-only folder is tested as this user only");
-        return None;
+/// Runs the program as the current user, or as `nobody` in place of root.
+fn unprivileged(program: &Program, scratch: &Path) -> Launch {
+    if !rustix::process::geteuid().is_root() {
+        return Launch::new(program);
     }
     let copy = scratch.join("server");
     programs::install(&program.path, &copy);
     let wrapped = Program {
         name: program.name.clone(),
-        path: setpriv,
+        path: "setpriv".into(),
     };
     let drop = ["--reuid=65534", "--regid=65534", "--clear-groups"].map(String::from);
-    Some(
-        Launch::new(&wrapped).before(
-            drop.into_iter()
-                .chain([copy.to_string_lossy().into_owned()]),
-        ),
+    Launch::new(&wrapped).before(
+        drop.into_iter()
+            .chain([copy.to_string_lossy().into_owned()]),
     )
 }
 

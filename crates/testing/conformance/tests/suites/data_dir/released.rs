@@ -17,7 +17,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 const SUITE: &str = "data of released commits";
-const RELEASES: &[&str] = &["50cc6a3"];
+const RELEASES: &[&str] = &["50cc6a3", "017664bb"];
 /// Fields that depend on the cluster's identity or on the time.
 const VOLATILE: &[&str] = &["cluster_id", "member_id", "raft_term", "TTL", "ttl"];
 const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
