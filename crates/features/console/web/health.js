@@ -9,7 +9,7 @@
  */
 /**
  * @typedef {{ url: string, isEncrypted: boolean, revision: string | null, behindSeconds: number,
- *   provenSeconds: number | null }} Backups
+ *   verifiedSeconds: number | null }} Backups
  * @typedef {{ id: string, name: string, peerURLs: string[], clientURLs: string[],
  *   isLearner: boolean, report: Report | null, error: string | null }} Member
  * @typedef {{ time: number, reads: number, writes: number, syncs: number[], roundTrips: number[],

@@ -11,6 +11,7 @@
 #![forbid(unsafe_code)]
 
 mod finding;
+mod legacy_keys;
 mod metrics;
 mod overview;
 mod probes;

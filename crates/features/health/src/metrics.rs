@@ -62,7 +62,7 @@ impl Metrics {
             report.memory_limit = self.value("quorate_memory_limit_bytes");
             report.is_memory_short = self.is_set("quorate_memory_short");
             report.is_read_replica = self.is_set("quorate_read_replica");
-            report.damaged_files = self.value("quorate_damaged_files_total").unwrap_or(0);
+            report.corrupt_files = self.value("quorate_damaged_files_total").unwrap_or(0);
             report.repaired_files = self.value("quorate_repaired_files_total").unwrap_or(0);
             report.backups = Some(self.backups());
             report.witness = self.witness();

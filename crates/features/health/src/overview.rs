@@ -1,6 +1,7 @@
 //! The state of a cluster, as members report it to each other and to clients.
 //!
-//! The JSON is exchanged between releases. Never rename a field, and make new ones optional.
+//! The JSON is exchanged between releases. Make new fields optional, and keep the former name of a
+//! renamed one in [`crate::legacy_keys`].
 
 use std::fmt;
 
@@ -107,7 +108,7 @@ impl From<&pb::Member> for Member {
 
 /// The state of one member. Sizes are in bytes. etcd provides only some of the fields.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[serde(rename_all = "camelCase", default, remote = "Self")]
 pub struct Report {
     /// Name and version, such as `etcd 3.6.0`.
     pub program: String,
@@ -132,7 +133,6 @@ pub struct Report {
     pub is_disk_full: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_read_replica: bool,
-    #[serde(rename = "isOutOfService")]
     pub is_quarantined: bool,
     /// The member's data differs from a peer's, and no majority has decided which is correct.
     pub is_disputed: bool,
@@ -140,13 +140,13 @@ pub struct Report {
     pub sync_seconds: Option<f64>,
     pub round_trip_seconds: Option<f64>,
     /// Counted since the member started, like `repaired_files`.
-    pub damaged_files: u64,
+    pub corrupt_files: u64,
     pub repaired_files: u64,
     /// `None` (absent in JSON): unknown. `Some(None)` (`null`): backups are disabled.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "present")]
     pub backups: Option<Option<Backups>>,
     /// Unix time at which the first of the member's certificates expires.
-    pub certificates_end: Option<i64>,
+    pub certificate_expiry: Option<i64>,
     /// In seconds, if the member renews its certificates itself.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub certificate_lifetime: Option<u64>,
@@ -190,7 +190,7 @@ impl From<&pb::StatusResponse> for Report {
 
 /// The state of a member's continuous backups.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[serde(rename_all = "camelCase", default, remote = "Self")]
 pub struct Backups {
     /// Empty if unknown.
     pub url: String,
@@ -202,11 +202,8 @@ pub struct Backups {
     /// The delay that the configuration allows, if known.
     pub upload_interval_seconds: Option<f64>,
     /// Time since the last successful restore test.
-    #[serde(rename = "provenSeconds")]
     pub verified_seconds: Option<f64>,
-    #[serde(rename = "trouble")]
     pub error: Option<String>,
-    #[serde(rename = "damage")]
     pub corruption: Option<String>,
 }
 

@@ -98,7 +98,7 @@ impl Probe {
             self.metrics.complete(&mut report);
         }
         report.is_quarantined = self.read == Some(Read::Quarantined);
-        report.certificates_end = self.certificate_end;
+        report.certificate_expiry = self.certificate_end;
         Some(report)
     }
 }

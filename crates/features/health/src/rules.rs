@@ -285,9 +285,9 @@ impl<'a> Rules<'a> {
         } else if report.is_disputed {
             self.add((Warning, DataDisputed, ResolveDispute), about, &[]);
         }
-        if report.damaged_files > report.repaired_files {
+        if report.corrupt_files > report.repaired_files {
             self.add((Warning, FilesCorrupt, CheckDisk), about, &[]);
-        } else if report.damaged_files > 0 {
+        } else if report.corrupt_files > 0 {
             self.add((Advice, FilesRepaired, CheckDisk), about, &[]);
         }
     }
@@ -324,7 +324,7 @@ impl<'a> Rules<'a> {
     }
 
     fn certificates(&mut self, member: &Member, report: &Report, now: i64) {
-        let Some(end) = report.certificates_end else {
+        let Some(end) = report.certificate_expiry else {
             return;
         };
         let days = end.abs_diff(now).div_ceil(86_400);

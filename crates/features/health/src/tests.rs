@@ -73,20 +73,20 @@ fn each_member_problem_has_its_finding() {
         (r#""error":"refused""#, "Healthy 1 ClientUrlUnreachable"),
         (r#""isLearner":true"#, "Healthy 0 Learner"),
         (r#""isLearner":true,"applied":1"#, "Degraded 0 Lagging"),
-        (r#""isOutOfService":true"#, "Degraded 1 Quarantined"),
+        (r#""isQuarantined":true"#, "Degraded 1 Quarantined"),
         (r#""isDisputed":true"#, "Degraded 1 DataDisputed"),
-        (r#""damagedFiles":2,"repairedFiles":1"#, "Degraded 1 FilesCorrupt"),
-        (r#""damagedFiles":2,"repairedFiles":2"#, "Healthy 1 FilesRepaired"),
+        (r#""corruptFiles":2,"repairedFiles":1"#, "Degraded 1 FilesCorrupt"),
+        (r#""corruptFiles":2,"repairedFiles":2"#, "Healthy 1 FilesRepaired"),
         (r#""syncSeconds":0.2,"roundTripSeconds":0.2"#, "Healthy 1 SlowDisk SlowNetwork"),
-        (r#""certificatesEnd":1800000000"#, "Degraded 1 CertificateExpired"),
-        (r#""certificatesEnd":1801209600"#, "Degraded 1 CertificateExpiring"),
-        (r#""certificatesEnd":1801209601"#, "Healthy 1"),
-        (r#""certificatesEnd":1800000030,"certificateLifetime":60"#, "Healthy 1"),
-        (r#""certificatesEnd":1800000015,"certificateLifetime":60"#, "Degraded 1 CertificateExpiring"),
+        (r#""certificateExpiry":1800000000"#, "Degraded 1 CertificateExpired"),
+        (r#""certificateExpiry":1801209600"#, "Degraded 1 CertificateExpiring"),
+        (r#""certificateExpiry":1801209601"#, "Healthy 1"),
+        (r#""certificateExpiry":1800000030,"certificateLifetime":60"#, "Healthy 1"),
+        (r#""certificateExpiry":1800000015,"certificateLifetime":60"#, "Degraded 1 CertificateExpiring"),
         (r#""certificateLifetime":60,"clientCertificates":[["a",1801209600],["b",1801209601]]"#, "Degraded 1 ClientCertificateExpiring"),
         (r#""backups":null"#, "Healthy 1 BackupsDisabled"),
-        (r#""backups":{"trouble":"denied"}"#, "Degraded 1 BackupsFailing"),
-        (r#""backups":{"damage":"a gap"}"#, "Degraded 1 BackupsCorrupt"),
+        (r#""backups":{"error":"denied"}"#, "Degraded 1 BackupsFailing"),
+        (r#""backups":{"corruption":"a gap"}"#, "Degraded 1 BackupsCorrupt"),
         (r#""backups":{"behindSeconds":61}"#, "Degraded 1 BackupsBehind"),
         (r#""backups":{"behindSeconds":300,"uploadIntervalSeconds":300}"#, "Healthy 1"),
     ];
@@ -132,7 +132,7 @@ fn alarms_stop_writes_unless_they_quarantine_one_member() {
     let table = [
         (r#"{"size":9,"quota":9}"#, alarm("NOSPACE", false), "Unavailable 1 NospaceAlarm"),
         ("{}", alarm("CORRUPT", false), "Unavailable 1 CorruptAlarm"),
-        (r#"{"isOutOfService":true}"#, alarm("CORRUPT", false), "Degraded 1 Quarantined"),
+        (r#"{"isQuarantined":true}"#, alarm("CORRUPT", false), "Degraded 1 Quarantined"),
         ("null", alarm("CORRUPT", true), "Degraded 0 Quarantined"),
     ];
     for (third, alarm, expected) in table {
@@ -146,7 +146,7 @@ fn alarms_stop_writes_unless_they_quarantine_one_member() {
 fn without_a_quorum_no_remedy_needs_one() {
     let mut overview = cluster(
         r#"{"isMemoryShort":true}, {"applied":9001}, null, null, {"report":null,"clientURLs":[]},
-        {"applied":9002,"isOutOfService":true}, {"applied":9001,"isLearner":true}"#,
+        {"applied":9002,"isQuarantined":true}, {"applied":9001,"isLearner":true}"#,
     );
     overview.alarms = vec![alarm("NOSPACE", false), alarm("CORRUPT", false)];
     let findings = assess(overview, NOW).assessment.findings;
@@ -162,7 +162,7 @@ fn without_a_quorum_no_remedy_needs_one() {
 
 #[test]
 fn names_and_urls_stay_data() {
-    let overview = cluster(r#"{"name":"{1}","backups":{"url":"/a'; $(b)","damage":"{0}"}}"#);
+    let overview = cluster(r#"{"name":"{1}","backups":{"url":"/a'; $(b)","corruption":"{0}"}}"#);
     let finding = &assess(overview, NOW).assessment.findings[0];
     assert_eq!(
         finding.message,

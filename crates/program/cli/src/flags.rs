@@ -73,6 +73,14 @@ pub fn is_switch(flag: &Arg) -> bool {
     Kind::of(flag) == Kind::Bool
 }
 
+/// Whether `name` is the flag's long name or one of its aliases.
+pub fn has_long_name(flag: &Arg, name: &str) -> bool {
+    flag.get_long() == Some(name)
+        || flag
+            .get_all_aliases()
+            .is_some_and(|all| all.contains(&name))
+}
+
 /// `--help`, which every command has.
 pub fn help() -> Arg {
     switch("help", "").short('h')

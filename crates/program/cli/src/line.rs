@@ -7,6 +7,7 @@
 //! Start with [`Line::read`]. Source: cobra's `Command.Find`, pflag's `FlagSet.Parse`, and for the
 //! v2 API Go's package `flag`.
 
+use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 
@@ -46,6 +47,8 @@ pub struct Line {
     path: Vec<String>,
     /// Long names and values, in the given order.
     flags: Vec<(String, OsString)>,
+    /// The alias that the user typed for a flag, by long name.
+    aliases: BTreeMap<String, String>,
     /// The arguments, with the `--` among them.
     args: Vec<OsString>,
     pub wants_help: bool,
@@ -64,6 +67,7 @@ impl Line {
             syntax,
             path: Vec::new(),
             flags: Vec::new(),
+            aliases: BTreeMap::new(),
             args: Vec::new(),
             wants_help: false,
             mistake: None,
@@ -100,6 +104,11 @@ impl Line {
     pub fn values(&self, name: &str) -> Vec<&OsStr> {
         let given = self.flags.iter().filter(|(given, _)| given == name);
         given.map(|(_, value)| value.as_os_str()).collect()
+    }
+
+    /// The name of a flag as the user typed it, for error messages.
+    pub fn spelling<'a>(&'a self, name: &'a str) -> &'a str {
+        self.aliases.get(name).map_or(name, String::as_str)
     }
 
     /// Adds a flag to the line.
@@ -303,7 +312,7 @@ impl Line {
         let help = flags::help();
         let flag = match self.syntax {
             Syntax::Cobra if long.is_none() => None,
-            Syntax::Cobra => self.flag_or(&help, |flag| flag.get_long() == long),
+            Syntax::Cobra => self.flag_or(&help, |flag| flags::has_long_name(flag, name)),
             Syntax::UrfaveCli => self.flag_or(&help, |flag| has_name(flag, name)),
         };
         let Some(flag) = flag else {
@@ -324,6 +333,9 @@ impl Line {
         };
         let missing = || Mistake::Value(format!("flag needs an argument: {written}"));
         let checked = checked(flag, value.ok_or_else(missing)?)?;
+        if checked.0 != name {
+            self.aliases.insert(checked.0.clone(), name.to_owned());
+        }
         self.add(checked);
         Ok(())
     }
@@ -390,11 +402,7 @@ fn is_flag(word: &OsStr) -> bool {
 /// Whether `name` is the long name, the letter or an alias of the flag.
 fn has_name(flag: &Arg, name: &str) -> bool {
     let is_letter = |letter| name.chars().eq([letter]);
-    flag.get_long() == Some(name)
-        || flag.get_short().is_some_and(is_letter)
-        || flag
-            .get_all_aliases()
-            .is_some_and(|all| all.contains(&name))
+    flags::has_long_name(flag, name) || flag.get_short().is_some_and(is_letter)
 }
 
 /// Collects the flags with this name of a command and of all commands below it.

@@ -132,7 +132,7 @@ fn split(row: &Row, words: &[OsString]) -> (Vec<OsString>, Vec<String>) {
         let name = body.split('=').next().filter(|_| word.starts_with('-'));
         match known
             .iter()
-            .find(|flag| name.is_some() && flag.get_long() == name)
+            .find(|flag| name.is_some_and(|name| flags::has_long_name(flag, name)))
         {
             Some(flag) => {
                 own.push(format!("--{body}").into());

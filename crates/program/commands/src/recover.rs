@@ -87,7 +87,7 @@ fn flags() -> Vec<Arg> {
         switch("from-backup", "ignore this member's data, for example if it is corrupt"),
         switch("skip-backups", "do not read the backup repository"),
         switch("skip-witness", "do not read or retire the witness, for a drill on a copy"),
-        unsigned("line", "backup timeline, as shown by `quorate backup list`"),
+        unsigned("timeline", "backup timeline, as shown by `quorate backup list`").alias("line"),
         repeated("identity", "age secret key for encrypted backups; repeatable").value_name("FILE"),
         unsigned(
             "bump-revision",
@@ -124,7 +124,7 @@ fn read_flags(given: &ArgMatches) -> Result<Vec<Identity>, String> {
     if given.unsigned("bump-revision") > BUMP_MAX {
         return Err(format!("--bump-revision must be at most {BUMP_MAX}"));
     }
-    if given.is_on("skip-backups") && (given.is_on("from-backup") || is_given(given, "line")) {
+    if given.is_on("skip-backups") && (given.is_on("from-backup") || is_given(given, "timeline")) {
         return Err("--skip-backups conflicts with --from-backup and --line".into());
     }
     let mut identities = Vec::new();

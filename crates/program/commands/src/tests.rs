@@ -164,3 +164,31 @@ fn the_reference_is_current() {
         "run UPDATE_DOCS=1 cargo test -p commands the_reference_is_current"
     );
 }
+
+#[test]
+fn line_is_a_hidden_alias_of_timeline() {
+    for command in [
+        "backup list",
+        "backup verify",
+        "backup restore",
+        "backup undo",
+        "recover",
+    ] {
+        for name in ["timeline", "line"] {
+            let mut parser = parser(&format!("quorate {command} --{name} 7"));
+            let Ok(Parsed::Run(given)) = parser.parse() else {
+                panic!("{command} rejects --{name}");
+            };
+            assert_eq!(given.get_one::<u64>("timeline"), Some(&7));
+            assert_eq!(parser.line.spelling("timeline"), name);
+        }
+        let mixed = parser(&format!("quorate {command} --line=1 --timeline=2"));
+        assert_eq!(mixed.line.values("timeline"), ["1", "2"]);
+
+        let help = Page::of(&mixed.line.name(), mixed.selected()).text();
+        assert!(
+            help.contains("--timeline") && !help.contains("--line"),
+            "{help}"
+        );
+    }
+}

@@ -157,7 +157,7 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
         traces: checked.traces,
     });
     for damage in &repaired {
-        member.metrics.damaged_files.inc();
+        member.metrics.corrupt_files.inc();
         log_repair(&member, damage);
     }
     let peer_options = peer::Options::new(&config, dialer, beginning.remotes.clone());

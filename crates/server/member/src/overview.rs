@@ -64,7 +64,7 @@ pub fn report(member: &Member) -> Report {
         is_disputed: member.verdicts.is_disputed(),
         sync_seconds: mean(now.syncs, before.syncs),
         round_trip_seconds: mean(now.round_trips, before.round_trips),
-        damaged_files: member.metrics.damaged_files.get(),
+        corrupt_files: member.metrics.corrupt_files.get(),
         repaired_files: member.metrics.repaired_files.get(),
         backups: Some(member.backups.as_ref().map(|backups| backups.report())),
         witness: witness_report(member),
@@ -72,7 +72,7 @@ pub fn report(member: &Member) -> Report {
         client_certificates: managed
             .map(|managed| managed.first_to_expire(&view))
             .unwrap_or_default(),
-        certificates_end: sides.flat_map(|side| side.ends()).map(|(_, end)| end).min(),
+        certificate_expiry: sides.flat_map(|side| side.ends()).map(|(_, end)| end).min(),
     }
 }
 

@@ -72,7 +72,7 @@ function backupsCard(leader) {
   const newest = backups.behindSeconds < 2 ? t('now') : ago(backups.behindSeconds);
   return card(t('Backups'), [badge(backups.isEncrypted ? t('encrypted') : t('not encrypted'))],
     table(t('Backups'), [t('Repository'), t('Latest restore point'), t('Revision'), t('Last restore test')],
-      [row(backups.url, backups.revision ? newest : '–', backups.revision ?? '–', backups.provenSeconds === null ? '–' : ago(backups.provenSeconds))]));
+      [row(backups.url, backups.revision ? newest : '–', backups.revision ?? '–', backups.verifiedSeconds === null ? '–' : ago(backups.verifiedSeconds))]));
 }
 
 /** @param {Overview} overview */

@@ -11,6 +11,15 @@ use super::source::{self, Source};
 use super::times::show;
 use crate::table::{Action, Connection, Row};
 
+/// Renamed JSON keys, each with the former name that existing scripts read.
+const LEGACY_KEYS: [(&str, &str); 5] = [
+    ("timelines", "lines"),
+    ("timeline", "line"),
+    ("fullBackups", "bases"),
+    ("lastRestoreTest", "proof"),
+    ("corruption", "damage"),
+];
+
 pub(super) const ROW: Row = Row {
     name: "list",
     summary: "Show the restorable time ranges",
@@ -60,7 +69,7 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
     if is_json {
         say!(
             "{}",
-            json!({ "lines": lines.map(to_json).collect::<Vec<_>>() })
+            with_legacy_keys(json!({ "timelines": lines.map(to_json).collect::<Vec<_>>() }))
         );
     } else {
         say!("{}", lines.map(to_text).collect::<Vec<_>>().join("\n\n"));
@@ -149,17 +158,53 @@ fn to_json((line, history): (&Line, &History)) -> Value {
     let spans = history.spans().into_iter();
     let spans = spans.map(|span| json!({ "from": point(span.from), "to": point(span.to) }));
     let problems = history.problems().into_iter();
-    json!({
-        "line": line.number,
+    with_legacy_keys(json!({
+        "timeline": line.number,
         "cluster": format!("{:x}", line.cluster_id),
         "bytes": history.bytes(),
         "objects": history.objects.len(),
         "encrypted": is_encrypted(history),
         "spans": spans.collect::<Vec<_>>(),
-        "bases": history.bases().iter().map(|base| point(base.at)).collect::<Vec<_>>(),
-        "proof": history.proof().map(|(_, time_ms)| time(time_ms)),
+        "fullBackups": history.bases().iter().map(|base| point(base.at)).collect::<Vec<_>>(),
+        "lastRestoreTest": history.proof().map(|(_, time_ms)| time(time_ms)),
         "alarms": history.findings().map(|found| json!({ "index": found.index, "member": format!("{:x}", found.member) })).collect::<Vec<_>>(),
         "stale": history.is_stale(),
-        "damage": problems.map(|problem| problem.text(&show)).collect::<Vec<_>>(),
-    })
+        "corruption": problems.map(|problem| problem.text(&show)).collect::<Vec<_>>(),
+    }))
+}
+
+fn with_legacy_keys(mut object: Value) -> Value {
+    for (current, legacy) in LEGACY_KEYS {
+        if let Some(value) = object.get(current).cloned() {
+            object[legacy] = value;
+        }
+    }
+    object
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn json_has_the_current_and_the_legacy_keys() {
+        let line = Line {
+            number: 3,
+            cluster_id: 1,
+        };
+        let item = to_json((&line, &History::default()));
+        for (current, legacy, value) in [
+            ("timeline", "line", json!(3)),
+            ("fullBackups", "bases", json!([])),
+            ("lastRestoreTest", "proof", Value::Null),
+            ("corruption", "damage", json!([])),
+        ] {
+            assert_eq!(item.get(current), Some(&value));
+            assert_eq!(item.get(legacy), Some(&value));
+        }
+        assert_eq!(
+            with_legacy_keys(json!({ "timelines": [item] })),
+            json!({ "timelines": [item], "lines": [item] })
+        );
+    }
 }

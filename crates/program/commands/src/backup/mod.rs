@@ -25,7 +25,7 @@ const NEVER_OVERRIDDEN: [&str; 6] = [
     "at",
     "revision",
     "index",
-    "line",
+    "timeline",
     "initial-cluster",
     "kubernetes-prefix",
 ];
@@ -69,7 +69,11 @@ fn source_flags() -> Vec<Arg> {
             "use-metadata",
             "get missing credentials from the cloud's metadata service",
         ),
-        unsigned("line", "timeline number, as shown by `quorate backup list`"),
+        unsigned(
+            "timeline",
+            "timeline number, as shown by `quorate backup list`",
+        )
+        .alias("line"),
         cli::flags::rest(),
     ]
 }
@@ -104,7 +108,10 @@ fn check_repeated_flags(line: &Line) -> Result<(), CommandError> {
         if line.values(name).windows(2).all(|pair| pair[0] == pair[1]) {
             continue;
         }
-        let why = format!("--{name} is repeated with different values");
+        let why = format!(
+            "--{} is repeated with different values",
+            line.spelling(name)
+        );
         if NEVER_OVERRIDDEN.contains(&name) {
             return Err(CommandError::bad_args(format!("{why}; give it once")));
         }

@@ -34,7 +34,7 @@ Creates the data directory for one member of a new cluster, or a snapshot file. 
 `--revision` or `--index` it restores the newest point. Restore every member from the same point;
 the first restore prints the flags for the others.
 
-The restored cluster starts a new timeline in the same repository. Use `--line` to restore from
+The restored cluster starts a new timeline in the same repository. Use `--timeline` to restore from
 an older one.",
     flags: || [super::source_flags(), super::point_flags(), own_flags()].concat(),
     connection: Connection::Unused(&[]),

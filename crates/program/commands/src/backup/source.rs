@@ -57,7 +57,8 @@ pub(super) fn urls(given: &ArgMatches) -> Vec<String> {
 }
 
 pub(crate) fn line(given: &ArgMatches) -> Option<u32> {
-    is_given(given, "line").then(|| u32::try_from(given.unsigned("line")).unwrap_or(u32::MAX))
+    is_given(given, "timeline")
+        .then(|| u32::try_from(given.unsigned("timeline")).unwrap_or(u32::MAX))
 }
 
 /// The point that the flags name.

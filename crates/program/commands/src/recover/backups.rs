@@ -44,7 +44,7 @@ fn unreadable(why: String) -> String {
 }
 
 impl Backups {
-    /// `number` is the value of `--line`.
+    /// `number` is the value of `--timeline`.
     pub(super) fn list(
         repository: &Repository,
         facts: &Facts,

@@ -148,7 +148,7 @@ impl Page {
         let settings = reports().filter_map(|report| report.backups.as_ref());
         let uploader = settings.max_by_key(|backups| backups.as_ref().map(|it| it.is_uploading));
         let expiry = reports()
-            .filter_map(|report| report.certificates_end)
+            .filter_map(|report| report.certificate_expiry)
             .min()
             .map(|end| {
                 let end = Duration::from_secs(end.try_into().unwrap_or(0));

@@ -321,7 +321,7 @@ const TABLE: &[Row] = &[
     gauge("quorate_memory_used_bytes", "Memory usage in bytes that counts against the limit.", |now| now.member.settings().memory.used()),
     gauge("quorate_memory_short", "Whether this member is rejecting puts because memory is low (1) or not (0).", |now| now.member.settings().memory.is_short().into()),
     gauge("quorate_store_disk_bytes", "Size of the key history on disk in bytes, after compression.", |now| now.view.segments().disk_bytes()),
-    counter("quorate_damaged_files_total", "Total number of files found to be corrupt.", |now| now.metrics.damaged_files.get()),
+    counter("quorate_damaged_files_total", "Total number of files found to be corrupt.", |now| now.metrics.corrupt_files.get()),
     counter("quorate_repaired_files_total", "Total number of corrupt files repaired.", |now| now.metrics.repaired_files.get()),
     counter("quorate_scrub_passes_total", "Total number of completed scrub passes.", |now| now.metrics.scrubs.get()),
     counter("quorate_scrub_bytes_total", "Total bytes of records verified by scrubbing.", |now| now.metrics.scrubbed_bytes.get()),

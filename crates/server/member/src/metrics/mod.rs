@@ -58,7 +58,7 @@ pub struct Metrics {
     pub txns: Counter,
 
     /// Files in which damage was found, and those of them that were replaced.
-    pub damaged_files: Counter,
+    pub corrupt_files: Counter,
     pub repaired_files: Counter,
     /// Passes of the scrub that have ended, and the bytes of all its steps.
     pub scrubs: Counter,
@@ -132,7 +132,7 @@ impl Default for Metrics {
             put_bytes: Counter::default(),
             deletes: Counter::default(),
             txns: Counter::default(),
-            damaged_files: Counter::default(),
+            corrupt_files: Counter::default(),
             repaired_files: Counter::default(),
             scrubs: Counter::default(),
             scrubbed_bytes: Counter::default(),

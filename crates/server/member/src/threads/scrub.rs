@@ -120,7 +120,7 @@ impl Donor for Peers {
 
 /// Counts and logs the first damage of a file.
 pub(super) fn log_damage(member: &Member, damage: &Fault) {
-    member.metrics.damaged_files.inc();
+    member.metrics.corrupt_files.inc();
     tracing::error!(
         damage = damage.finding(),
         "found a corrupt file; repairing it"
