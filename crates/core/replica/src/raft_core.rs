@@ -23,19 +23,19 @@ use storage::planted;
 use crate::raft_log::RaftLog;
 
 mod back_pressure;
-mod cutting;
 mod divergence;
 mod held_change;
 mod joining;
+mod log_compaction;
 mod proposing;
 mod translate;
 mod witnessing;
 
 pub use back_pressure::HELD_BYTES_MAX;
-pub use cutting::LogLimits;
 use divergence::Divergence;
 use held_change::HeldChange;
 use joining::joined;
+pub use log_compaction::LogLimits;
 use translate::{change_in, conf_state_out, entry_out, hard_state_out, message_in};
 pub(crate) use translate::{conf_state_in, entry_in, hard_state_in};
 pub(crate) use witnessing::WitnessSetup;

@@ -25,21 +25,21 @@ use crate::workers::{LogJob, entry_bytes};
 use crate::{Effect, Input, MemberId, Now, Reply, Request, Ticket, members, witness};
 use checkpoints::CheckpointClock;
 use installing::Installing;
+use lost_log_check::Suspect;
 use orphans::Orphans;
 use proposals::{Proposal, Stalled};
 use renewals::Renewals;
-use suspect::Suspect;
 use transfer::DiskLag;
 
 mod applying;
 mod backlog;
 mod checkpoints;
 mod installing;
+mod lost_log_check;
 mod orphans;
 mod proposals;
 mod reading;
 mod renewals;
-mod suspect;
 mod transfer;
 
 /// Settings of one member that [`Replica`] needs.

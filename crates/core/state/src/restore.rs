@@ -4,8 +4,8 @@
 //! Tables are read strictly: data that contradicts itself or is unknown stops the member before it
 //! can act on it. Start with [`state`] for a checkpoint, and with [`Importer`] for a backend file.
 
-mod refound;
-mod takeover;
+mod migration;
+mod new_cluster;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -33,9 +33,9 @@ use crate::version::{ClusterVersion, Version};
 use crate::view::SmallTables;
 use crate::{Params, State, alarm, auth, backup, v2};
 
-pub use refound::bump_rows;
+pub use new_cluster::bump_rows;
 
-pub use takeover::ClusterPart;
+pub use migration::ClusterPart;
 
 /// Builds the state from the segments, a loader that has seen all their records, and the rows of
 /// all tables.

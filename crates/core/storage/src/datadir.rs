@@ -25,9 +25,9 @@
 //! never decides which member this should be, and never touches the contents of the store. Start
 //! with [`DataDir::acquire`].
 
+pub mod conversion;
 mod lock;
-pub mod notes;
-pub mod switch;
+pub mod marker_files;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -493,7 +493,7 @@ fn check_foreign(
     }
     let etcds_dir = layout.etcds_dir();
     let failed = |error: io::Error| no_access(&etcds_dir, &error);
-    if switch::is_interrupted(disk, layout)? {
+    if conversion::is_interrupted(disk, layout)? {
         return foreign(format!(
             "data directory {}: a migration between etcd and Quorate was interrupted; start the member, or repeat `quorate migrate back`.",
             data_dir.display()
@@ -512,7 +512,7 @@ fn check_foreign(
         ));
     }
     for name in names {
-        let fence = notes::Note::Fence.name();
+        let fence = marker_files::Note::Fence.name();
         let known = ["member", "member.tmp", "lock", "fixtures", ".touch", fence];
         if !known.contains(&name.as_str()) {
             warnings.push(format!(

@@ -12,7 +12,6 @@
 //! restart begins; and [`datadir`], where the files lie.
 #![forbid(unsafe_code)]
 
-pub mod arrival;
 pub mod bolt;
 pub mod catalog;
 pub mod checkpoint;
@@ -21,6 +20,7 @@ pub mod disk;
 pub mod etcd;
 pub mod fault;
 pub mod human;
+pub mod incoming_file;
 pub mod outdated;
 mod paced;
 #[cfg(any(test, planted))]

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use contain::Boundary;
 
 use crate::bucket::Bucket;
-use crate::folder::Folder;
+use crate::directory::Folder;
 use crate::{Access, Identity, Location, Place, Recipient, age, lock};
 
 /// Objects that are read at once. Each waits in memory for its turn.

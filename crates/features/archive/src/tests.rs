@@ -1,7 +1,7 @@
 //! Requests go only to mocks on loopback. The conformance suite has a real server for S3, and Debian's age.
 
+mod directory;
 mod errors;
-mod folder;
 mod settings;
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};

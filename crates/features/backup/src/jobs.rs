@@ -9,8 +9,8 @@ use storage::fault::Fault;
 
 use crate::cleanup::{Cleaned, Cleanup};
 use crate::content::{self, Record, compress};
+use crate::recent_uploads::{Survey, Written};
 use crate::tail::Cut;
-use crate::written::{Survey, Written};
 use crate::{
     Finding, Hashes, History, Inventory, Kind, Line, Object, Piece, Point, Problem, Report, Scope,
     Sizes, Store, StoreError, StoreErrorKind, Unreadable,

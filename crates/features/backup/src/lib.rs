@@ -20,6 +20,7 @@ mod jobs;
 mod listing;
 mod name;
 mod plan;
+mod recent_uploads;
 mod replay;
 mod retention;
 mod store;
@@ -28,7 +29,6 @@ mod tail;
 mod tests;
 mod uploader;
 mod verify;
-mod written;
 
 pub use conflict::Conflict;
 pub use content::Hashes;

@@ -9,10 +9,10 @@
 
 mod cursor;
 mod findings;
+mod reconcile;
 mod schedule;
 mod standby;
 mod states;
-mod survey;
 mod tasks;
 mod timeline;
 

@@ -9,12 +9,12 @@
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]
 
-mod back;
 mod backup;
+mod in_place;
+mod new_cluster;
 mod opened;
-mod refound;
+mod rollback;
 mod source;
-mod takeover;
 #[cfg(test)]
 mod tests;
 
@@ -24,11 +24,11 @@ use storage::disk::Disk;
 use storage::fault::{Fault, FaultKind};
 use storage::human;
 
-pub use back::{Returned, back};
 pub use backup::backup;
-pub use refound::refound;
+pub use in_place::take_over;
+pub use new_cluster::refound;
+pub use rollback::{Returned, back};
 pub use source::{Size, Source};
-pub use takeover::take_over;
 
 /// Gets the bytes done so far and in all. An error ends the work, and leaves the directory as it was.
 pub type Progress<'a> = dyn FnMut(u64, u64) -> Result<(), Fault> + 'a;

@@ -9,7 +9,7 @@ use proto::etcdserverpb as pb;
 use proto::raftpb::{self, Entry, HardState};
 use state::membership::{self, ChangeContext};
 use state::version::Version;
-use storage::datadir::switch::{Owner, Switch};
+use storage::datadir::conversion::{Owner, Switch};
 use storage::datadir::{DataDir, Layout, Permissions};
 use storage::disk::enumerate::{Limits, crash_states};
 use storage::disk::{self, Disk, MemDisk, Open};
@@ -17,7 +17,7 @@ use storage::etcd::{self, log::Log};
 use storage::fault::{Fault, FaultKind};
 use storage::wal::{self, Batch, Identity};
 
-use crate::back::Member;
+use crate::rollback::Member;
 use crate::{Source, back, take_over};
 
 const ID: Identity = Identity {
@@ -248,7 +248,7 @@ fn a_move_file_by_file_may_be_interrupted_anywhere() {
     let recording = disk.recording();
     let mut states = recording.iter().map(|(_, after)| after.fork());
     let committed = states
-        .find(|disk| storage::datadir::switch::is_interrupted(disk, layout).unwrap())
+        .find(|disk| storage::datadir::conversion::is_interrupted(disk, layout).unwrap())
         .unwrap();
     committed.kill();
     committed.sync_dir(&layout.wal_dir()).unwrap();

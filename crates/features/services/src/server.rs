@@ -9,7 +9,7 @@ use contain::Boundary;
 use transport::listen::{BindError, Listener, SocketOptions};
 use transport::{Protocols, Transport};
 
-use crate::agent::copy::CopyFile;
+use crate::agent::cache_file::CopyFile;
 use crate::catalog::Catalog;
 use crate::dns::Responder;
 use crate::dns::sockets::{Dns, Port};

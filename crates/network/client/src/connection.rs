@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use transport::grpc::status::Status;
 
 use crate::body::Body;
-use crate::greeting::Greeted;
+use crate::preface::Greeted;
 use crate::{Connections, Endpoint, Options, Stream};
 
 /// Delay before the next endpoint is tried in parallel.

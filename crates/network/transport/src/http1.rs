@@ -14,13 +14,13 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::sync::watch;
 
 use super::disconnect::DisconnectDetector;
+use super::drain::{self, Left, Returning};
 use super::grpc::body::Body;
 use super::http2::linger;
 use super::incoming::Incoming;
 use super::listen::Stream;
 use super::sniff::Opening;
 use super::targets::RequestLineState;
-use super::unread::{self, Left, Returning};
 use super::{Caller, Handler, Options};
 
 /// Bytes of a connection that the library buffers in each direction.
@@ -56,7 +56,7 @@ pub async fn serve<H: Handler>(
             // The next request begins behind the body. If that is too far, the client must know.
             if let Some(body) = left.take()
                 && !body.is_end_stream()
-                && (is_waiting || !unread::discard(body).await)
+                && (is_waiting || !drain::discard(body).await)
             {
                 let close = HeaderValue::from_static("close");
                 response.headers_mut().insert(header::CONNECTION, close);

@@ -7,8 +7,8 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 
+use super::drain::Returning;
 use super::http2::Arriving;
-use super::unread::Returning;
 
 /// A body that arrives, or has arrived.
 pub enum Incoming {

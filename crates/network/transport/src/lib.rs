@@ -12,6 +12,7 @@ mod connections;
 pub mod dial;
 mod disconnect;
 pub mod dns;
+pub mod drain;
 pub mod endpoint;
 pub mod go_errors;
 pub mod grpc;
@@ -32,7 +33,6 @@ pub mod streams;
 mod targets;
 pub mod timed;
 pub mod tls;
-pub mod unread;
 pub mod url;
 
 use std::convert::Infallible;

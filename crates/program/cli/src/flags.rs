@@ -1,6 +1,6 @@
 //! Flags as etcd's tools have them, for tables of commands.
 //!
-//! The name of a value is its type, as pflag calls it. [`crate::line`] checks values by it, and
+//! The name of a value is its type, as pflag calls it. [`crate::command_line`] checks values by it, and
 //! [`crate::usage`] shows it.
 
 use std::ffi::OsString;

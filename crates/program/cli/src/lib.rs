@@ -3,10 +3,10 @@
 
 #![forbid(unsafe_code)]
 
+pub mod command_line;
 pub mod completion;
 mod error;
 pub mod flags;
-pub mod line;
 pub mod memory;
 pub mod output;
 mod progress;

@@ -10,7 +10,7 @@
 use clap::{Arg, ArgMatches, Command};
 
 use crate::CommandError;
-use crate::line::{Line, Mistake};
+use crate::command_line::{Line, Mistake};
 use crate::show;
 
 /// Titles, and the names of the commands below them. Empty: one list.

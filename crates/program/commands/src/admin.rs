@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use ca::protocol::{ADMIN_PATH, Command};
 use clap::{Arg, ArgMatches};
+use cli::command_line::{Line, Syntax};
 use cli::flags::{self, Given as _};
-use cli::line::{Line, Syntax};
 use cli::{CommandError, harmless, say};
 use client::http1::Http;
 use client::{Credentials, Endpoint, TlsOptions};

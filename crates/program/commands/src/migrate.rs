@@ -12,7 +12,7 @@ use ctl::rollback::back;
 use migrate::{Size, Source};
 use state::membership::id_to_hex;
 use state::version::Version;
-use storage::datadir::switch::{self, Owner, Switch};
+use storage::datadir::conversion::{self, Owner, Switch};
 use storage::datadir::{Layout, need_log};
 use storage::disk::{Disk, OsDisk};
 use storage::{etcd, human};
@@ -162,7 +162,7 @@ fn need_member(layout: &Layout) -> Result<(), String> {
 
 fn check(layout: &Layout) -> Result<(), CommandError> {
     let dir = layout.data_dir().display();
-    if switch::is_interrupted(&OsDisk, layout)? {
+    if conversion::is_interrupted(&OsDisk, layout)? {
         say!("A migration in {dir} was interrupted. The next start of Quorate finishes it.");
         return Ok(());
     }
@@ -234,7 +234,7 @@ fn report(source: &Source, size: Size, free: u64) {
 }
 
 fn clean(layout: &Layout) -> Result<(), CommandError> {
-    if switch::is_interrupted(&OsDisk, layout)? {
+    if conversion::is_interrupted(&OsDisk, layout)? {
         let text = "a migration or rollback was interrupted; start the member, or repeat `quorate migrate back`";
         return Err(text.to_owned().into());
     }

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 
 use clap::{ArgMatches, Command};
-use cli::line::{self, Line};
+use cli::command_line::{self, Line};
 use cli::{CommandError, flags, usage};
 
 use crate::help::Page;
@@ -44,7 +44,7 @@ impl Parser {
                 .args(row.connection_flags())
                 .subcommand(row.command())
         };
-        let line = Line::read(table, line::Syntax::Cobra, &words);
+        let line = Line::read(table, command_line::Syntax::Cobra, &words);
         Parser {
             row,
             words,

@@ -9,7 +9,7 @@
 
 mod address;
 mod conf;
-mod site;
+mod installation;
 mod start;
 
 use std::net::IpAddr;
@@ -21,7 +21,7 @@ use config::Config;
 
 pub(crate) use address::Address;
 pub(crate) use conf::Draft;
-pub(crate) use site::{Site, Stage, State, has_left, read_config, retire};
+pub(crate) use installation::{Site, Stage, State, has_left, read_config, retire};
 pub(crate) use start::start;
 
 pub(crate) const EXIT_STATUSES: &[(u8, &str)] = &[

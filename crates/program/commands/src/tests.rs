@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::path::Path;
 
-use cli::line::{Line, Syntax};
+use cli::command_line::{Line, Syntax};
 
 use crate::help::{Page, overview};
 use crate::parse::{Parsed, Parser};

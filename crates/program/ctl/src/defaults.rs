@@ -7,8 +7,8 @@ use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use cli::command_line::Line;
 use cli::flags::Kind;
-use cli::line::Line;
 use cli::path_error;
 
 use crate::online::{self, variables::name_of};

@@ -6,7 +6,7 @@
 
 use std::ffi::OsString;
 
-use cli::line::{Line, Mistake, Syntax};
+use cli::command_line::{Line, Mistake, Syntax};
 use cli::{CommandError, usage};
 
 use crate::defaults::Defaults;

@@ -15,7 +15,7 @@ mod online;
 mod print;
 
 pub use offline::{backend, etcdutl, initial_cluster, restore, rollback};
-pub use online::turn::Signals;
+pub use online::lock_session::Signals;
 pub use online::variables::name_of as variable_name;
 pub use online::{promotion, quorum, session};
 pub use print::Format;

@@ -11,7 +11,7 @@ use proto::methods::Method;
 use proto::nested;
 use state::validate;
 
-use crate::admission::{Cost, Permit, admit, admit_now, admitted, declared};
+use crate::admission::{Cost, Permit, admit, admit_now, admitted, method_costs};
 use crate::call::Call;
 use crate::grpc::{health, reflection};
 use crate::message::{self, Encoded, Requests, Response, Responses};
@@ -116,10 +116,11 @@ where
     F: AsyncFnOnce(&'a Call, Q) -> Result<R, Error> + 'a,
 {
     Box::pin(async move {
-        let adding = declared::of_request(call.method, &message);
+        let adding = method_costs::of_request(call.method, &message);
         let request = message::decode(message)?;
         let answer = async {
-            let listing = declared::of_response(call.method, call.member().view.load().footprint());
+            let listing =
+                method_costs::of_response(call.method, call.member().view.load().footprint());
             let reserved = match listing {
                 Some(cost) => Some(admit(call, cost).await?),
                 None => None,

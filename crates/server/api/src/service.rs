@@ -80,7 +80,7 @@ impl Handler for Service {
                     return self.handle(head, body, caller).await;
                 };
                 if head.version == ::http::Version::HTTP_2 && !is_grpc(&head) {
-                    transport::unread::discard(body).await;
+                    transport::drain::discard(body).await;
                 }
                 rejection
             });

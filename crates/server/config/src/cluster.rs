@@ -8,12 +8,12 @@ use std::net::IpAddr;
 use go::quote;
 use transport::url::{Url, show_list};
 
-use super::causes::{self, Spaces};
 use super::effective::Config;
 use super::finding::{Cause, Finding};
 use super::given::Given;
 use super::table;
 use super::validate::quote_list;
+use super::value_diagnostics::{self, Spaces};
 
 /// Sorted peer URLs by member name.
 type Cluster = BTreeMap<String, Vec<Url>>;
@@ -95,13 +95,13 @@ fn missing_name(config: &Config) -> Finding {
     let names: Vec<_> = names.iter().map(String::as_str).collect();
     match names.is_empty() {
         true => finding,
-        false => finding.because(format!("--name {}", causes::one_of(&names))),
+        false => finding.because(format!("--name {}", value_diagnostics::one_of(&names))),
     }
 }
 
 /// Finds a space beside one of the names that `is_wanted` selects. etcd keeps it in the name.
 pub(super) fn space_in_name(list: &str, is_wanted: &dyn Fn(&str) -> bool) -> Option<Cause> {
-    causes::items(list).find_map(|(at, item)| {
+    value_diagnostics::items(list).find_map(|(at, item)| {
         let (name, _) = item.split_once('=')?;
         let word = name.trim();
         let offset = if name.starts_with(word) {
@@ -151,7 +151,7 @@ pub(super) fn read_cluster(text: &str) -> Result<Cluster, Finding> {
 /// Parses `name=url,name=url`. A name without a URL gives the error of an empty URL, as in etcd.
 fn parse(text: &str) -> Result<Cluster, (String, Cause)> {
     let mut cluster: Cluster = BTreeMap::new();
-    for (at, part) in causes::items(text).filter(|(_, part)| !part.is_empty()) {
+    for (at, part) in value_diagnostics::items(text).filter(|(_, part)| !part.is_empty()) {
         let (name, url) = part.split_once('=').unwrap_or((part, ""));
         let url = Url::parse(url).map_err(|why| {
             let (offset, cause) = not_a_member(part);
@@ -165,8 +165,8 @@ fn parse(text: &str) -> Result<Cluster, (String, Cause)> {
 
 /// Why an item of the list is not `name=url`.
 fn not_a_member(item: &str) -> Cause {
-    causes::of_list(item, Spaces::Around).unwrap_or_else(|| match item.split_once('=') {
-        Some((name, url)) => (name.len() + 1, causes::not_a_url(url)),
+    value_diagnostics::of_list(item, Spaces::Around).unwrap_or_else(|| match item.split_once('=') {
+        Some((name, url)) => (name.len() + 1, value_diagnostics::not_a_url(url)),
         None => {
             let lack = if item.contains(':') { "name=" } else { "=URL" };
             let form = "write each member as name=http://HOST:PORT, with the name of its --name";

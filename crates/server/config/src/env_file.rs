@@ -6,10 +6,10 @@
 //!
 //! Start with [`EnvFile::find`].
 
+use super::env_file_lints::{self, Slip};
 use super::finding::{Position, Source};
-use super::slips::{self, Slip};
 use super::systemd::{self, Statement};
-use super::{Env, causes, hints, table};
+use super::{Env, hints, table, value_diagnostics};
 
 /// Names the file, for units that read another one than [`PLACES`].
 pub(super) const PATH: &str = "QUORATE_ENV_FILE";
@@ -149,7 +149,7 @@ impl<'a> Text<'a> {
     fn variable(&self, statement: &Statement) -> Option<Variable> {
         let name = statement.variable()?;
         let is_secret = table::find_variable(name).is_some_and(|row| row.secret);
-        let slip = slips::of_value(self.bytes, statement, is_secret);
+        let slip = env_file_lints::of_value(self.bytes, statement, is_secret);
         let letters = statement.value.iter();
         Some(Variable {
             place: self.places[statement.span.start],
@@ -167,7 +167,8 @@ impl<'a> Text<'a> {
 
     fn lost(&self, statement: &Statement) -> Option<Lost> {
         let line = String::from_utf8_lossy(&self.bytes[statement.span.clone()]);
-        let is_blank = |letter: char| letter.is_whitespace() || causes::is_invisible(letter);
+        let is_blank =
+            |letter: char| letter.is_whitespace() || value_diagnostics::is_invisible(letter);
         let line = line.trim_matches(is_blank);
         let of_unit = line
             .strip_prefix("Environment=")
@@ -185,14 +186,15 @@ impl<'a> Text<'a> {
             }
             (None, _) => {
                 let taken = statement.name.as_ref().and_then(|_| {
-                    let slip = slips::of_value(self.bytes, statement, true);
+                    let slip = env_file_lints::of_value(self.bytes, statement, true);
                     slip.filter(|(_, slip)| slip.takes_lines())
                 });
                 // A byte order mark before a remark makes it a line that systemd passes over.
                 if taken.is_none() && (line.is_empty() || line.starts_with(['#', ';'])) {
                     return None;
                 }
-                let (offset, slip) = taken.unwrap_or_else(|| slips::of_name(self.bytes, statement));
+                let (offset, slip) =
+                    taken.unwrap_or_else(|| env_file_lints::of_name(self.bytes, statement));
                 (offset, slip.text())
             }
         };

@@ -11,7 +11,7 @@ use transport::url::Url;
 use super::finding::{Finding, Source};
 use super::table::{self, Row, Status};
 use super::value::{Kind, Value};
-use super::{Level, Note, causes, hints};
+use super::{Level, Note, hints, value_diagnostics};
 
 /// Options that were given. All others have their defaults.
 #[derive(Clone, Debug, Default)]
@@ -320,7 +320,8 @@ fn read_flag(given: &mut Given, row: &'static Row, value: Option<String>) -> Res
             Kind::Bool => format!("invalid boolean value {} for -{name}: {why}", quote(&text)),
             _ => format!("invalid value {} for flag -{name}: {why}", quote(&text)),
         };
-        let finding = Finding::new(name, words).caused_by(causes::of_refusal(row, &text));
+        let finding =
+            Finding::new(name, words).caused_by(value_diagnostics::of_refusal(row, &text));
         finding.explain(None)
     })?;
     given.set(row, value, Origin::Flag);

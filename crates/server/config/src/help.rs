@@ -102,7 +102,9 @@ pub fn version() -> String {
 /// Text of `docs/configuration.md`.
 #[cfg(test)]
 pub(super) fn document() -> String {
-    let doors = super::doors::DOORS.iter().map(|name| format!("`{name}`"));
+    let doors = super::access_options::DOORS
+        .iter()
+        .map(|name| format!("`{name}`"));
     let doors: Vec<_> = doors.collect();
     let mut out = DOCUMENT_HEAD.replace("DOORS", &doors.join(", "));
     for section in SECTIONS {

@@ -9,30 +9,30 @@
 
 #![warn(unreachable_pub)]
 
+mod access_options;
 mod addresses;
 mod auto;
 mod backups;
 mod bitnami;
-mod causes;
 mod check;
 mod cluster;
 mod discovery;
-mod doors;
 mod effective;
 mod embedded;
 mod env_file;
+mod env_file_lints;
 mod finding;
 mod gates;
 mod given;
 mod help;
 mod hints;
 mod shell_file;
-mod slips;
 mod systemd;
 mod table;
 mod tls;
 mod validate;
 mod value;
+mod value_diagnostics;
 mod variables;
 mod waits;
 mod witness;

@@ -4,9 +4,9 @@
 //! syntax it may have a byte order mark, `export`, remarks behind values, and `~` or `$HOME` at the
 //! beginning of a value. Whatever else a shell would replace is an error.
 
-use super::causes;
-use super::slips::{self, Slip};
+use super::env_file_lints::{self, Slip};
 use super::systemd::{self, Letter, Quoting, Statement, is_break};
+use super::value_diagnostics;
 
 /// `NAME=value` in a file.
 #[derive(Debug, PartialEq, Eq)]
@@ -55,7 +55,7 @@ fn read(
         *name = rest;
     }
     let Some(name) = statement.variable() else {
-        return Err(slips::of_name(file, &statement).1.text());
+        return Err(env_file_lints::of_name(file, &statement).1.text());
     };
     if statement.is_open || statement.value.iter().any(|letter| is_break(letter.byte)) {
         return Err("the value has no closing quote".to_owned());
@@ -87,7 +87,7 @@ fn read(
     let is_literal = letters
         .first()
         .is_some_and(|first| first.quoting == Quoting::Single);
-    match causes::strange_character(&value).filter(|_| !is_literal) {
+    match value_diagnostics::strange_character(&value).filter(|_| !is_literal) {
         Some((_, cause)) => Err(cause),
         None => Ok((name.to_owned(), format!("{home}{value}"))),
     }

@@ -7,7 +7,7 @@
 //! Start with [`SECTIONS`]. Source of the rows: upstream `server/embed/config.go`, `AddFlags`,
 //! `server/etcdmain/config.go`, and the same files of releases 3.2, 3.5 and 3.6 for older options.
 
-mod older;
+mod removed;
 mod security;
 mod serving;
 
@@ -117,15 +117,15 @@ pub(crate) const SECTIONS: &[Section] = &[
     },
     Section {
         title: "Accepted from older releases",
-        rows: older::ACCEPTED,
+        rows: removed::ACCEPTED,
     },
     Section {
         title: "Obsolete options without effect",
-        rows: older::LONG_IGNORED,
+        rows: removed::LONG_IGNORED,
     },
     Section {
         title: "Deprecated names of options and feature gates",
-        rows: older::EXPERIMENTAL,
+        rows: removed::EXPERIMENTAL,
     },
 ];
 

@@ -1,7 +1,7 @@
 //! Tests whole configurations by example.
 
+mod access_options;
 mod derived;
-mod doors;
 mod env_file;
 mod file;
 mod reading;

@@ -15,7 +15,6 @@ use transport::tls::CIPHER_SUITES;
 use transport::tls::TlsVersion;
 use transport::url::{Url, show_list};
 
-use super::causes::{self, Spaces, one_of};
 use super::cluster::{initial_cluster_text, read_cluster, space_in_name};
 use super::discovery;
 use super::effective::{AutoCompaction, NAME_DEFAULT};
@@ -23,6 +22,7 @@ use super::finding::{Finding, Report};
 use super::gates::FeatureGates;
 use super::given::Given;
 use super::help::VERSION_ETCD;
+use super::value_diagnostics::{self, Spaces, one_of};
 use super::{Level, Note, addresses, table};
 
 /// Values that the checks compute.
@@ -63,7 +63,7 @@ fn note_slips(given: &Given, mistakes: &[Finding], report: &mut Report) {
             None => (format!("--{}", row.name), given.value(row.name).to_string()),
         };
         let finding = Finding::new(row.name, format!("check the value of {name}"));
-        let doubt = causes::of_doubt(row, &text);
+        let doubt = value_diagnostics::of_doubt(row, &text);
         if doubt.is_some() || source.is_some_and(|source| source.slip.is_some()) {
             report.slip(Note::new(
                 Level::Warn,
@@ -557,7 +557,7 @@ fn check_tls(
         let is_offered =
             |suite: &&str| transport::tls::not_offered(&[(*suite).to_owned()]).is_empty();
         let offered: Vec<_> = CIPHER_SUITES.iter().copied().filter(is_offered).collect();
-        let punctuation = causes::of_list(&suites.join(","), Spaces::Nowhere);
+        let punctuation = value_diagnostics::of_list(&suites.join(","), Spaces::Nowhere);
         mistakes.push(
             Finding::new(
                 "cipher-suites",

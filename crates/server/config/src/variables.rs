@@ -10,7 +10,7 @@ use super::env_file::EnvFile;
 use super::finding::{Finding, Report};
 use super::given::{Given, Origin, read_value};
 use super::table::{self, Row};
-use super::{Level, NOT_SHOWN, Note, causes, doors, hints};
+use super::{Level, NOT_SHOWN, Note, access_options, hints, value_diagnostics};
 
 /// Adds the options from variables to those from flags, in the order of their names.
 ///
@@ -87,8 +87,9 @@ pub(super) fn overridden(
         .iter()
         .filter_map(|(key, text)| Some((table::find_variable(key)?, key.clone(), text.clone())));
     for (row, name, text) in of_flags.chain(of_env) {
-        if doors::stays_open(given, row, &text) {
-            let text = doors::left_open(&name) + " with a configuration file; set the option there";
+        if access_options::stays_open(given, row, &text) {
+            let text = access_options::left_open(&name)
+                + " with a configuration file; set the option there";
             report.slip(Note::new(Level::Warn, text));
         }
     }
@@ -115,11 +116,11 @@ fn has_taken_lines(key: &str, text: &str, file: &EnvFile, report: &mut Report) -
 /// the value.
 fn shadowed(given: &Given, row: &Row, text: &str, report: &mut Report) {
     let key = row.env();
-    if doors::stays_open(given, row, text) {
+    if access_options::stays_open(given, row, text) {
         report.stop(format!(
             "conflicting environment variable is shadowed by corresponding command-line flag \
              (either unset environment variable or disable flag): {}",
-            doors::left_open(&key)
+            access_options::left_open(&key)
         ));
     } else if !text.is_empty() && read_value(row, text) != Ok(given.value(row.name)) {
         let text = "recognized environment variable, but unused: shadowed by corresponding flag";
@@ -142,7 +143,8 @@ fn read_one(given: &mut Given, row: &'static Row, text: &str, file: &EnvFile, re
         }
         Err(why) => {
             let words = format!("invalid value {} for {key}: {why}", quote(shown));
-            let finding = Finding::new(row.name, words).caused_by(causes::of_refusal(row, text));
+            let finding =
+                Finding::new(row.name, words).caused_by(value_diagnostics::of_refusal(row, text));
             report.stop(finding.explain(source));
         }
     }
@@ -155,7 +157,7 @@ fn unrecognized(given: &Given, key: &str, text: &str, file: &EnvFile, report: &m
         // `lost_lines` reports those of the file.
         let meant = hints::variable_with_right_prefix(key).filter(|_| line.is_none());
         if let Some(row) = meant.as_deref().and_then(table::find_variable)
-            && doors::stays_open(given, row, text)
+            && access_options::stays_open(given, row, text)
         {
             report.stop(misspelled(key, row, None));
         }
@@ -167,8 +169,10 @@ fn unrecognized(given: &Given, key: &str, text: &str, file: &EnvFile, report: &m
     let has_tls = || given.urls("listen-client-urls").iter().any(Url::is_tls);
     let is_of_a_script = name == "CAFILE" && !has_tls();
     let may_be_slip = line.is_some() || !(is_of_a_service || is_of_a_script);
-    let meant = may_be_slip.then(|| doors::meant_by(name)).flatten();
-    if let Some(row) = meant.filter(|row| doors::stays_open(given, row, text)) {
+    let meant = may_be_slip
+        .then(|| access_options::meant_by(name))
+        .flatten();
+    if let Some(row) = meant.filter(|row| access_options::stays_open(given, row, text)) {
         return report.stop(misspelled(key, row, origin));
     }
     let mut note = Note::new(Level::Warn, "unrecognized environment variable");
@@ -189,7 +193,7 @@ fn unrecognized(given: &Given, key: &str, text: &str, file: &EnvFile, report: &m
 
 fn misspelled(key: &str, meant: &Row, origin: Option<String>) -> String {
     let origin = origin.map_or(String::new(), |origin| origin + ": ");
-    let what = doors::left_open(&format!("the unrecognized environment variable {key}"));
+    let what = access_options::left_open(&format!("the unrecognized environment variable {key}"));
     format!("{what} ({origin}did you mean {}?)", meant.env())
 }
 
@@ -197,11 +201,11 @@ fn misspelled(key: &str, meant: &Row, origin: Option<String>) -> String {
 fn lost_lines(given: &Given, file: &EnvFile, report: &mut Report) {
     for lost in &file.lost {
         let name = hints::variable_with_right_prefix(&lost.name).unwrap_or(lost.name.clone());
-        let meant = doors::meant_by(name.strip_prefix("ETCD_").unwrap_or(&name));
-        match meant.filter(|row| doors::stays_open(given, row, &lost.value)) {
+        let meant = access_options::meant_by(name.strip_prefix("ETCD_").unwrap_or(&name));
+        match meant.filter(|row| access_options::stays_open(given, row, &lost.value)) {
             Some(row) => report.stop(format!(
                 "{} ({})",
-                doors::left_open(&row.env()),
+                access_options::left_open(&row.env()),
                 lost.message
             )),
             None => report.slip(Note::new(Level::Warn, lost.message.as_str())),

@@ -27,7 +27,7 @@ use transport::url::Url;
 use super::finding::{Position, Report};
 use super::given::{Given, Origin};
 use super::table::{self, Row};
-use super::{Level, Note, causes, doors, slips};
+use super::{Level, Note, access_options, env_file_lints, value_diagnostics};
 use document::{Content, Entry, Meaning, Node};
 use events::Invalid;
 use keys::Key;
@@ -75,7 +75,7 @@ pub(super) fn read(path: &str, bytes: &[u8], report: &mut Report) -> Given {
 /// Whether `text` is a file of variables, such as `/etc/etcd/etcd.conf`.
 pub(super) fn has_variables(text: &str) -> bool {
     text.lines()
-        .any(|line| slips::is_assignment(line.as_bytes()))
+        .any(|line| env_file_lints::is_assignment(line.as_bytes()))
 }
 
 /// Whether a line of `text` begins with a key of the configuration file.
@@ -111,7 +111,7 @@ fn strange_in_line(text: &str, line: usize) -> Option<(Position, String)> {
     let indent = &letters[..letters.len() - letters.trim_start().len()];
     let tab = indent.find('\t');
     let tab = tab.map(|at| (at, "indent with spaces, not with tabs".to_owned()));
-    let (at, cause) = tab.or_else(|| causes::strange_character(letters))?;
+    let (at, cause) = tab.or_else(|| value_diagnostics::strange_character(letters))?;
     let character = letters[..at].chars().count() + 1;
     Some((Position { line, character }, cause))
 }
@@ -191,8 +191,8 @@ impl Reader<'_> {
                 let earlier = self.given.value(row.name).to_string();
                 let was_given = self.given.is_given(row.name);
                 self.given.set(row, value, Origin::File);
-                if was_given && doors::stays_open(&self.given, row, &earlier) {
-                    let what = doors::left_open(&format!("another key for {}", row.yaml));
+                if was_given && access_options::stays_open(&self.given, row, &earlier) {
+                    let what = access_options::left_open(&format!("another key for {}", row.yaml));
                     let origin = node.place.in_file(self.path);
                     self.mistakes
                         .push((node.place, format!("{what} ({origin}: this overrides it)")));
@@ -282,18 +282,20 @@ impl Reader<'_> {
             .iter()
             .copied()
             .take(if peers_use_tls { 2 } else { 1 });
-        let door = doors.find(|row| doors::stays_open(&self.given, row, &value(row)));
+        let door = doors.find(|row| access_options::stays_open(&self.given, row, &value(row)));
         let is_off = entry.value.meaning() == Some(Meaning::Bool(false));
         let door = door.or_else(|| {
-            let is_judged = meant.iter().any(|row| doors::DOORS.contains(&row.name));
+            let is_judged = meant
+                .iter()
+                .any(|row| access_options::DOORS.contains(&row.name));
             let row = keys::demanded_by(name).filter(|_| !is_judged && !is_off)?;
             let is_unknown = *why != Why::NoOption;
-            (is_unknown && doors::stays_open(&self.given, row, &value(row))).then_some(row)
+            (is_unknown && access_options::stays_open(&self.given, row, &value(row))).then_some(row)
         });
         let door = door.filter(|_| !keys::is_of_another_program(name));
         let origin = entry.place.in_file(self.path);
         let cause = match why {
-            Why::Unknown => match causes::strange_character(&entry.key) {
+            Why::Unknown => match value_diagnostics::strange_character(&entry.key) {
                 Some((_, cause)) => Some(cause),
                 None => {
                     let row = door.or(meant.first().copied());
@@ -308,7 +310,7 @@ impl Reader<'_> {
             }
         };
         if door.is_some() {
-            let what = doors::left_open(&format!("the key {}", quote(name)));
+            let what = access_options::left_open(&format!("the key {}", quote(name)));
             let cause = cause.map_or(String::new(), |cause| format!(": {cause}"));
             return self
                 .mistakes

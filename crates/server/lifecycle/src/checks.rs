@@ -9,7 +9,7 @@ use member::roster::Roster;
 use member::traces::Traces;
 use services::Mistake;
 
-use super::{StartError, backups, by_name, settings};
+use super::{StartError, backups, service_discovery, settings};
 
 /// The values that the checks have loaded. The field of a failed check keeps its default.
 #[derive(Default)]
@@ -48,7 +48,7 @@ pub(super) const CHECKS: &[Check] = &[
         Ok(())
     },
     |config, checked| {
-        checked.services = by_name::settings(config)?;
+        checked.services = service_discovery::settings(config)?;
         Ok(())
     },
     |config, checked| {

@@ -13,25 +13,25 @@
 
 pub mod aside;
 mod backups;
-mod by_name;
 mod certificates;
 mod checks;
 mod control;
+mod dir_monitor;
 mod dry_run_disk;
 mod leadership;
-mod lines;
 mod listeners;
+mod log_messages;
 mod managed;
-mod neighbours;
+mod migration;
 mod preflight;
-mod presence;
 pub mod recover;
 mod repair;
 mod running;
+mod service_discovery;
 mod settings;
+mod sibling_dirs;
 mod start;
 mod startup;
-mod takeover;
 
 pub use certificates::load as load_certificates;
 pub use control::Control;

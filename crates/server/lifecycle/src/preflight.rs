@@ -13,7 +13,7 @@ use archive::Location;
 use config::{Config, Finding, Report};
 use logging::{Level, Output};
 use services::Mistake;
-use storage::datadir::{DataDir, Layout, Permissions, State, switch};
+use storage::datadir::{DataDir, Layout, Permissions, State, conversion};
 use storage::disk::Disk as _;
 use storage::etcd;
 use transport::listen::{BindError, Listener, SocketOptions};
@@ -24,7 +24,7 @@ use transport::url::Url;
 use super::checks::{CHECKS, Checked};
 use super::dry_run_disk::DryRunDisk;
 use super::startup::{self, Fence};
-use super::{certificates, is_proxy, takeover};
+use super::{certificates, is_proxy, migration};
 
 /// Reports the problems that a member, or a v2 proxy, would have when starting on this machine.
 /// The service manager creates `directories` before the start.
@@ -180,7 +180,7 @@ impl Preflight<'_> {
     fn data_dir(&mut self) -> Option<State> {
         let (config, disk) = (self.config, self.disk.clone());
         let layout = Layout::new(&config.data_dir, config.wal_dir.clone());
-        if takeover::is_due(&*disk, &layout) {
+        if migration::is_due(&*disk, &layout) {
             return self.takeover(&layout);
         }
         let acquire = |wal_dir| {
@@ -222,11 +222,11 @@ impl Preflight<'_> {
     /// Reads the directory of etcd, which may still run.
     fn takeover(&mut self, layout: &Layout) -> Option<State> {
         let disk = self.disk.clone();
-        if switch::is_interrupted(&*disk, layout) == Ok(true) {
+        if conversion::is_interrupted(&*disk, layout) == Ok(true) {
             return Some(State::Member);
         }
         let _ = disk.lock(&etcd::backend_path(&layout.etcds_dir()));
-        let source = takeover::source(self.config, &*disk, layout).map_err(|why| why.to_string());
+        let source = migration::source(self.config, &*disk, layout).map_err(|why| why.to_string());
         let Some(source) = self.check("data-dir", source)? else {
             return Some(State::Fresh);
         };
@@ -263,7 +263,7 @@ impl Preflight<'_> {
             (State::Fresh, false, Some(fence)) => self.report.warn(fence.refusal),
             (_, false, None) => {}
         }
-        self.check("data-dir", super::neighbours::check(config));
+        self.check("data-dir", super::sibling_dirs::check(config));
         if config.bootstrap.discovery.is_some() || config.bootstrap.auto.is_enabled {
             return;
         }

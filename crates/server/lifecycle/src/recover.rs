@@ -4,14 +4,14 @@
 //! and [`Swap`] replaces the member by one that is built from this data.
 
 mod local;
+mod peer_positions;
 pub mod plan;
-mod survey;
 mod swap;
 mod witness_check;
 
 pub use local::{Local, Stored, migrate_from_etcd};
 pub use member::peer::client::position::{LogReport, Position};
-pub use survey::{Reply, Survey};
+pub use peer_positions::{Reply, Survey};
 pub(crate) use swap::refuse_unfinished;
 pub use swap::{Swap, is_prepared};
 pub use witness_check::{PartnerActive, WitnessCheck};

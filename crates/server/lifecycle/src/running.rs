@@ -18,11 +18,11 @@ use tokio::sync::{Notify, mpsc};
 use transport::{Protocols, Transport};
 
 use super::Control;
-use super::by_name::ByName;
+use super::dir_monitor::Presence;
 use super::leadership::{hand_over, until_published};
-use super::lines::{log_closing, log_ready, log_removed, urls};
 use super::listeners::{Listening, accept_all, accept_local};
-use super::presence::Presence;
+use super::log_messages::{log_closing, log_ready, log_removed, urls};
+use super::service_discovery::ByName;
 use super::startup::{Fence, Guard};
 
 /// Time limits of a graceful stop: for open calls, then for the last checkpoint.

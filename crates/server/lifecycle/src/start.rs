@@ -30,15 +30,15 @@ use storage::datadir::Layout;
 use storage::disk::{OsDisk, OsDiskUnsynced};
 use tokio::runtime::Runtime;
 
-use super::by_name::ByName;
 use super::checks::{CHECKS, Checked};
 use super::leadership::elect_early;
-use super::lines::{log_identity, log_start};
 use super::listeners::Sockets;
+use super::log_messages::{log_identity, log_start};
 use super::running::{Admission, Data, End, Running};
+use super::service_discovery::ByName;
 use super::settings::{settings, transport_options, watch_limits};
 use super::startup::{Auto, Opened, Starter};
-use super::{Control, managed, takeover};
+use super::{Control, managed, migration};
 
 /// Reasons for giving up a start. The texts are for the operator.
 #[derive(Debug, thiserror::Error)]
@@ -225,8 +225,8 @@ fn open_data(starter: &Starter<'_>) -> Result<Opened, StartError> {
         control,
         ..
     } = *starter;
-    takeover::run(config, starter.disk.clone(), peer_client, runtime, control)?;
-    super::neighbours::check(config).map_err(StartError::Data)?;
+    migration::run(config, starter.disk.clone(), peer_client, runtime, control)?;
+    super::sibling_dirs::check(config).map_err(StartError::Data)?;
     let mut opened = starter.open()?;
     control.check()?;
     let Opened {

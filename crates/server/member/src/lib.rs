@@ -19,15 +19,15 @@ pub mod defragment;
 mod error;
 mod events;
 pub mod managed;
-mod marks;
 mod member;
 pub mod memory;
 pub mod metrics;
 pub mod overview;
 pub mod peer;
+mod peer_versions;
 pub mod placement;
-mod programs;
 pub mod reads;
+mod recent_digests;
 pub mod roster;
 pub mod stages;
 #[cfg(any(test, feature = "testing"))]

@@ -6,7 +6,7 @@ use std::path::Path;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use contain::Boundary;
 use replica::witness::Position;
-use storage::datadir::notes::Note;
+use storage::datadir::marker_files::Note;
 use storage::disk::OsDisk;
 use transport::metrics::Counter;
 use witness::{Access, Error, Store, record};

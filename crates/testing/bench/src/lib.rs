@@ -10,10 +10,10 @@
 #![deny(unsafe_code)]
 
 mod args;
+mod cgroup;
 mod cluster;
 pub mod engine;
 pub mod load;
-mod memory_group;
 mod page;
 pub mod polls;
 pub mod procfs;

@@ -5,9 +5,9 @@
 //! error. Its log stays in the parent directory.
 //! SIGINT and SIGTERM do the same after a call of [`clean_up_on_signal`].
 
+use crate::cgroup;
 use crate::engine::{self, Client, Nanos, Target};
 use crate::load::messages;
-use crate::memory_group;
 use crate::polls;
 use crate::procfs::{self, Usage};
 use crate::transport::http2::Method;
@@ -431,7 +431,7 @@ pub fn clean_up_on_signal() -> Result<()> {
             }
             let _ = std::fs::remove_dir_all(dir);
         }
-        memory_group::remove_all();
+        cgroup::remove_all();
         std::process::exit(130);
     };
     std::thread::Builder::new()

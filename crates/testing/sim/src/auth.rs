@@ -24,7 +24,7 @@ use storage::catalog::Catalog;
 use storage::disk::MemDisk;
 use storage::segments::SegmentsOptions;
 
-use crate::dice::Dice;
+use crate::rng::Dice;
 
 /// Runs one seed.
 ///

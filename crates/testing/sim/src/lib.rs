@@ -16,7 +16,7 @@
 pub mod auth;
 pub mod backups;
 pub mod checker;
-pub mod dice;
 pub mod plan;
+pub mod rng;
 pub mod trace;
 pub mod world;

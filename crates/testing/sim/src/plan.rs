@@ -5,7 +5,7 @@
 
 use storage::disk::memory::NoRoom;
 
-use crate::dice::Dice;
+use crate::rng::Dice;
 
 /// Options set by the caller. The seed draws the rest.
 #[derive(Clone, Copy, Debug)]

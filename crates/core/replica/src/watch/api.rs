@@ -7,8 +7,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proto::etcdserverpb::WatchCreateRequest;
 
+use super::deferred_events::Unread;
 use super::history::Event;
-use super::unread::Unread;
 
 /// A client stream, numbered by the server. A number is not reused while messages of the earlier
 /// stream may still be in flight.

@@ -15,8 +15,8 @@ use prost::encoding::encode_varint;
 use prost::{decode_length_delimiter, length_delimiter_len};
 use storage::fault::Fault;
 
+use super::deferred_events::Extent;
 use super::history::{Event, EventKind, History, previous_at, previous_length};
-use super::unread::Extent;
 
 /// Field 11 of `WatchResponse`, length-delimited.
 const TAG_EVENT: u8 = 11 << 3 | 2;

@@ -11,11 +11,11 @@
 use std::collections::BTreeMap;
 
 use super::api::Effect;
+use super::deferred_events::Extent;
 use super::encode::{Chunk, encoded_size};
 use super::history::{Event, EventPage, History, Revision, previous_length};
 use super::registry::Registry;
 use super::slots::Slot;
-use super::unread::Extent;
 
 /// A revision that is being measured.
 #[derive(Debug)]

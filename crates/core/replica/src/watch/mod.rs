@@ -46,6 +46,7 @@
 mod api;
 mod catch_up;
 mod check;
+mod deferred_events;
 mod encode;
 mod history;
 mod hub;
@@ -57,9 +58,8 @@ mod slots;
 mod starvation;
 #[cfg(test)]
 mod tests;
-mod unread;
 
 pub use api::{Effect, Input, Limits, Message, NO_WATCH_ID, Refuses, Stats, StreamId};
+pub use deferred_events::{Piece, Unread};
 pub use history::{Event, EventKind, EventPage, History};
 pub use hub::Hub;
-pub use unread::{Piece, Unread};

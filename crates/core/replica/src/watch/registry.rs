@@ -17,12 +17,12 @@ use std::ops::Range;
 use storage::planted;
 
 use super::api::{Effect, Limits, Message, Stats, StreamId};
+use super::deferred_events::Unread;
 use super::encode::{Batch, Chunk, fragments};
 use super::history::{Event, EventKind, History};
 use super::index::{Index, Span};
 use super::measure::{Measured, Measuring};
 use super::slots::{Slot, Slots};
-use super::unread::Unread;
 
 /// Everything in a hub except the view.
 #[derive(Debug)]

@@ -14,10 +14,10 @@ use storage::segments::SegmentsView;
 use super::history::History;
 use super::old_versions::Queue;
 use super::operations::Tally;
+use super::range_cursor::Unread;
 use super::read::{Keys, RangeResult, Reader, reads_unsent_values};
 use super::tree::Tree;
 use super::txn::response_of;
-use super::unread::Unread;
 use crate::outcome::{ReadError, Response, header};
 
 /// Cost of a key that a range looks at, in bytes of the response. So a lock with thousands of

@@ -22,11 +22,11 @@ pub(crate) mod history;
 pub(crate) mod load;
 pub(crate) mod old_versions;
 pub(crate) mod operations;
+pub(crate) mod range_cursor;
 pub(crate) mod read;
 pub(crate) mod record;
 pub mod tree;
 pub(crate) mod txn;
-pub(crate) mod unread;
 pub(crate) mod write;
 
 use storage::segments::{Segments, SegmentsView};

@@ -18,9 +18,9 @@ use storage::segments::{Revision, SegmentsView};
 
 use super::history::{History, Stamp};
 use super::old_versions::Queue;
+use super::range_cursor::{Shape, Unread};
 use super::record;
 use super::tree::{End, Tree};
-use super::unread::{Shape, Unread};
 use crate::outcome::{ReadError, reject};
 
 /// The result of a range.

@@ -25,8 +25,8 @@ mod flush;
 mod format;
 mod frames;
 mod ledger;
-mod mend;
 mod open;
+mod rebuild_metadata;
 mod record_set;
 mod repair;
 mod rewrite;
@@ -58,7 +58,7 @@ use segment::Segment;
 use view::OpenBlock;
 
 pub use flush::{FlushJob, Flushed};
-pub use mend::mend;
+pub use rebuild_metadata::mend;
 pub use record_set::RecordSet;
 pub use repair::Donor;
 pub use rewrite_job::{RewriteJob, Rewritten};

@@ -2,8 +2,8 @@
 
 use super::states::Phase;
 use crate::jobs::Run;
+use crate::recent_uploads::Written;
 use crate::tail::Tail;
-use crate::written::Written;
 use crate::{Finding, History, Line, Now, Point, Problem};
 
 /// The line that a leader writes.

@@ -3,7 +3,7 @@
 use super::{Note, Now, State, Uploader};
 use crate::cleanup::Cleaned;
 use crate::jobs::{BaseJob, FailedBase, Outcome, Work};
-use crate::written::Written;
+use crate::recent_uploads::Written;
 use crate::{Done, HOUR_MS, Kind, Object, Point, Problem, Scope, StoreErrorKind, Task};
 
 /// Hashes are recorded soon after a base, then less and less often.

@@ -16,7 +16,7 @@ use transport::grpc::body::Body;
 use transport::grpc::compression::Encoding;
 use transport::grpc::frame::Messages;
 use transport::grpc::status::Status;
-use transport::{Caller, Incoming, json, streams, unread};
+use transport::{Caller, Incoming, drain, json, streams};
 
 use super::server::plain;
 use super::{Proxy, Requests, calls};
@@ -115,7 +115,7 @@ impl Values {
     async fn only(mut self) -> Result<Bytes, Status> {
         let first = self.next().await?;
         if let Some(rest) = self.body {
-            unread::discard(rest).await;
+            drain::discard(rest).await;
         }
         Ok(first.unwrap_or_default())
     }

@@ -18,8 +18,8 @@ use transport::origins::{Access, Lists, NOSNIFF, Sender};
 use transport::streams::{JSON_FILLER, QUIET_MAX, UNBUFFERED};
 use transport::url::Url;
 
-use super::answer::Own;
 use super::endpoints::Endpoints;
+use super::local_response::Own;
 use super::metrics::{Dropped, Metrics};
 use super::upstream::{Upstream, UpstreamResponse};
 use super::wire::Wire;

@@ -4,9 +4,9 @@
 //! requests on ([`forward`]), and lets members rest that fail ([`endpoints`]). Source: upstream 3.4
 //! `etcdmain/etcd.go`, `startProxy`, `proxy/httpproxy/`.
 
-mod answer;
 mod endpoints;
 mod forward;
+mod local_response;
 mod members;
 mod metrics;
 mod upstream;

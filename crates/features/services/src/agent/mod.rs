@@ -3,8 +3,8 @@
 //!
 //! Start with [`Agent::start`].
 
+pub(crate) mod cache_file;
 mod consul;
-pub(crate) mod copy;
 mod files;
 mod json;
 
@@ -15,8 +15,8 @@ use crate::follow::Source;
 use crate::layout::Prefixes;
 use crate::server::{Host, Ports, Server};
 use crate::settings::Settings;
+use cache_file::CopyFile;
 use client::Client as _;
-use copy::CopyFile;
 pub use files::ReadDocuments;
 
 /// The settings of an agent.

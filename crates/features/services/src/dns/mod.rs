@@ -9,8 +9,8 @@
 //! Start with [`Responder::respond`].
 
 mod amplification;
+mod answer_cache;
 mod external;
-mod memo;
 mod record;
 mod recursor;
 mod resolve;
@@ -29,7 +29,7 @@ use hickory_proto::rr::{DNSClass, Name, RecordType};
 use crate::directory::Directory;
 use crate::settings::Zones;
 use amplification::Budgets;
-use memo::Memo;
+use answer_cache::Memo;
 use wire::{HEADER_BYTES, Writer};
 
 /// Largest answer over UDP. It passes every network without fragments. Source: DNS flag day 2020.

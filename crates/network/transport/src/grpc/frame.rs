@@ -15,8 +15,8 @@ use prost::Message;
 use proto::error::Code;
 
 use super::compression::{self, Encoding};
-use super::mismatched;
 use super::status::Status;
+use super::wire_type_mismatch;
 use crate::incoming::{Aborted, Incoming};
 
 pub const PREFIX_BYTES: usize = 5;
@@ -221,7 +221,7 @@ fn aborted(why: &Aborted) -> Status {
 /// Decodes a request like grpc-go, with its error texts.
 pub fn decode<M: Message + Default>(message: Bytes) -> Result<M, Status> {
     M::decode(message.clone())
-        .or_else(|why| mismatched::decode_rest(&message, why))
+        .or_else(|why| wire_type_mismatch::decode_rest(&message, why))
         .map_err(|why| Status::internal(format!("grpc: error unmarshalling request: {why}")))
 }
 

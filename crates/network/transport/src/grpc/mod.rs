@@ -6,6 +6,6 @@ pub mod body;
 pub mod compression;
 pub mod frame;
 pub mod metadata;
-mod mismatched;
 pub mod refusals;
 pub mod status;
+mod wire_type_mismatch;

@@ -3,8 +3,8 @@
 pub(crate) mod bump;
 mod changes;
 mod copies;
-mod founding;
 mod list;
+mod new_cluster;
 pub(crate) mod restore;
 mod scratch;
 mod snapshot;
@@ -15,8 +15,8 @@ mod verify;
 
 use clap::{Arg, ArgAction, ArgMatches};
 use cli::CommandError;
+use cli::command_line::Line;
 use cli::flags::{repeated, switch, text, unsigned};
-use cli::line::Line;
 
 use crate::table::{Action, Connection, Invocation, Row};
 

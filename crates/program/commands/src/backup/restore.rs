@@ -16,7 +16,7 @@ use storage::disk::OsDisk;
 use storage::wal::{self, Identity};
 
 use super::bump::Bump;
-use super::founding::{Founding, flags};
+use super::new_cluster::{Founding, flags};
 use super::snapshot;
 use super::source::{self, Source, is_given, local};
 use crate::table::{Action, Connection, Row};

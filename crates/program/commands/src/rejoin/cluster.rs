@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use clap::{Arg, ArgMatches};
 use cli::CommandError;
+use cli::command_line::{Line, Syntax};
 use cli::flags::{self, Given as _};
-use cli::line::{Line, Syntax};
 use client::{Endpoint, Error, TlsOptions};
 use ctl::promotion::{Probe, Promotion};
 use ctl::quorum::Listing;

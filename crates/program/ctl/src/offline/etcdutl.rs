@@ -1,6 +1,6 @@
 //! The commands and flags of `etcdutl` as one table, and the dispatch from arguments to a command.
 //!
-//! [`cli::line`] reads the arguments. [`cli::usage`] writes help and error texts in the form of
+//! [`cli::command_line`] reads the arguments. [`cli::usage`] writes help and error texts in the form of
 //! etcd's tool. Names, types, defaults and help texts: upstream `etcdutl/ctl.go` and
 //! `etcdutl/etcdutl/*_command.go`.
 
@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{ArgAction, ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use cli::command_line::{Line, Syntax};
 use cli::flags::{self, Given as _, parse_duration, parse_int, parse_uint};
-use cli::line::{Line, Syntax};
 use cli::{CommandError, say, usage};
 use go::{parse_bool, read_duration};
 

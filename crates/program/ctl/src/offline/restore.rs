@@ -19,7 +19,7 @@ use state::membership::{self, ChangeContext, Member};
 use state::{Importer, Params, V2Keys, backup};
 use storage::bolt::Reader;
 use storage::catalog::Catalog;
-use storage::datadir::notes::Note;
+use storage::datadir::marker_files::Note;
 use storage::datadir::{DataDir, Layout, Permissions};
 use storage::disk::OsDisk;
 use storage::fault::Fault;

@@ -10,7 +10,7 @@ use rustix::process::{Gid, geteuid};
 use state::membership::id_to_hex;
 use state::version::Version;
 use storage::datadir::Layout;
-use storage::datadir::switch::{Owner, Switch};
+use storage::datadir::conversion::{Owner, Switch};
 use storage::disk::{Disk, OsDisk};
 use storage::human;
 

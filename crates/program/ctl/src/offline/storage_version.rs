@@ -13,7 +13,7 @@ use migrate::Source;
 use state::version::Version;
 use storage::bolt::{Entry, Planner, Reader};
 use storage::datadir::Layout;
-use storage::datadir::switch::Switch;
+use storage::datadir::conversion::Switch;
 use storage::disk::{Disk, OsDisk};
 use storage::etcd;
 use storage::fault::Fault;

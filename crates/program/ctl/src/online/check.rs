@@ -17,8 +17,8 @@ use proto::etcdserverpb::{
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::lock_session::Signals;
 use super::session::Session;
-use super::turn::Signals;
 use super::{chosen, end_of_prefix, in_group};
 
 /// Duration of `check perf`.

@@ -10,8 +10,8 @@ use client::concurrency::{self, Observer, Waiter};
 use proto::etcdserverpb::RangeResponse;
 
 use super::lock::TTL_S;
+use super::lock_session::{self, Signals};
 use super::session::Session;
-use super::turn::{self, Signals};
 
 pub(super) fn command() -> Command {
     Command::new("elect")
@@ -62,16 +62,16 @@ async fn campaign(given: &ArgMatches, name: &[u8], proposal: &[u8]) -> Result<()
     let session = Session::new(given)?;
     let channel = session.channel().await?;
     let mut signals = Signals::catch()?;
-    let lease = turn::grant(&channel, TTL_S).await?;
-    let mut kept = pin!(turn::keep(&channel, lease));
+    let lease = lock_session::grant(&channel, TTL_S).await?;
+    let mut kept = pin!(lock_session::keep(&channel, lease));
     let value = Bytes::copy_from_slice(proposal);
     let mut place = Waiter::take(&&channel, name, lease, value).await?;
     let expired = "elect: session expired";
-    turn::wait(&channel, &mut place, &mut kept, &mut signals, expired).await?;
+    lock_session::wait(&channel, &mut place, &mut kept, &mut signals, expired).await?;
     let leader = place.leader_key(Bytes::copy_from_slice(name), lease);
     session
         .printer
-        .print(&turn::read(&channel, place.key).await?)?;
+        .print(&lock_session::read(&channel, place.key).await?)?;
     tokio::select! {
         () = signals.next() => {}
         () = kept => return Err(expired.to_owned().into()),

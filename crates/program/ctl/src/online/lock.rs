@@ -13,8 +13,8 @@ use cli::flags::{Given as _, number, rest};
 use client::concurrency::Waiter;
 use tokio::sync::oneshot;
 
+use super::lock_session::{self, Signals};
 use super::session::Session;
-use super::turn::{self, Signals};
 
 /// Seconds for a time to live that is no time. Source: upstream `client/v3/concurrency/session.go`.
 pub(super) const TTL_S: i64 = 60;
@@ -41,11 +41,11 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let session = Session::new(given)?;
     let channel = session.channel().await?;
     let mut signals = Signals::catch()?;
-    let lease = turn::grant(&channel, ttl).await?;
-    let mut kept = pin!(turn::keep(&channel, lease));
+    let lease = lock_session::grant(&channel, ttl).await?;
+    let mut kept = pin!(lock_session::keep(&channel, lease));
     let mut place = Waiter::take(&&channel, name, lease, Bytes::new()).await?;
     let expired = "mutex: session is expired";
-    turn::wait(&channel, &mut place, &mut kept, &mut signals, expired).await?;
+    lock_session::wait(&channel, &mut place, &mut kept, &mut signals, expired).await?;
 
     if !program.is_empty() {
         let mut ended = execute(program, &place);
@@ -61,7 +61,7 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
         return Ok(left?);
     }
 
-    let held = turn::read(&channel, place.key.clone()).await?;
+    let held = lock_session::read(&channel, place.key.clone()).await?;
     if held.kvs.is_empty() {
         return Err("lock lost on init".to_owned().into());
     }

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches};
+use cli::command_line::Line;
 use cli::flags::{self, Given as _, Kind};
-use cli::line::Line;
 use cli::{CommandError, EXIT_BAD_CONNECTION, terminal};
 use client::http1::Http;
 use client::{Channel, Credentials, Endpoint, Error, Options, TlsOptions};

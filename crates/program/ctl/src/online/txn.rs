@@ -6,8 +6,8 @@ use std::ffi::OsString;
 use std::io::BufRead;
 
 use clap::{ArgMatches, Command};
+use cli::command_line::{Line, Syntax};
 use cli::flags::{Given as _, rest, switch};
-use cli::line::{Line, Syntax};
 use cli::{CommandError, say};
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request;

@@ -5,8 +5,8 @@
 use std::ffi::{OsStr, OsString};
 
 use cli::CommandError;
+use cli::command_line::Line;
 use cli::flags::Kind;
-use cli::line::Line;
 
 const PREFIX: &str = "ETCDCTL_";
 /// Variables with the prefix that are no flags.
@@ -85,7 +85,7 @@ fn set(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cli::line::Syntax;
+    use cli::command_line::Syntax;
 
     /// The values of a flag with its variable set, and the number of warnings.
     fn applied(words: &str, flag: &str, value: &str) -> Result<(Vec<OsString>, usize), String> {

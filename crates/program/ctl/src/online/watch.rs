@@ -5,8 +5,8 @@ use std::io::BufRead as _;
 use std::sync::Arc;
 
 use clap::{Arg, ArgMatches, Command, value_parser};
+use cli::command_line::{Line, Syntax};
 use cli::flags::{Given as _, number, rest, switch};
-use cli::line::{Line, Syntax};
 use cli::{CommandError, EXIT_INTERRUPTED, say};
 use client::Channel;
 use client::watch::Watch;

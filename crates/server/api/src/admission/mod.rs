@@ -21,9 +21,9 @@
 
 pub(crate) mod body_limit;
 mod client;
-pub(crate) mod declared;
 mod fair_queue;
 mod limits;
+pub(crate) mod method_costs;
 mod permit;
 pub(crate) mod quota;
 mod refusals;

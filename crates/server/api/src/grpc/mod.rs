@@ -31,7 +31,7 @@ pub(crate) async fn serve(
     body: Incoming,
 ) -> Response<Body> {
     if let Err(refusal) = need_grpc(&head) {
-        Box::pin(transport::unread::discard(body)).await;
+        Box::pin(transport::drain::discard(body)).await;
         return *refusal;
     }
     let (call, mut arriving) = match begin(shard, caller, &head, body) {

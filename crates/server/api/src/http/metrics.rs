@@ -3,10 +3,10 @@
 //! Names, types and help texts are etcd's. A metric with labels does not appear until it has a
 //! value, as in etcd.
 
-mod absent;
 mod backups;
 mod features;
 mod peers;
+mod placeholders;
 mod placement;
 mod tls;
 mod v2;
@@ -58,7 +58,7 @@ fn rows() -> impl Iterator<Item = &'static Row> {
         tls::TABLE,
         v2::TABLE,
         witness::TABLE,
-        absent::TABLE,
+        placeholders::TABLE,
     ];
     tables.into_iter().flatten()
 }

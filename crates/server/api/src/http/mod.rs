@@ -54,7 +54,7 @@ pub(crate) async fn answer(
     if request.version() == Version::HTTP_2
         && let Some(body) = body
     {
-        transport::unread::discard(body).await;
+        transport::drain::discard(body).await;
     }
     response
 }
@@ -69,7 +69,7 @@ async fn respond(
         return *refusal;
     }
     let path = go::url::path_unescape(request.uri().path().as_bytes());
-    let get_writes = path.as_deref() == Ok(v2::new_list::PATH.as_bytes());
+    let get_writes = path.as_deref() == Ok(v2::discovery_token::PATH.as_bytes());
     if let Some(refusal) = access.refusal(get_writes) {
         return access::refused(refusal);
     }

@@ -4,7 +4,7 @@ use crate::finding::{Finding, Report};
 use crate::given::{Given, Origin, read_value};
 use crate::table::{self, Row};
 use crate::value::Kind;
-use crate::{Env, causes, doors};
+use crate::{Env, access_options, value_diagnostics};
 
 pub(super) const ALLOW_NONE: &str = "ALLOW_NONE_AUTHENTICATION";
 const OVERRIDE_PREFIX: &str = "ETCD_CFG_";
@@ -136,17 +136,22 @@ pub(super) fn apply_overrides(
             Ok(value) => overrides.set(row, value, Origin::File),
             Err(why) => {
                 let finding = Finding::new(row.name, format!("invalid value for {key}: {why}"));
-                let cause = causes::of_refusal(row, text);
+                let cause = value_diagnostics::of_refusal(row, text);
                 report.stop(finding.caused_by(cause).explain(None));
             }
         }
     }
     given.extend(overrides);
     for (key, name, text) in unknown {
-        match doors::meant_by(name).filter(|row| doors::stays_open(given, row, text)) {
+        match access_options::meant_by(name)
+            .filter(|row| access_options::stays_open(given, row, text))
+        {
             Some(row) => {
                 let meant = row.env().replacen("ETCD_", OVERRIDE_PREFIX, 1);
-                report.stop(format!("{} (did you mean {meant}?)", doors::left_open(key)));
+                report.stop(format!(
+                    "{} (did you mean {meant}?)",
+                    access_options::left_open(key)
+                ));
             }
             None => report.warn(format!("unrecognized environment variable {key}")),
         }

@@ -7,7 +7,7 @@
 //! `etcdmain/config.go` (`configProxy`), `client/v3/config.go` (`ConfigSpec`), and
 //! `transport/listener.go` (`TLSInfo`) of each release.
 
-use crate::doors::{self, letters};
+use crate::access_options::{self, letters};
 use crate::table::{self, Row};
 
 /// Further keys of options.
@@ -134,10 +134,10 @@ pub(super) fn meant_by(path: &str) -> Vec<&'static Row> {
     let key = key.strip_prefix("ETCD_").unwrap_or(key);
     let side = above.rsplit('.').find_map(side_of);
     let side = side.or(letters(above).contains("peer").then_some(Side::Peers));
-    let own = doors::meant_by(key);
-    let of_peers = doors::meant_by(&format!("peer{key}"));
+    let own = access_options::meant_by(key);
+    let of_peers = access_options::meant_by(&format!("peer{key}"));
     let of_peers = of_peers.filter(|row| row.name.starts_with("peer-"));
-    let of_discovery = || doors::meant_by(&format!("discovery{key}"));
+    let of_discovery = || access_options::meant_by(&format!("discovery{key}"));
     let rows = match side {
         None if above.contains("discovery") => [of_discovery().or(own), None],
         None => [own, of_peers.filter(|_| own.is_some())],

@@ -3,11 +3,11 @@
 use go::{quote, read_duration};
 
 use super::document::{Content, Meaning, Node};
-use crate::causes;
 use crate::finding::{Finding, Position, Source};
 use crate::given::default_of;
 use crate::table::Row;
 use crate::value::{Kind, Value, split};
+use crate::value_diagnostics;
 
 /// The value of an option.
 pub(super) fn convert(row: &'static Row, node: &Node) -> Result<Value, Finding> {
@@ -56,7 +56,7 @@ pub(super) fn convert(row: &'static Row, node: &Node) -> Result<Value, Finding> 
 }
 
 fn refused(row: &Row, value: &str, text: String) -> Finding {
-    Finding::new(row.name, text).caused_by(causes::of_refusal(row, value))
+    Finding::new(row.name, text).caused_by(value_diagnostics::of_refusal(row, value))
 }
 
 fn list(row: &'static Row, items: Vec<String>) -> Result<Value, Finding> {
@@ -164,7 +164,7 @@ pub(super) fn source(path: &str, key: &str, row: &Row, node: &Node) -> Source {
             "variables are not expanded in this file; write the value itself".to_owned(),
         )
     });
-    let slip = causes::strange_character(&text)
+    let slip = value_diagnostics::strange_character(&text)
         .or(variable)
         .filter(|_| !row.secret);
     Source {

@@ -7,8 +7,8 @@ use migrate::Source;
 use replica::boot::{members_with, witnesses_with};
 use state::membership::{Member, Witness};
 use storage::catalog::Catalog;
-use storage::datadir::notes::Note;
-use storage::datadir::switch::{self, Owner, Switch};
+use storage::datadir::conversion::{self, Owner, Switch};
+use storage::datadir::marker_files::Note;
 use storage::datadir::{Layout, need_log};
 use storage::disk::{Disk, OsDisk};
 use storage::fault::Fault;
@@ -77,7 +77,7 @@ impl Local {
 }
 
 fn read(layout: &Layout) -> Result<Option<Stored>, Fault> {
-    if switch::is_interrupted(&OsDisk, layout)? {
+    if conversion::is_interrupted(&OsDisk, layout)? {
         Switch::lock(Arc::new(OsDisk), layout.clone())?;
     }
     if layout.is_etcds(&OsDisk).unwrap_or(false) {

@@ -16,8 +16,8 @@ use tokio::time::{sleep, timeout};
 use super::decision::{
     Decision, Directory, Facts, History, LISTEN, Presence, Question, Refusal, YOUNG, decide,
 };
-use super::notes::Fence;
-use super::survey::{self, Survey};
+use super::marker_files::Fence;
+use super::peer_probe::{self, Survey};
 
 /// Time between two questions to the other members.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -114,7 +114,7 @@ impl Guard {
                 logged = Some(Instant::now());
                 tracing::warn!(
                     "peer-urls" =
-                        survey::other_urls(self.former.iter(), member.identity()).join(","),
+                        peer_probe::other_urls(self.former.iter(), member.identity()).join(","),
                     "members of an earlier cluster still list this one; stop them. If they have the \
                      same cluster id and regain a quorum, this member stops"
                 );
@@ -157,7 +157,7 @@ impl Guard {
         };
         let ask = async || {
             tokio::select! {
-                history = survey::history(client, me, &self.members, self.committed) => history,
+                history = peer_probe::history(client, me, &self.members, self.committed) => history,
                 () = elected() => Ok(History::Shared),
             }
         };
@@ -179,7 +179,11 @@ impl Guard {
             return None;
         }
         let (client, me) = (&member.peer_client, member.identity());
-        let replies = join_all(urls.iter().map(|url| client.members(url, survey::TIMEOUT))).await;
+        let replies = join_all(
+            urls.iter()
+                .map(|url| client.members(url, peer_probe::TIMEOUT)),
+        )
+        .await;
         let cluster = replies.into_iter().flatten().next()?;
         let view = member.view.load_full();
         let known = view.members();

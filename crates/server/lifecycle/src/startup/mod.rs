@@ -12,8 +12,8 @@
 mod auto;
 mod decision;
 mod guard;
-mod notes;
-mod survey;
+mod marker_files;
+mod peer_probe;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -28,7 +28,7 @@ use replica::boot::{self, Booted};
 use replica::{MemberId, lost_log};
 use state::ReadView;
 use state::membership::{Member, id_to_hex};
-use storage::datadir::notes::Note;
+use storage::datadir::marker_files::Note;
 use storage::datadir::{DataDir, Layout, Permissions};
 use storage::disk::Disk;
 use storage::fault::Fault;
@@ -47,8 +47,8 @@ use decision::{
     Decision, Directory, Facts, Force, Options, Question, Refusal, Replies, Stored, decide,
 };
 pub(super) use guard::Guard;
-pub(super) use notes::Fence;
-use survey::Survey;
+pub(super) use marker_files::Fence;
+use peer_probe::Survey;
 
 /// Time between two surveys for a leftover `--force-new-cluster`.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -111,7 +111,7 @@ impl Starter<'_> {
             options: Options {
                 joins: config.bootstrap.existing,
                 force: if is_first {
-                    notes::force(config)
+                    marker_files::force(config)
                 } else {
                     Force::Off
                 },
@@ -143,7 +143,7 @@ impl Starter<'_> {
         let (booted, repaired) = self.open_data(&beginning, &mut facts)?;
         Fence::remove(config).map_err(StartError::Data)?;
         if is_first {
-            notes::record_force(config);
+            marker_files::record_force(config);
         }
         addresses::warn_if_outdated(config, beginning.identity.member_id, &booted.members);
         facts.directory = stored(&booted, beginning.identity, false);
@@ -348,7 +348,7 @@ impl Starter<'_> {
             if is_repeated {
                 tokio::time::sleep(PAUSE).await;
             }
-            let survey = Survey::take(client, me, survey::other_urls(members.iter(), me)).await;
+            let survey = Survey::take(client, me, peer_probe::other_urls(members.iter(), me)).await;
             let presence = survey.best_presence(members, me);
             let lists = survey.lists.iter().flatten().chain(members);
             let own: Vec<_> = lists.filter(|member| member.id == me.member_id).collect();
@@ -372,13 +372,13 @@ impl Starter<'_> {
         urls.dedup();
         if self
             .peer_client
-            .reaches_itself(&urls, survey::TIMEOUT)
+            .reaches_itself(&urls, peer_probe::TIMEOUT)
             .await
         {
             return false;
         }
         for url in &urls {
-            let original = self.peer_client.members(url, survey::TIMEOUT).await;
+            let original = self.peer_client.members(url, peer_probe::TIMEOUT).await;
             if original.is_ok_and(|cluster| cluster.id == me.cluster_id) {
                 return true;
             }

@@ -6,9 +6,9 @@
 //! file. At most [`BATCHES_MAX`] batches wait for that. If the file does not take them, calls go on
 //! without a line: such lines are counted, and the log itself says how many are missing and where.
 
+mod buffer;
+mod entry;
 mod file;
-mod line;
-mod notes;
 mod writer;
 
 use std::cell::{Cell, RefCell};
@@ -24,13 +24,13 @@ use tokio::sync::Notify;
 use transport::Caller;
 use transport::metrics::Counter;
 
+pub use buffer::Api;
+use buffer::Notes;
+pub use entry::Line;
 use file::Destination;
-pub use line::Line;
-pub use notes::Api;
-use notes::Notes;
 use writer::Writer;
 
-/// Batches that may wait for the file, of up to [`notes::NOTES_MAX`] lines each.
+/// Batches that may wait for the file, of up to [`buffer::NOTES_MAX`] lines each.
 const BATCHES_MAX: usize = 512;
 /// Time after which a batch goes that is not complete, unless many wait: then it is better to gather
 /// more.
@@ -187,7 +187,7 @@ impl Batch {
         }
     }
 
-    /// Adds a call that ended `now`. See [`notes::Note`] for the others.
+    /// Adds a call that ended `now`. See [`buffer::Note`] for the others.
     fn push(&self, now: Instant, api: Api, is_ok: bool, caller: &Rc<Caller>, fields: &[u8]) {
         let time = self.time(now);
         let mut notes = self.notes.borrow_mut();
@@ -235,9 +235,9 @@ mod tests {
     use transport::Protocols;
     use transport::listen::Remote;
 
+    use super::buffer::NOTES_MAX;
+    use super::entry::{OPERATIONS_MAX, TEXT_MAX};
     use super::file::FOLLOW;
-    use super::line::{OPERATIONS_MAX, TEXT_MAX};
-    use super::notes::NOTES_MAX;
     use super::writer::{Lines, STAMP};
     use super::*;
 

@@ -8,9 +8,9 @@ use logging::timestamp;
 use transport::metrics::Counter;
 
 use super::Message;
+use super::buffer::{Note, Notes};
+use super::entry::OPERATIONS_MAX;
 use super::file::{BLOCK, Destination};
-use super::line::OPERATIONS_MAX;
-use super::notes::{Note, Notes};
 
 /// Time between two writes. A few large ones take less of the processor than many small ones.
 const WRITE_TIME: Duration = Duration::from_millis(20);

@@ -1,6 +1,6 @@
 //! Shares the [`Uploader`] among the threads of a member. `threads::backups` runs its jobs.
 
-mod lines;
+mod log_messages;
 mod timeline_file;
 
 use std::path::PathBuf;
@@ -176,7 +176,7 @@ impl Backups {
             if let Note::Began(line) | Note::Continued(line) = note {
                 self.timeline_file.write(*line, raft.term);
             }
-            lines::log(note);
+            log_messages::log(note);
         }
         notes.is_some() || self.lock().is_some()
     }
@@ -218,7 +218,9 @@ impl Backups {
             upload_interval_seconds: Some(self.upload_interval.as_secs_f64()),
             verified_seconds: status.is_proven.then_some(seconds(status.unproven_ms)),
             error: status.trouble,
-            corruption: status.damage.map(|problem| problem.text(&lines::time)),
+            corruption: status
+                .damage
+                .map(|problem| problem.text(&log_messages::time)),
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use replica::digests::Standing;
-use storage::datadir::notes::Note;
+use storage::datadir::marker_files::Note;
 use storage::disk::OsDisk;
 use tokio::sync::{Notify, watch};
 

@@ -15,10 +15,10 @@ use proto::raftpb;
 use replica::snapshots::{Incoming, Received, ends_member};
 use replica::{Input, housekeeping};
 use state::Importer;
-use storage::arrival::Arrival;
 use storage::datadir::Layout;
 use storage::disk::Disk;
 use storage::fault::{Fault, FaultKind};
+use storage::incoming_file::Arrival;
 use storage::segments::{FlushJob, Flushed};
 use tokio::sync::oneshot;
 

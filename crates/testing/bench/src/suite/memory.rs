@@ -1,9 +1,9 @@
 //! The memory of connections, watch streams and data, and survival under a memory limit.
 
 use super::trial::{Trial, mib};
+use crate::cgroup::MemoryGroup;
 use crate::engine::Client;
 use crate::load::messages;
-use crate::memory_group::MemoryGroup;
 use crate::row::Goal::{Ratio, Value};
 use crate::servers::Server;
 use crate::transport::http2::Method;

@@ -222,7 +222,14 @@ const STOREYS: &[&[&str]] = &[
     &["member"],
     &["backups", "witness_state"],
     &[
-        "audit", "auth", "managed", "marks", "memory", "programs", "stages", "traces",
+        "audit",
+        "auth",
+        "managed",
+        "memory",
+        "peer_versions",
+        "recent_digests",
+        "stages",
+        "traces",
     ],
     &["peer::client", "peer::dial", "peer::queues"],
     &[

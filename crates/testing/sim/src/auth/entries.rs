@@ -6,7 +6,7 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
 
 use super::model::{KEYS, Model};
-use crate::dice::Dice;
+use crate::rng::Dice;
 
 const USERS: [&str; 3] = ["root", "u", "v"];
 const ROLES: [&str; 3] = ["root", "p", "q"];

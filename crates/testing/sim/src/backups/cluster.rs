@@ -17,7 +17,7 @@ use storage::disk::{Disk as _, MemDisk};
 use storage::segments::SegmentsOptions;
 
 use super::store::FaultyStore;
-use crate::dice::Dice;
+use crate::rng::Dice;
 
 /// The simulated clocks begin in 2027.
 const EPOCH_MS: u64 = 1_800_000_000_000;

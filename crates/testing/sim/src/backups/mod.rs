@@ -17,7 +17,7 @@ use proto::etcdserverpb as pb;
 use state::ReadView;
 use storage::disk::MemDisk;
 
-use crate::dice::Dice;
+use crate::rng::Dice;
 use cluster::{Cluster, with_site};
 use store::FaultyStore;
 

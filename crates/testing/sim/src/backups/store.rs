@@ -11,7 +11,7 @@ use backup::{
 };
 use bytes::Bytes;
 
-use crate::dice::Dice;
+use crate::rng::Dice;
 
 /// Longest time that a request may linger in the network.
 const LINGER_MS: u64 = 40_000;

@@ -309,7 +309,7 @@ impl World {
     }
 
     /// A key under one of two prefixes, so that ranges can select by prefix.
-    pub(super) fn key(dice: &mut crate::dice::Dice, keys: u64) -> Bytes {
+    pub(super) fn key(dice: &mut crate::rng::Dice, keys: u64) -> Bytes {
         let number = dice.below(keys);
         Bytes::from(format!(
             "{}/{number:02}",
@@ -322,7 +322,7 @@ impl World {
     }
 
     /// Key and end: mostly a single key, else a prefix, a range, or everything.
-    pub(super) fn span(dice: &mut crate::dice::Dice, keys: u64) -> (Bytes, Bytes) {
+    pub(super) fn span(dice: &mut crate::rng::Dice, keys: u64) -> (Bytes, Bytes) {
         match dice.below(10) {
             0..5 => (World::key(dice, keys), Bytes::new()),
             5 | 6 => (Bytes::from_static(b"a/"), Bytes::from_static(b"a0")),

@@ -27,19 +27,19 @@
 //! | `ledger` | invariants checked at every step |
 //! | `ending` | the liveness phase, and the comparison at the end |
 
+mod bit_rot;
 mod clients;
 mod edge;
-mod ending;
 mod etcd;
 mod faults;
 mod housekeeping;
 mod ledger;
+mod liveness;
 mod machine;
 mod members;
 mod repair;
 mod reports;
 mod rollback;
-mod rot;
 mod snapshots;
 mod v2;
 mod watchers;
@@ -54,8 +54,8 @@ use replica::Ticket;
 use storage::disk::MemDisk;
 
 use crate::checker::history::{History, Outcome};
-use crate::dice::Dice;
 use crate::plan::{Options, Plan, RATE, Theme};
+use crate::rng::Dice;
 use crate::trace::{Step, Trace};
 use clients::{Client, Workload};
 use faults::Links;

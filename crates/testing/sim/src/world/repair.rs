@@ -21,7 +21,7 @@ use storage::outdated;
 use storage::segments::{Donor, Record, Revision};
 
 use super::World;
-use super::rot::STORE;
+use super::bit_rot::STORE;
 
 /// Ticks between two [`housekeeping::Input::Tend`].
 const TEND_TICKS: u64 = 10;

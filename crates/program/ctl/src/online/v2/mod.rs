@@ -14,8 +14,8 @@ mod session;
 mod watch;
 
 use clap::{ArgMatches, Command};
+use cli::command_line::{Line, Mistake};
 use cli::flags::Given as _;
-use cli::line::{Line, Mistake};
 use cli::usage::Groups;
 use cli::{CommandError, flags, say, show, usage};
 
@@ -127,7 +127,7 @@ async fn run_command(name: &str, given: &ArgMatches) -> Result<(), CommandError>
 mod tests {
     use super::*;
 
-    use cli::line::Syntax;
+    use cli::command_line::Syntax;
 
     fn read(line: &str) -> Line {
         let words: Vec<_> = line.split(' ').map(Into::into).collect();

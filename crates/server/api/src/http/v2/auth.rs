@@ -14,7 +14,7 @@ use transport::grpc::body::Body;
 
 use super::accounts::{self, GUEST, ROOT, Role, User};
 use super::context::RequestContext;
-use super::{access, answers, bodies, store};
+use super::{access, bodies, responses, store};
 use crate::admission::{Cost, admitted};
 use crate::http::wrong_method;
 
@@ -123,7 +123,7 @@ pub(crate) async fn answer(context: &RequestContext<'_>) -> Option<Response<Body
         ["users" | "roles", _] => ("GET,PUT,DELETE", ""),
         ["users" | "roles", _, ""] => ("GET,PUT,DELETE", ""),
         ["users" | "roles", ..] => {
-            return Some(answers::message(StatusCode::BAD_REQUEST, "Invalid path"));
+            return Some(responses::message(StatusCode::BAD_REQUEST, "Invalid path"));
         }
         _ => return None,
     };
@@ -132,7 +132,7 @@ pub(crate) async fn answer(context: &RequestContext<'_>) -> Option<Response<Body
     }
     let is_open = kind == "enable" && context.is_read();
     if !is_open && !access::is_root(context).await {
-        return Some(answers::no_credentials());
+        return Some(responses::no_credentials());
     }
     let (group, name) = (
         parts[0],
@@ -146,19 +146,19 @@ pub(crate) async fn answer(context: &RequestContext<'_>) -> Option<Response<Body
         _ => for_role(context, &name).await,
     };
     let mut response = outcome.unwrap_or_else(failed);
-    answers::add_cluster_id(&mut response, context.member());
+    responses::add_cluster_id(&mut response, context.member());
     Some(response)
 }
 
 fn failed(failure: RequestError) -> Response<Body> {
     match failure {
-        RequestError::Refused(refusal) => answers::message(refusal.status, &refusal.message),
-        RequestError::Wrong(why) => answers::message(StatusCode::BAD_REQUEST, why),
+        RequestError::Refused(refusal) => responses::message(refusal.status, &refusal.message),
+        RequestError::Wrong(why) => responses::message(StatusCode::BAD_REQUEST, why),
         RequestError::Store(store::StoreError::Rejected(error)) => {
-            answers::key_error(&store::StoreError::Rejected(error))
+            responses::key_error(&store::StoreError::Rejected(error))
         }
         RequestError::Store(store::StoreError::Unavailable(why)) => {
-            answers::unavailable(&why.message())
+            responses::unavailable(&why.message())
         }
     }
 }
@@ -194,9 +194,9 @@ async fn switch(context: &RequestContext<'_>) -> Result<Response<Body>, RequestE
             write(context, ENABLED, b"false".to_vec(), true).await?;
             tracing::info!("disabled auth");
         }
-        _ => return Ok(answers::json(format!("{{\"enabled\":{was_enabled}}}\n"))),
+        _ => return Ok(responses::json(format!("{{\"enabled\":{was_enabled}}}\n"))),
     }
-    Ok(answers::json(""))
+    Ok(responses::json(""))
 }
 
 async fn all_users(context: &RequestContext<'_>) -> Result<Response<Body>, RequestError> {
@@ -221,7 +221,7 @@ async fn streamed(
     context: &RequestContext<'_>,
     parts: impl Iterator<Item = Vec<u8>> + 'static,
 ) -> Result<Response<Body>, RequestError> {
-    let mut response = answers::json("");
+    let mut response = responses::json("");
     let parts = parts.chain([b"\n".to_vec()]);
     *response.body_mut() = bodies::joined(context, parts).await.map_err(unavailable)?;
     Ok(response)
@@ -270,7 +270,7 @@ fn written(write: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
 
 fn line(mut json: Vec<u8>) -> Response<Body> {
     json.push(b'\n');
-    answers::json(json)
+    responses::json(json)
 }
 
 /// `/v2/auth/users/NAME`.
@@ -290,7 +290,7 @@ async fn for_user(
                 instead(why, error::KEY_NOT_FOUND, StatusCode::NOT_FOUND, missing)
             })?;
             tracing::info!("user-name" = name, "deleted a user");
-            Ok(answers::json(""))
+            Ok(responses::json(""))
         }
         _ => {
             let user = user(context.member(), name)?;
@@ -401,7 +401,7 @@ async fn for_role(
                 instead(why, error::KEY_NOT_FOUND, StatusCode::NOT_FOUND, missing)
             })?;
             tracing::info!("role-name" = name, "deleted a role");
-            Ok(answers::json(""))
+            Ok(responses::json(""))
         }
         _ => {
             let role = role(context.member(), name)?;

@@ -17,7 +17,7 @@ use transport::grpc::body::Body;
 use super::context::RequestContext;
 use super::form::{self, Form};
 use super::store::{self, StoreError};
-use super::{access, answers, bodies, watch};
+use super::{access, bodies, responses, watch};
 use crate::access::need_service;
 use crate::http::wrong_method;
 
@@ -37,21 +37,21 @@ pub(crate) async fn answer(context: &RequestContext<'_>) -> Response<Body> {
         return wrong_method("HEAD,GET,PUT,POST,DELETE");
     }
     if let Err(refusal) = need_service(context.member()) {
-        return answers::message(StatusCode::SERVICE_UNAVAILABLE, &refusal.message());
+        return responses::message(StatusCode::SERVICE_UNAVAILABLE, &refusal.message());
     }
     let outcome = respond(context).await;
-    let mut response = outcome.unwrap_or_else(|refusal| answers::key_error(&refusal));
-    answers::add_cluster_id(&mut response, context.member());
+    let mut response = outcome.unwrap_or_else(|refusal| responses::key_error(&refusal));
+    responses::add_cluster_id(&mut response, context.member());
     response
 }
 
 /// The answer to a request whose body is incomplete, too large, or not admitted.
 pub(crate) fn unreadable(member: &Member, why: member::Error) -> Response<Body> {
-    let mut response = answers::key_error(&match why {
+    let mut response = responses::key_error(&match why {
         member::Error::Overload(_) => StoreError::Unavailable(why),
         _ => rejected(error::INVALID_FORM, why.to_string()),
     });
-    answers::add_cluster_id(&mut response, member);
+    responses::add_cluster_id(&mut response, member);
     response
 }
 
@@ -71,7 +71,7 @@ async fn respond(context: &RequestContext<'_>) -> Result<Response<Body>, StoreEr
     }
     let (event, below) = run(context, request).await?;
     let hides_nodes = matches!(event.action, Set | CompareAndSwap | Create | Update);
-    let mut response = answers::json("");
+    let mut response = responses::json("");
     *response.body_mut() = match below {
         Some(below) => Box::pin(bodies::listing(context, &event, below)).await?,
         None => Body::Full(Some(
@@ -81,7 +81,7 @@ async fn respond(context: &RequestContext<'_>) -> Result<Response<Body>, StoreEr
     if event.is_creation() {
         *response.status_mut() = StatusCode::CREATED;
     }
-    answers::add_indexes(&mut response, context.member(), event.index);
+    responses::add_indexes(&mut response, context.member(), event.index);
     Ok(response)
 }
 

@@ -19,7 +19,7 @@ use transport::url::Url;
 
 use super::accounts::{list, write_list};
 use super::context::RequestContext;
-use super::{access, answers};
+use super::{access, responses};
 use crate::call::Call;
 use crate::http::{error as plain_error, with_type, wrong_method};
 use crate::invoke;
@@ -43,7 +43,7 @@ pub(crate) async fn answer(context: &RequestContext<'_>) -> Response<Body> {
         return wrong_method(METHODS);
     }
     if !context.is_read() && !access::is_root(context).await {
-        return answers::no_credentials();
+        return responses::no_credentials();
     }
     let rest = &context.path[PREFIX.len()..];
     let name = String::from_utf8_lossy(rest.strip_prefix(b"/").unwrap_or(rest)).into_owned();
@@ -54,14 +54,14 @@ pub(crate) async fn answer(context: &RequestContext<'_>) -> Response<Body> {
         _ => remove(context, &name).await,
     };
     let mut response = outcome.unwrap_or_else(|refusal| *refusal);
-    answers::add_cluster_id(&mut response, context.member());
+    responses::add_cluster_id(&mut response, context.member());
     response
 }
 
 type Outcome = Result<Response<Body>, Box<Response<Body>>>;
 
 fn refused(status: StatusCode, why: &str) -> Box<Response<Body>> {
-    Box::new(answers::message(status, why))
+    Box::new(responses::message(status, why))
 }
 
 fn show(member: &Member, name: &str) -> Outcome {
@@ -88,7 +88,7 @@ fn show(member: &Member, name: &str) -> Outcome {
         }
         _ => return Err(refused(StatusCode::NOT_FOUND, "Not found")),
     }
-    Ok(answers::json(body))
+    Ok(responses::json(body))
 }
 
 fn write(out: &mut Vec<u8>, member: &ClusterMember) {
@@ -119,7 +119,7 @@ async fn add(context: &RequestContext<'_>) -> Outcome {
     let mut body = Vec::new();
     write(&mut body, &added);
     body.push(b'\n');
-    let mut response = answers::json(body);
+    let mut response = responses::json(body);
     *response.status_mut() = StatusCode::CREATED;
     Ok(response)
 }
@@ -188,7 +188,7 @@ fn explain(why: Error, name: &str) -> Box<Response<Body>> {
         let why = format!("No such member: {name}");
         return refused(StatusCode::NOT_FOUND, &why);
     }
-    Box::new(answers::unavailable(&why.message()))
+    Box::new(responses::unavailable(&why.message()))
 }
 
 /// Reads `{"peerURLs":[..]}`.

@@ -6,15 +6,15 @@
 
 mod access;
 mod accounts;
-mod answers;
 mod auth;
 mod bodies;
 mod context;
+pub(super) mod discovery_token;
 mod form;
 mod keys;
 mod members;
-pub(super) mod new_list;
 pub(super) mod path;
+mod responses;
 mod stats;
 mod store;
 mod watch;
@@ -64,8 +64,8 @@ pub(crate) async fn answer(exchange: Exchange<'_>) -> Response<Body> {
             route(&context).await.unwrap_or_else(not_found)
         }
         Err(why) if is_below(path, keys::PREFIX) => keys::unreadable(member, why),
-        Err(why @ Error::Overload(_)) => answers::unavailable(&why.message()),
-        Err(why) => answers::message(StatusCode::BAD_REQUEST, &why.message()),
+        Err(why @ Error::Overload(_)) => responses::unavailable(&why.message()),
+        Err(why) => responses::message(StatusCode::BAD_REQUEST, &why.message()),
     };
     if let Some(mut line) = line {
         if let Some(user) = context.user.get() {
@@ -101,8 +101,8 @@ async fn route(context: &RequestContext<'_>) -> Option<Response<Body>> {
     // The others are rare. On the heap, their futures do not make those of the frequent ones larger.
     if is_below(path, members::PREFIX) {
         Some(Box::pin(members::answer(context)).await)
-    } else if path == new_list::PATH.as_bytes() {
-        Some(Box::pin(new_list::answer(context)).await)
+    } else if path == discovery_token::PATH.as_bytes() {
+        Some(Box::pin(discovery_token::answer(context)).await)
     } else if path == b"/v2/machines" {
         Some(members::machines(context))
     } else if is_below(path, auth::PREFIX) {

@@ -11,8 +11,8 @@ use state::membership::id_to_hex;
 use state::v2;
 use transport::grpc::body::Body;
 
-use super::answers;
 use super::context::RequestContext;
+use super::responses;
 use crate::http::wrong_method;
 
 /// Rates are measured for so long, while the client waits.
@@ -29,10 +29,10 @@ pub(crate) async fn answer(context: &RequestContext<'_>) -> Option<Response<Body
     }
     let member = context.member();
     Some(match kind {
-        b"self" => answers::json(own(member).await),
-        b"store" => answers::json(store(member)),
-        _ if member.raft.get().is_leader => answers::json(followers(member)),
-        _ => answers::message(StatusCode::FORBIDDEN, "not current leader"),
+        b"self" => responses::json(own(member).await),
+        b"store" => responses::json(store(member)),
+        _ if member.raft.get().is_leader => responses::json(followers(member)),
+        _ => responses::message(StatusCode::FORBIDDEN, "not current leader"),
     })
 }
 

@@ -20,7 +20,7 @@ use transport::streams;
 
 use super::context::RequestContext;
 use super::store::StoreError;
-use super::{answers, bodies};
+use super::{bodies, responses};
 use crate::admission::{Anonymous, Cost, Permit, admit_now};
 
 pub(crate) fn answer(
@@ -64,9 +64,9 @@ pub(crate) fn answer(
             Some((line, (client, events)))
         },
     );
-    let mut response = answers::json("");
+    let mut response = responses::json("");
     streams::respond_with(&mut response, body, streams::json_filler(context.version));
-    answers::add_indexes(&mut response, member, started.index);
+    responses::add_indexes(&mut response, member, started.index);
     Ok(response)
 }
 

@@ -30,7 +30,7 @@ use super::{probe, report, snapshot_in};
 use crate::Member;
 use crate::peer::codec::{self, Kind};
 use crate::peer::response::{Rejection, TEXT, allow, not_found, refuse, with_type};
-use crate::programs::{OLD_ETCD, Program};
+use crate::peer_versions::{OLD_ETCD, Program};
 
 /// Time limit for the body of a message.
 const BODY: Duration = Duration::from_secs(60);

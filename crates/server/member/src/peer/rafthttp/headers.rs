@@ -11,7 +11,7 @@ use state::version::Version;
 use super::rows;
 use crate::peer::client::urls_value;
 pub(crate) use crate::peer::client::{CLUSTER_ID, PEER_URLS};
-use crate::programs::Program;
+use crate::peer_versions::Program;
 use transport::url::Url;
 
 pub(crate) use crate::peer::repair::protocol::SERVER_FROM;

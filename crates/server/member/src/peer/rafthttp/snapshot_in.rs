@@ -27,7 +27,7 @@ use super::headers::{program, text_of};
 use super::rows::{self, Rows};
 use super::running::Context;
 use crate::peer::codec::{self, Malformed};
-use crate::programs::Program;
+use crate::peer_versions::Program;
 use crate::threads::snapshots::SnapshotReceiver;
 
 /// Pieces that may wait for the disk. One read from the connection makes one piece.

@@ -24,7 +24,7 @@ use super::report;
 use super::running::{Peer, reject_unsupported};
 use crate::Member;
 use crate::peer::codec::{Decoder, Frame, Kind};
-use crate::programs::OLD_ETCD;
+use crate::peer_versions::OLD_ETCD;
 
 /// Least time between two attempts to connect. Source: upstream `DialRetryFrequency`.
 const RETRY: Duration = Duration::from_millis(100);

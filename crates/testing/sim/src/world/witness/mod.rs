@@ -12,7 +12,7 @@ use replica::{Status, witness};
 use storage::wal;
 
 use super::World;
-use super::rot::WAL;
+use super::bit_rot::WAL;
 pub(super) use store::StoreEvent;
 
 /// The state outside the machines.

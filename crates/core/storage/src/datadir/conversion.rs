@@ -18,7 +18,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::notes::Note;
+use super::marker_files::Note;
 use super::{
     DirLock, Layout, WAL_DIR_NAME, create_dir, name_wal_dir, no_access, recorded_wal_dir,
     remove_all, sync_dir,

@@ -2,8 +2,8 @@
 //!
 //! Start with [`of_value`] and [`of_name`]. Each returns an offset in the file.
 
-use super::causes::{self, name_of};
 use super::systemd::{Letter, Quoting, Statement, is_break};
+use super::value_diagnostics::{self, name_of};
 
 /// A slip of the pen that makes another variable than the one meant.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub(super) enum Slip {
     Expansion,
     /// `{{`, which a program for templates was to replace.
     Template,
-    /// A character that [`causes::strange_character`] describes.
+    /// A character that [`value_diagnostics::strange_character`] describes.
     Strange(String),
     /// A character that no name may have.
     Name(char),
@@ -204,7 +204,7 @@ fn in_letters(value: &[Letter], bytes: &[u8]) -> Option<(usize, Slip)> {
         Some((letter.offset, slip))
     });
     of_ascii.or_else(|| {
-        let (at, text) = causes::strange_character(std::str::from_utf8(bytes).ok()?)?;
+        let (at, text) = value_diagnostics::strange_character(std::str::from_utf8(bytes).ok()?)?;
         Some((value[at].offset, Slip::Strange(text)))
     })
 }

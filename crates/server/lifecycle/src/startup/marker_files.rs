@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use config::Config;
 use state::membership::{id_from_hex, id_to_hex};
 use storage::datadir::Layout;
-use storage::datadir::notes::Note;
+use storage::datadir::marker_files::Note;
 use storage::disk::OsDisk;
 use transport::url::show_list;
 

@@ -4,7 +4,7 @@
 use super::cursor::Cursor;
 use super::timeline::{self, Choice, Writer};
 use super::{Note, Now, State, Uploader};
-use crate::written::Survey;
+use crate::recent_uploads::Survey;
 use crate::{DAY_MS, History, Inventory, Kind, Line, Problem, Retention, Span};
 
 impl Uploader {

@@ -10,7 +10,7 @@ use state::{Importer, Params};
 use storage::bolt::Entry;
 use storage::catalog::Catalog;
 use storage::datadir::Layout;
-use storage::datadir::switch::{Owner, Switch, is_interrupted};
+use storage::datadir::conversion::{Owner, Switch, is_interrupted};
 use storage::disk::Disk;
 use storage::fault::Fault;
 use storage::segments::SegmentsOptions;

@@ -4,7 +4,7 @@
 use proto::methods::Method;
 use transport::Caller;
 
-use super::line::push_client;
+use super::entry::push_client;
 
 /// Notes in a complete batch, and the size of their texts. Both are small, so that they stay in the
 /// processor's caches.

@@ -9,7 +9,7 @@ use member::peer::client::PeerClient;
 use migrate::Source;
 use state::membership::id_to_hex;
 use storage::datadir::Layout;
-use storage::datadir::switch::{self, Owner, Switch};
+use storage::datadir::conversion::{self, Owner, Switch};
 use storage::disk::Disk;
 use storage::fault::{Fault, FaultKind};
 use storage::{human, wal};
@@ -30,7 +30,7 @@ impl From<Fault> for StartError {
 
 /// Whether a start has work here. A directory that can't be read is reported by the next step.
 pub(super) fn is_due(disk: &dyn Disk, layout: &Layout) -> bool {
-    layout.is_etcds(disk).unwrap_or(false) || switch::is_interrupted(disk, layout) == Ok(true)
+    layout.is_etcds(disk).unwrap_or(false) || conversion::is_interrupted(disk, layout) == Ok(true)
 }
 
 /// Reads etcd's directory, and refuses what these options can't start.

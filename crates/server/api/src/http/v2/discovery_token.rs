@@ -11,7 +11,7 @@ use transport::grpc::body::Body;
 
 use super::context::RequestContext;
 use super::form::Form;
-use super::{access, answers, store};
+use super::{access, responses, store};
 use crate::http::{with_type, wrong_method};
 
 pub(crate) const PATH: &str = "/new";
@@ -25,7 +25,7 @@ pub(crate) async fn answer(context: &RequestContext<'_>) -> Response<Body> {
         return wrong_method("GET");
     }
     if !access::is_root(context).await {
-        return answers::no_credentials();
+        return responses::no_credentials();
     }
     let mut form = Form::default();
     let size = match form.add(context.query.as_bytes()) {
@@ -35,7 +35,7 @@ pub(crate) async fn answer(context: &RequestContext<'_>) -> Response<Body> {
     };
     let Some(size) = size else {
         let why = "size must be the number of members";
-        return answers::message(StatusCode::BAD_REQUEST, why);
+        return responses::message(StatusCode::BAD_REQUEST, why);
     };
     let token = token();
     let path = format!("{}{REGISTRY}/{token}/_config/size", v2::KEYS);
@@ -43,7 +43,7 @@ pub(crate) async fn answer(context: &RequestContext<'_>) -> Response<Body> {
     request.val = Some(size.to_string().into());
     request.prev_exist = Some(false);
     if let Err(refusal) = store::write(context, request).await {
-        return answers::key_error(&refusal);
+        return responses::key_error(&refusal);
     }
     let scheme = if context.caller.remote.is_tls {
         "https"

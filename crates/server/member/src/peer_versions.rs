@@ -10,7 +10,7 @@ use std::sync::Mutex;
 use arc_swap::ArcSwap;
 use state::membership::id_to_hex;
 use state::version::Version;
-use storage::datadir::notes::Note;
+use storage::datadir::marker_files::Note;
 use storage::disk::OsDisk;
 
 /// Advice for a peer that runs a release before 3.4.

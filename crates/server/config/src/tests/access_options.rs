@@ -1,6 +1,6 @@
 //! Tests that a name without effect stops the start if it would have restricted access.
 
-use super::super::doors::DOORS;
+use super::super::access_options::DOORS;
 use super::super::{Outcome, table};
 use super::{exit, mistakes, read_in, run_in};
 

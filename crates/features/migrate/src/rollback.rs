@@ -12,7 +12,7 @@ use state::membership::{self, Witness, id_to_hex};
 use state::version::Version;
 use state::{BUCKETS, ReadView, RowWalk, alarm, v2};
 use storage::bolt::{Planner, Row};
-use storage::datadir::switch::{Owner, Staging, Switch};
+use storage::datadir::conversion::{Owner, Staging, Switch};
 use storage::datadir::{Layout, need_log};
 use storage::disk::Disk;
 use storage::etcd;
